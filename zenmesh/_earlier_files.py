@@ -13,7 +13,10 @@ EXCLUDED, IGNORED, HELD = Refusal.EXCLUDED, Refusal.IGNORED, Refusal.HELD
 
 
 def safe_edits(earlier: SentTree, result: bytes | None, later: SentTree | None, store: Chunks) -> dict[bytes, Edit]:
-    """Return the safe edits of a result, except edits to existing files that the later task does not send."""
+    """Return the edits in `result` that are safe to apply.
+
+    Edits to existing files are omitted if the task `later` does not include those files.
+    """
     return {
         path: edit
         for path, edit in edits_of(earlier, result, store).items()

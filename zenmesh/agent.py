@@ -43,7 +43,7 @@ _MAX_KEY = 256  # characters in the key of a once-only action
 _MAX_TIMEOUT_S = 24 * 3600
 _POLL_S = 1.0  # the interval between requests while an earlier attempt may still be running an action
 _NEEDS_AWAIT = "task.once cannot await its action or happened: use `await task.once_async(...)`"
-_WATCHDOG_S = 1.0  # after an action's timeout, the process exits by itself if the node has not killed it
+_WATCHDOG_S = 1.0  # the process exits this long after an action's timeout, if the node has not killed it by then
 
 
 class Failed(Exception):
@@ -256,7 +256,7 @@ class Task:
             self._unclaim(key)
 
     def _claim(self, key: str) -> bool:
-        """Start a `once` call, unless another one with this key is in progress."""
+        """Mark a `once` call with this key as in progress. Return False if one already is."""
         is_free = key not in self._calls
         self._calls.add(key)
         return is_free
@@ -270,7 +270,7 @@ class Task:
                 self._report("release", key)
 
     def _request(self, key: str, timeout: float | None) -> None:
-        """Ask for the grant, unless the request of an abandoned call is still open."""
+        """Ask the node for permission to run the action, unless an abandoned call's request is still unanswered."""
         with self._changes:
             self.check()
             if key not in self._answers and not self._ended:
@@ -278,7 +278,10 @@ class Task:
             self._answers.setdefault(key, None)
 
     def _take_answer(self, key: str) -> str:
-        """Return the state of the earlier grant, or "" if there was none."""
+        """Consume the node's answer.
+
+        Return the state in which an earlier attempt left the action, or "" if no attempt has started it.
+        """
         with self._changes:
             if (answer := self._answers.pop(key)) is None:
                 self.check()
@@ -321,7 +324,11 @@ class Task:
                 cancel()
 
     def _end(self) -> None:
-        """Refuse further grants. The outcome must wait for `_granted` to empty, because it releases them all."""
+        """Mark the task as ended, so that no new once-only action starts.
+
+        The caller must wait until `_granted` is empty before reporting the task's outcome, because that report
+        releases all grants.
+        """
         with self._changes:
             self._ended = True
 
@@ -392,7 +399,10 @@ def _explain_unknown(key: str, before: str) -> str:
 
 @contextmanager
 def _watchdog(timeout: float | None) -> Iterator[None]:
-    """Exit the process if the block outlasts `timeout`. This covers a node that hangs, or is too old to do it."""
+    """Exit the process if the block takes longer than `timeout`.
+
+    The node normally enforces the timeout. This is a fallback in case the node hangs or is too old to enforce it.
+    """
     if timeout is None:
         yield
         return
@@ -451,7 +461,10 @@ class _Changes:
 
 
 class _Node:
-    """The connection to the node. It takes over standard input and output, so that `print` cannot corrupt it."""
+    """The connection to the node, over standard input and output.
+
+    The agent's own standard output is redirected to standard error, so that `print` cannot corrupt the protocol.
+    """
 
     def __init__(self) -> None:
         sys.stdout.flush()
@@ -579,7 +592,10 @@ class Agent:
             node.send("result", task=task.id, value=get_result())
 
     async def _replace_executor(self) -> None:
-        """Wait for the threads of a cancelled `asyncio.to_thread`, which could write into the next task's files."""
+        """Replace asyncio's default thread pool, and wait for the old pool's threads to finish.
+
+        Cancelling `asyncio.to_thread` does not stop its thread, which could then write into the next task's files.
+        """
         import asyncio
         from concurrent.futures import ThreadPoolExecutor
 
@@ -644,7 +660,10 @@ def _leaves(error: BaseException) -> list[BaseException]:
 
 @contextmanager
 def _reporting_errors(node: _Node, task: Task) -> Iterator[None]:
-    """Report an exception as the task's error. Task groups and nurseries wrap exceptions in groups."""
+    """Catch exceptions from the block, and report them to the node as the task's error.
+
+    Exception groups, as raised by task groups and nurseries, are unwrapped first.
+    """
     try:
         yield
     except BaseException as error:

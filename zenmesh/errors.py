@@ -107,10 +107,10 @@ class WaitTimeout(ZenmeshError, TimeoutError):
 
 
 class MessagesMissed(ZenmeshError):
-    """A subscription has skipped messages that are no longer available. Iterate again to continue after them.
+    """A subscription has skipped messages that are no longer available. Iterate again to continue after the gap.
 
-    `swarm` is their publisher. `missed` is their number on all topics, or None if it is unknown. `cursor` resumes
-    after the gap.
+    `swarm` is the swarm that published them. `missed` is the number of skipped messages across all topics, or None if
+    it is unknown. Pass `cursor` to `subscribe` to resume after the gap.
     """
 
     _general_code = Code.MESSAGES_MISSED

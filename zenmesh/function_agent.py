@@ -1,8 +1,9 @@
-"""The program of a pool that was lent as `module:function`. It imports the function and runs it as an agent.
+"""The agent program for a pool that was lent as `module:function`. It imports the function and runs it as an agent.
 
     python -P -m zenmesh.function_agent module:function DIRECTORY...
 
-The directories are prepended to `sys.path`. The module's name is stored in config.toml files, so it must not change.
+The directories are prepended to `sys.path`. Do not rename this module: its name is stored in users' config.toml
+files.
 """
 
 from __future__ import annotations

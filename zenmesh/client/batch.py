@@ -27,7 +27,10 @@ GROUP = 100  # tasks per request
 
 
 class Batch:
-    """One run of a batch. Without a `key` it cannot be resumed, so leaving it early cancels the remaining tasks."""
+    """One run of a batch.
+
+    A batch without a `key` cannot be resumed, so its remaining tasks are cancelled if iteration stops early.
+    """
 
     def __init__(self, session: Session, common: Fields, key: str | None, deadline: Deadline) -> None:
         self._session = session
@@ -80,7 +83,7 @@ class Batch:
                     self._warn_once(f"waiting to submit the batch: {error}")
                     self._deadline.pause(error.retry_after_s)
             except UsageError as error:
-                # Older nodes lack it.
+                # Older nodes reject the `batch` field, so retry without it.
                 if error.error_code != Code.UNKNOWN_FIELD or not self._common.pop("batch", None):
                     raise
                 continue

@@ -375,13 +375,15 @@ class Client:
     def run_plan(
         self, file: StrPath | PlanFile, *, dry_run: bool = False, keep_base: bool | Callable[[str], bool] = False
     ) -> Plan:
-        """Submit the steps of a plan file and return the `Plan`. Running it again submits only missing or changed
-        steps.
+        """Submit the steps of a plan file and return the `Plan`.
 
-        With `dry_run`, nothing is submitted. With `keep_base`, steps start from the same files as in the previous
-        run, even if you have changed yours since. This is always the case while the plan is still running.
-        `keep_base` can also be a function: it is called for each repository that has a completed step, with a
-        description of your changes, and returns whether to keep the old files.
+        Running the same file again submits only the steps that are missing or have changed. With `dry_run`, nothing
+        is submitted.
+
+        With `keep_base`, steps start from the same files as in the previous run, even if you have edited your files
+        since then. A plan that is still running always keeps its files. `keep_base` can also be a function: it is
+        called for each repository that has a completed step, with a description of your changes, and returns whether
+        to keep the old files.
 
         Raises `UsageError`, with a line number for each error, if the file is invalid.
         """
@@ -452,7 +454,7 @@ class Client:
         env: str | Sequence[str] | None = None,
         **settings: object,
     ) -> dict[str, Any]:
-        """Lend agents of the given `type`, like `zenmesh lend`, and return the result of its `--json`.
+        """Lend agents of the given `type`, like `zenmesh lend`, and return the same result as `zenmesh lend --json`.
 
         `worker` is "module:function", a top-level function of a module, or a command as a list. A function receives a
         `zenmesh.agent.Task`, and runs in a separate process with this program's interpreter and `sys.path`. If the
@@ -461,7 +463,7 @@ class Client:
 
         - `count`: the number of agents that run concurrently.
         - `to`: the swarms that may borrow the agents. Defaults to all members.
-        - `closed`: whether to run them in the closed sandbox. Defaults to True, except in a `LocalFederation`.
+        - `closed`: whether to run the agents in the closed sandbox. Defaults to True, except in a `LocalFederation`.
         - `read`: additional paths that the sandbox exposes.
         - `env`: the names of the node's environment variables to pass to the agents.
         - `settings`: any other fields of a pool in config.toml, such as `cost` or `max_duration_s`.
@@ -652,7 +654,8 @@ class Client:
     ) -> None:
         """Cast this node's vote on a proposal, with an optional `reason`.
 
-        Raises `NoQuorum` if too few voters are reachable. With `keep`, the node stores the vote in that case instead.
+        If too few voters are reachable, this raises `NoQuorum`. With `keep`, the node stores the vote rather than
+        raising that error.
         """
         self.call("vote", without_none(proposal=proposal, choice=choice, reason=reason, keep=keep or None))
 
@@ -705,11 +708,10 @@ class Client:
         return Subscription(self._session, prefix, cursor, replay, timeout, on_gap)
 
     def follow_decisions(self, since: int = 0, timeout: float | None = None) -> Generator[results.FollowedDecision]:
-        """Yield each decision starting at height `since`, then wait for new ones. The order is the same on every
-        node.
+        """Yield each decision from height `since` onwards, waiting for new ones as they are made.
 
-        Raises `Rejected` if some of the requested decisions are no longer retained, and `WaitTimeout` after `timeout`
-        seconds.
+        The order is the same on every node. Raises `Rejected` if some of the requested decisions are no longer
+        retained, and `WaitTimeout` after `timeout` seconds.
         """
         fields = {"since": since}
         deadline = Deadline(timeout, "no further decision was made")

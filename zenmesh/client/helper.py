@@ -31,7 +31,8 @@ class Helper:
         check_not_importing()
         self._socket, theirs = socket.socketpair()
         with theirs:
-            # In its own session, Ctrl-C reaches only the caller, whose `finally` blocks can still use the nodes.
+            # The helper runs in its own session, so Ctrl-C reaches only the caller, whose `finally` blocks can still
+            # use the nodes.
             process = subprocess.Popen(
                 launch.command("frontends.cli.helper", str(os.getpid())),
                 stdin=theirs.fileno(),

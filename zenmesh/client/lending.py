@@ -57,7 +57,7 @@ def command_of(worker: Worker) -> Sequence[str]:
 
 
 def as_list(value: str | os.PathLike[str] | Sequence[str | os.PathLike[str]] | None) -> list[str] | None:
-    """Return a list option as the CLI passes it on, where [""] means an empty list."""
+    """Convert a list option to the form that the CLI uses, in which [""] stands for an empty list."""
     if value is None:
         return None
     return [os.fspath(one) for one in ([value] if isinstance(value, str | os.PathLike) else value)] or [""]

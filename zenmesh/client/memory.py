@@ -57,7 +57,8 @@ class Memory:
         if start is None or None not in (key, prefix):
             raise UsageError("watch requires either a key or a prefix")
         deadline = Deadline(timeout, f"the watch of {start!r} did not end")
-        known: dict[str, bytes] = {}  # digests of reprs: the caller may mutate a value, and 1 == True
+        # Compare digests of reprs, because the caller may mutate a value and because 1 == True.
+        known: dict[str, bytes] = {}
         for values, complete in self._changes(start, prefix is None, swarm, deadline, interval_s):
             if complete:
                 values = dict.fromkeys(known, _MISSING) | values
@@ -102,7 +103,10 @@ class Memory:
     def _changes(
         self, prefix: str, exact: bool, swarm: str | None, deadline: Deadline, interval_s: float
     ) -> Iterator[tuple[dict[str, Any], bool]]:
-        """Yield the values of the keys that may have changed, and whether those are all the matching keys."""
+        """Yield batches of possibly changed values by key.
+
+        Each batch comes with a flag that is True if it contains every matching key.
+        """
         fields = without_none(prefix=prefix, exact=exact, swarm=swarm)
         with suppress(UsageError):  # the operation is unavailable; polling raises any other error again
             for page in self._session.follow("memory/watch", fields, deadline, _has_changes):

@@ -81,7 +81,10 @@ class Subscription:
         self._closed = True
 
     def _pages(self) -> Iterator[dict[str, Any]]:
-        """Return the pages after the buffered items. Waiting for one changes nothing, so it can be abandoned."""
+        """Return an iterator over the pages that follow the buffered items.
+
+        Fetching a page does not modify the subscription, so the wait is safe to cancel.
+        """
         fields = {"prefix": self._prefix, "cursor": self._page_end}
         deadline = Deadline(self._timeout, "no message arrived")
         return self._session.follow("messages/read", fields, deadline, lambda page: bool(page["items"]))

@@ -29,7 +29,10 @@ Row = Mapping[str, Any]
 
 
 def warn_of_earlier_tasks(session: Session, sent: str) -> None:
-    """Warn about other tasks sent from the same directory as the tree `sent`, once per change to its exclusions."""
+    """Warn if unfinished tasks from the same directory as the tree `sent` contain files that are now excluded.
+
+    Warns once each time the ignore rules change.
+    """
     origin = origins.recall(bytes.fromhex(sent))
     with suppress(ZenmeshError):  # the new task is already submitted, so it must be returned to the caller
         if origin and origin.rules and _note_exclusions(session, place := Path(origin.directory), origin.rules):
@@ -41,7 +44,10 @@ def warn_of_earlier_tasks(session: Session, sent: str) -> None:
 
 
 def warn_of_open_steps(session: Session, plan: PlanInfo) -> None:
-    """Warn if a plan's unfinished steps contain newly excluded files. Steps in one repository share their files."""
+    """Warn if a plan's unfinished steps contain newly excluded files.
+
+    All steps in a repository are sent the same files, so only one step per repository is checked.
+    """
     tasks = {step["origin"]: step["task"] for step in plan["steps"] if step["origin"] and step["state"] not in ENDED}
     with suppress(ZenmeshError):
         rows = [session.call("task/show", {"task": task, "peek": True}) for task in tasks.values()]

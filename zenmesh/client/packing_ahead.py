@@ -60,7 +60,10 @@ class PackingAhead:
         from zenmesh.files.trees.node import AHEAD, NodeChunks
 
         def call(operation: str, body: bytes) -> bytes:
-            """Send one request without retries, so a stopped node causes no warning. Older nodes reject it."""
+            """Send one request without retries, so that a stopped node causes no reconnection warning.
+
+            Older nodes reject requests to pack ahead.
+            """
             pause()
             return bytes_of(*self._session.transport.request("POST", f"/v1/{AHEAD.get(operation, operation)}", body))
 

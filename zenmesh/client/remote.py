@@ -63,7 +63,10 @@ class RemoteTransport:
             raise self._explained(error) from error
 
     def _explained(self, error: httpx.TransportError) -> ZenmeshError:
-        """Distinguish wrong credentials from an unreachable server: only the second is worth a retry."""
+        """Convert a transport error to a zenmesh error.
+
+        Wrong credentials become Rejected. An unreachable server becomes NotRunning, which callers retry.
+        """
         from cryptography import x509
 
         cause: BaseException | None = error

@@ -107,7 +107,10 @@ class Session:
             deadline.pause(0 if is_new(page) else max(0.0, again - time.monotonic()))
 
     def has(self, feature: str) -> bool:
-        """Return True if the node supports a feature. A missing feature is rechecked, in case of an upgrade."""
+        """Return True if the node supports a feature.
+
+        If the cached list lacks it, query the node again, since it may have been upgraded.
+        """
         if feature not in self.features:
             self.features = self.retry("status").get("features", ())
         return feature in self.features
@@ -205,7 +208,10 @@ def bytes_of(status: int, body: bytes) -> bytes:
 
 
 def _loads(body: bytes) -> Any:
-    """Parse JSON, keeping integers that are too long for Python as text. Older nodes stored any lender's number."""
+    """Parse JSON, returning integers that exceed Python's digit limit as strings.
+
+    Older nodes stored results from lenders without limiting the length of integers.
+    """
     try:
         return json.loads(body)
     except ValueError:

@@ -93,7 +93,10 @@ def _despite_block(session: Session, options: TaskOptions) -> Sequence[str] | No
 
 
 def _chat_fields(session: Session, options: TaskOptions, last: TaskInfo | None, files: str) -> dict[str, object]:
-    """Return the request fields specific to chat turns. Older nodes support none of them and check every turn."""
+    """Return the request fields specific to chat turns.
+
+    Older nodes do not support these fields, and run the check after every turn.
+    """
     if not (options.get("checks") and session.has("chats")):
         return {}
     fields = without_none(checks=options.get("checks"), start_in=options.get("start_in"))
@@ -305,7 +308,11 @@ def _repository_fields(
 
 
 def apply_id_of(turn: TaskInfo) -> str:
-    """Return the ID under which `apply` records a turn. Turns with the same files share it, and the last one wins."""
+    """Return the ID under which `apply` records a turn.
+
+    Consecutive turns that started from the same uploaded files share one ID, because the latest of them includes the
+    changes of the earlier ones.
+    """
     return turn.get("first_turn") or turn["id"]
 
 

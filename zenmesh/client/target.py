@@ -67,9 +67,10 @@ def _existing_task_socket(path: Path) -> Path:
 
 
 def _control_socket(home: Path) -> Path:
-    """Return the control socket's path.
+    """Return the path of the node's control socket.
 
-    If the home's path is too long for a socket, it is read from `control.path`.
+    If the home's path is too long for a socket address, the socket is elsewhere, and its path is read from
+    `control.path`.
     """
     direct = home / "control.sock"
     if len(os.fsencode(direct)) <= MAX_ADDRESS:

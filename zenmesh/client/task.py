@@ -47,7 +47,7 @@ class Event(NamedTuple):
     text: str
 
     def __str__(self) -> str:
-        """Return the line with control characters replaced, since it comes from another swarm."""
+        """Return the line with control characters replaced, because output from another swarm is untrusted."""
         return printable(self.text if self.kind in ("text", "stdout", "stderr") else f"[{self.kind}] {self.text}")
 
 
@@ -124,14 +124,14 @@ class Task:
         on_change: Callable[[TaskInfo], None] | None = None,
         attached: bool = False,
     ) -> Generator[TaskEvent]:
-        """Yield structured events until the task finishes: output lines, tool calls, diffs, to-do lists, waits and
-        cost.
+        """Yield structured events until the task finishes.
 
-        With `follow=False`, yield only the events recorded so far. Older nodes provide only output lines. `timeout`,
-        `after` and `on_change` are the same as for `events`.
+        Events describe output lines, tool calls, diffs, to-do lists, waits and cost. Older nodes provide only output
+        lines. With `follow=False`, yield only the events recorded so far. `timeout`, `after` and `on_change` are the
+        same as for `events`.
 
-        With `attached=True`, the agent may ask questions and wait for you to call `answer`. This lasts until 30
-        seconds after you close the generator.
+        With `attached=True`, the agent may ask questions and wait for you to call `answer`. The task remains attached
+        until 30 seconds after you close the generator.
         """
         with self._attached() if attached and "question" in self.info else nullcontext():
             yield from self._typed_events(self._deadline(timeout), after, follow, on_change)
@@ -237,10 +237,10 @@ class Task:
         return turn
 
     def _check_next_turn(self) -> None:
-        """Raise Rejected if a message would start a new turn with files that the user has excluded since sending
-        them.
+        """Raise Rejected if a message would start a new turn that resends files which the user has since excluded.
 
-        A running turn already has those files and must still accept corrections, so it only causes a warning.
+        If the last turn is still running, only warn: its lender already has the files, and the user must still be
+        able to steer it.
         """
         from zenmesh.files import DirectoryError
         from zenmesh.files.borrower.withdrawn import newly_excluded_files
@@ -514,8 +514,9 @@ class Task:
         return branch
 
     def _secrets(self, place: Path) -> Secrets:
-        """Collect the secrets to mask in commit messages and pull requests, from untracked files and the
-        transcript.
+        """Collect the secrets to mask in commit messages and pull requests.
+
+        The secrets are taken from the untracked files in `place` and from the conversation's transcript.
         """
         from zenmesh.handover.masking import Secrets
 
@@ -527,9 +528,9 @@ class Task:
         return secrets
 
     def _request(self) -> str:
-        """Return the start of the prompt that produced these files.
+        """Return the start of the prompt that produced this task's files.
 
-        For a rewind, that is an earlier turn's prompt.
+        If this task is a rewind, use the prompt of the turn that it rewound to.
         """
         info = self.info
         while is_rewind(info) and (earlier := info.get("continues")):
@@ -543,7 +544,10 @@ class Task:
         return check.get("tree") or "" if check and check["status"] == "passed" else None
 
     def _warn_of_outcome(self) -> None:
-        """Warn if the work is unfinished or has not passed its check. Called whenever it is shown or applied."""
+        """Warn if the task is unfinished or has not passed its check.
+
+        Called whenever its changes are shown or applied.
+        """
         self._warn_of_check()
         if (state := self.info["state"]) != "DONE":
             how = UNFINISHED.get(state, "is still in progress")
@@ -645,8 +649,9 @@ class Task:
 
 
 def _follow_excludes(turn: Mapping[str, Any]) -> None:
-    """Add the current excludes from the user's settings file to a turn's rules, if its conversation uses that
-    file.
+    """Add the exclude patterns in the user's settings file to a turn's stored rules.
+
+    Does nothing if the turn's conversation ignores the settings file.
     """
     from zenmesh.conversation import notes, settings
     from zenmesh.files.borrower import origins
@@ -668,7 +673,10 @@ def optional_path(directory: StrPath | None) -> Path | None:
 
 
 def _value_of(output: bytes) -> Any:
-    """Parse a large output as JSON if possible, else as text. The lender does the same with a small output."""
+    """Parse a large output as JSON if possible, and otherwise as text.
+
+    This matches how the lender parses small outputs.
+    """
     with suppress(ValueError, RecursionError, UsageError):
         value = json.loads(output.decode())
         encode(value)

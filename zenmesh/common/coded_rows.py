@@ -30,7 +30,11 @@ def warnings_in(row: Mapping[str, Any], task: str = "") -> list[Coded]:
 
 
 def field_code(row: Mapping[str, Any], field: str, place: str = "") -> str:
-    """Return the code for a message field of a row, or "". `place` selects a different section of `SENTENCES`."""
+    """Return the code of the message in `row[field]`, or "" if it has none.
+
+    Older nodes send no codes, so their messages are looked up in the section of `SENTENCES` named by `place`, which
+    defaults to `field`.
+    """
     if f"{field}_code" in row:
         return row[f"{field}_code"] or ""
     return recognise(place or field, row.get(field) or "")

@@ -1,4 +1,7 @@
-"""The opening phrases of drafting prompts. They reveal nothing about the work, so lenders record them permanently."""
+"""The opening phrases of the prompts that request a commit message or a pull request draft.
+
+These phrases reveal nothing about the user's work, so lenders can keep them in their records permanently.
+"""
 
 from __future__ import annotations
 

@@ -91,7 +91,7 @@ class Entry(msgspec.Struct, frozen=True, array_like=True, gc=False):
         return self.kind is Kind.DELETED or (self.kind is Kind.LINK and not self.content)
 
     def chunks(self) -> Iterator[tuple[bytes, int, int]]:
-        """Yield the hash of each chunk, with the offset and length of the file's part in it."""
+        """For each of the file's chunks, yield its hash and the offset and length of the file's data within it."""
         left, offset = self.size, self.offset
         for at in range(0, len(self.content), HASH_SIZE):
             length = min(left, CHUNK - offset)
@@ -114,10 +114,10 @@ class Listing(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Checkout(msgspec.Struct, frozen=True, array_like=True):
-    """The position of a directory in its git repository."""
+    """The location of a directory within its git repository."""
 
     prefix: bytes = b""  # path from the repository root: empty, or ending in a slash
-    ignores: tuple[bytes, ...] = ()  # external ignore rules, one per level from the repository root to here
+    ignores: tuple[bytes, ...] = ()  # external ignore rules, one per level from the repository root to this directory
     submodules: tuple[bytes, ...] = ()  # subdirectories in which `ignores` do not apply
     submodule_ignores: tuple[bytes, ...] = ()  # the external ignore rules of each submodule
 
@@ -290,7 +290,10 @@ def shown(path: bytes) -> str:
 
 
 def ends_shared_chunk(path: bytes, size: int) -> bool:
-    """Return True if a shared chunk ends after this file. That is more likely for a larger file."""
+    """Return True if a shared chunk ends after this file.
+
+    The decision is based on a hash of the path, with a probability proportional to the file's size.
+    """
     return _draw(path) * _SHARED_ENDS < size << 32
 
 

@@ -73,7 +73,10 @@ def look() -> bool:
 
 
 def glance() -> None:
-    """Call `look` only if a directory has changed. git, pip and uv create new files, so any upgrade changes one."""
+    """Call `look` only if a package directory has been modified, which is cheaper to check.
+
+    git, pip and uv replace files by creating new ones, so every upgrade modifies a directory.
+    """
     if _watch is not None:
         _watch.glance()
 

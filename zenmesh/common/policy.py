@@ -27,13 +27,19 @@ def withdrawn_text(lender: str, type_: str) -> str:
 
 
 def access_text(pools: Sequence[tuple[str, str]], me: str) -> str:
-    """Suggest whom to ask for access. `pools` lists the lender and type of each pool that others may use."""
+    """Suggest which lenders to ask for access.
+
+    `pools` lists the (lender, type) of each pool that is lent only to other members.
+    """
     asks = (f"{lender} to run `zenmesh lend {type_} --add {me}`" for lender, type_ in pools[:_NAMED])
     return f"ask {', or '.join(asks)}"
 
 
 def payer_text(type_: str, lenders: Sequence[str] = ()) -> str:
-    """Explain whose API key is billed to a member with its own coding agent. `lenders` offer the same type."""
+    """Explain whose API key is billed when a member also runs its own coding agent.
+
+    `lenders` are the other swarms that offer the same type.
+    """
     lender = lenders[0] if lenders else "TEAMMATE"
     return (
         f"your own {type_} agent runs your turns whenever it is free, and those are billed to your API key. With"

@@ -130,9 +130,9 @@ class Derived(Enum):
 class Gets(Enum):
     """How a derived task inherits a setting from its parent."""
 
-    SAME = "same"  # unless it specifies its own
-    WITHIN = "within"  # capped at the parent's remainder, whatever it specifies
-    SHARE = "share"  # an equal share
+    SAME = "same"  # inherited, unless the derived task specifies its own value
+    WITHIN = "within"  # capped at what remains of the parent's limit, even if the derived task specifies more
+    SHARE = "share"  # divided equally among the derived tasks
 
 
 Decisions = Mapping[Derived, Gets | str]  # a string explains why the setting is not inherited

@@ -55,7 +55,7 @@ _SETTINGS_OPTION = re.compile(
     r"--?([\w-]*(conf(ig)?|configuration|rc|settings|rules?(et)?|baseline|ignore-path|suppressions?)(-?(file|path))?)"
     r"|--(project|ini|options|(make|just|task|nox)file|manifest-path)"
 )
-_SHORT_OPTION = re.compile(r"-[cfp]|--file")  # these count only if their value looks like a config file
+_SHORT_OPTION = re.compile(r"-[cfp]|--file")  # these options name a config file only if their value looks like one
 _SETTINGS_FILE = re.compile(r".*(\.(toml|ini|cfg|conf|jsonc?|ya?ml|xml|neon|mk)|rc|conf(ig)?\.\w+|[Mm]akefile.*)")
 _STARTER = re.compile(  # an interpreter or wrapper that precedes the program
     r"(ba|da|z)?sh|source|\.|python[\d.]*|node|tsx|ts-node|deno|bun|ruby|perl|php|lua|Rscript|pwsh"

@@ -97,7 +97,10 @@ def _zone(name: str) -> tzinfo | None:
 
 
 def time_text(wall_ms: float, now_s: float | None = None) -> str:
-    """Format a local time like "15:00 CET", adding the date unless it is today, and seconds if it is close to now."""
+    """Format a timestamp as a local time, such as "15:00 CET".
+
+    The date is included unless it is today. Seconds are included if the time is within two minutes of now.
+    """
     now_s = time.time() if now_s is None else now_s
     near = abs(wall_ms / 1000 - now_s) < 120
     at = time.localtime(round(wall_ms / 1000) if near else 60 * round(wall_ms / 60_000))

@@ -27,7 +27,10 @@ def pause(seconds: float = 0) -> None:
 
 
 def resolve(value: Any) -> Any:
-    """Return the result of a user's callback. `AsyncClient` awaits an awaitable, and `Client` raises TypeError."""
+    """Return the result of a user's callback, awaiting it first if necessary.
+
+    Only `AsyncClient` can await. With the synchronous `Client`, an awaitable raises TypeError.
+    """
     while isinstance(value, Awaitable):
         if (run := run_in_loop.get(None)) is None:
             getattr(value, "close", lambda: None)()
@@ -37,7 +40,11 @@ def resolve(value: Any) -> Any:
 
 
 class Deadline:
-    """The deadline for a caller's `timeout`. `what` starts the error message, which ends with, say, "within 5 s"."""
+    """The deadline for a caller's `timeout`.
+
+    `what` is the start of the timeout message. For example, "no message arrived" becomes "no message arrived within 5
+    s".
+    """
 
     def __init__(self, timeout: float | None = None, what: str = "") -> None:
         self._timeout = math.inf if timeout is None else timeout

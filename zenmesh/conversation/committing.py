@@ -24,7 +24,11 @@ _FOR_THE_AGENT = "My git hooks rejected the commit. Fix the cause without changi
 
 
 class Committing:
-    """Commits `work`. Afterwards, `prompt` is the message that the user chose to send to the agent, if any."""
+    """One run of `/commit` for the task `work`.
+
+    If a hook rejects the commit and the user chooses to send its output to the agent, `prompt` is set to that
+    message.
+    """
 
     def __init__(self, user: User, conversation: Conversation, work: Task) -> None:
         self._user, self._conversation, self._work = user, conversation, work
@@ -32,7 +36,10 @@ class Committing:
         self.prompt = ""
 
     async def run(self, message: str = "", hooks: bool | None = None) -> bool:
-        """Return False if the work remains uncommitted because the user declined or git failed."""
+        """Apply and commit the work.
+
+        Return False if it remains uncommitted because the user declined or git failed.
+        """
         user = self._user
         commits, known = await waiting(user, "Writing your files", self._prepare)
         if hooks is not None:
@@ -71,7 +78,10 @@ class Committing:
         return await self._user.choose(question, ["Yes, the next push replaces them"], careful=True) == 0
 
     async def _message(self, planned: Planned) -> str | None:
-        """Show the commit messages. Return the one for the uncommitted changes, or None if the user declines."""
+        """Show the agent's commit messages, and ask the user to approve a message for any uncommitted changes.
+
+        Return that message, or None if the user declines.
+        """
         user = self._user
         if planned.messages:
             user.tell(f"The agent has made {counted(len(planned.messages), 'commit')}:")

@@ -1,6 +1,4 @@
-"""A multi-turn conversation with a coding agent about one directory: send turns, follow them and apply their
-changes.
-"""
+"""Multi-turn conversations with a coding agent: send turns, follow them and apply their changes."""
 
 from __future__ import annotations
 
@@ -33,13 +31,19 @@ _OF_A_TURN = ("max_usd", "max_tokens")
 
 
 def limits_after(last: TaskInfo) -> dict[str, Any]:
-    """Return the limits for a chat's next turn. A turn from another client can only lower a limit."""
+    """Return the limits for a chat's next turn.
+
+    If another client sent the last turn, its limits are used only where they are lower than the chat's own.
+    """
     limits: dict[str, Any] = dict(last.get("limits", {}))
     return limits | {name: min(own, limits.get(name, own)) for name, own in notes.recall(last).limits.items()}
 
 
 def has_own_check(turn: TaskInfo) -> bool:
-    """Return False if the turn changed no files, in which case its check result is not new."""
+    """Return True if the check ran for this turn.
+
+    A turn that changed no files only repeats an earlier check result.
+    """
     from zenmesh.files.git.returned import tree_id
 
     check, unchanged = turn.get("check"), tree_id(bytes.fromhex(turn.get("sent_files") or ""), {})
@@ -191,9 +195,7 @@ class Conversation:
         return sum(self._client.task(id_).cancel() for id_ in reversed(waiting)) > 0
 
     def switch(self) -> Switch | None:
-        """Detect a branch switch: return the last turn's git branch and the current one, or None if they are the
-        same.
-        """
+        """Return the last turn's git branch and the current one if you have switched branches, otherwise None."""
         from zenmesh.files.borrower.switching import switch_since
 
         with suppress(ZenmeshError, OSError):  # the next turn will report any problem with the directory
@@ -255,15 +257,14 @@ class Conversation:
         return self._undo(place, applies[0], conflicts)
 
     def commit(self, message: str = "", *, hooks: bool = False, rewrite: bool = False) -> Branch:
-        """Apply the agent's new changes and commit all of its work to the current branch. Return the updated
-        `Branch`.
+        """Apply the agent's new changes, commit all of its work to the current branch, and return the `Branch`.
 
         Your own changes remain uncommitted. The agent's commits keep their messages, and `message` is used for any
         changes that it left uncommitted. The commits are created by your local git, which signs them if it can. Your
         git hooks run only with `hooks=True`, because they may execute code that the agent wrote.
 
-        A merge or rebase by the agent is preserved as such, and a merge that you have in progress is concluded.
-        Rebasing commits that were already pushed requires `rewrite=True`.
+        If the agent merged or rebased, your branch gets the same merge or rebase. If you have a merge in progress, it
+        is concluded. Rebasing commits that were already pushed requires `rewrite=True`.
 
         Raises `UsageError` if a turn is running or the agent has saved no changes, and the same errors as `apply`.
         """
@@ -394,7 +395,10 @@ class Conversation:
         self.task = self._client.task(row["id"])
 
     def _begin_again(self, *, dismiss: bool = True) -> None:
-        """Discard all turns. The node carries their settings over, except for those that select the files."""
+        """Discard all turns, so that the next `send` starts a new conversation with the same settings.
+
+        The node carries most settings over. The ones that select which files to send are copied into `options`.
+        """
         from zenmesh.files import has_history
         from zenmesh.files.borrower import origins
 
@@ -426,14 +430,18 @@ class Conversation:
             return place_of(checkout, optional_path(self._directory), origins.recall(root))
 
     def _applies(self, turns: Sequence[Turn]) -> tuple[Path, list[Applied]]:
-        """Return the directory and these turns' applies that can still be undone there, newest first."""
+        """Find the applied changes from the given turns that can still be undone.
+
+        Return the local directory and the journal entries, newest first.
+        """
         from zenmesh.files.borrower import journal
         from zenmesh.files.trees.errors import as_directory_error
 
         works = [apply_id_of(turn) for turn in turns]
         sent = next(filter(None, (turn.get("sent_files") for turn in reversed(turns))), None)
         with as_directory_error("the journal"):
-            for place in [self._place(sent)] if sent else journal.places():  # a journal outlasts the node's files
+            # A journal can still exist after the node has deleted the turn's files.
+            for place in [self._place(sent)] if sent else journal.places():
                 if applies := journal.applies_of(place, works):
                     return place, applies
         return Path(), []
@@ -446,13 +454,17 @@ class Conversation:
         return changes
 
     def _tell_committed(self, place: Path, applied: Applied, undone: Sequence[Change]) -> None:
-        """Warn about restored files that the user has committed since their turn was sent."""
+        """Warn if an undo changed files that the user has committed since the turn was sent.
+
+        Only the working tree is restored, so those commits still contain the changes.
+        """
         from zenmesh.files.borrower.git_sending import committed_between
         from zenmesh.files.git import git
         from zenmesh.files.git.commits import GitData
         from zenmesh.files.trees.errors import as_directory_error, some
 
-        with suppress(ZenmeshError), as_directory_error():  # a journal outlasts the node's files
+        # A journal can still exist after the node has deleted the turn's files.
+        with suppress(ZenmeshError), as_directory_error():
             if record := GitData(applied.sent, self._client._session.chunks()).sent():
                 committed = committed_between(place, record.head, git.commit_of(place, "HEAD"))
                 if names := some([printable(one.path) for one in undone if os.fsencode(one.path) in committed]):
@@ -460,9 +472,9 @@ class Conversation:
                     self._client._session.warn(Coded(Code.OTHER_FILES, text))
 
     def _tell_taken_away(self, work: Task) -> None:
-        """Warn about applied changes from earlier turns that a git operation has removed.
+        """Warn if a git operation has removed changes that were applied from earlier turns.
 
-        The last patch omits them.
+        The latest turn's patch does not contain those changes, so applying it does not restore them.
         """
         from zenmesh.common.manifest import shown
         from zenmesh.files.borrower.pending import reverted_applies

@@ -88,8 +88,9 @@ class Drafts:
         return self._draft(_PULL_REQUEST, old, new, template).lstrip("# ")
 
     def _draft(self, job: str, old: str, new: str, template: str = "") -> str:
-        """Draft once per change and cache the text, so that retrying after a failure is free and gives the same
-        text.
+        """Return a draft for the change from `old` to `new`.
+
+        Drafts are cached, so retrying a failed commit or push costs nothing and uses the same text.
         """
         name = sha256(f"{job} {old} {new} {template}".encode()).hexdigest()[:32]
         note, session = origins.state_directory() / "drafts" / name, self._task._session

@@ -1,7 +1,8 @@
-"""`/pr` shows the status of a pull request, and `/pr fix` asks the agent to fix it. Nothing polls the forge.
+"""`/pr` shows the status of a pull request, and `/pr fix` asks the agent to fix it.
 
-A fix always starts from the pull request: its branch is checked out at the forge's head, and the turn goes to the
-pull request's own conversation or to a new one.
+The forge is queried only when the user runs one of these commands. A fix always starts by checking out the pull
+request's head commit from the forge. The turn is then sent in the conversation that belongs to the pull request, or
+in a new one.
 """
 
 from __future__ import annotations
@@ -58,9 +59,10 @@ class Row(NamedTuple):
 def read_feedback(
     conversation: Conversation, *, is_named: bool = False, again: bool = False, prompts: bool = False
 ) -> Feedback:
-    """Read the pull request of the current branch, or else of the conversation. Raises ZenmeshError.
+    """Fetch the status of the current branch's pull request, falling back to the conversation's pull request.
 
-    If the user chose the conversation explicitly (`is_named`), its pull request comes first.
+    If the user chose the conversation explicitly (`is_named`), the conversation's pull request is preferred. Raises
+    ZenmeshError.
     """
     if work := conversation.last_work():
         top = git.top_of(conversation._place(work._roots()[0].hex()))
@@ -96,8 +98,9 @@ def steps_of(fix: Fix) -> list[str]:
 def prepare(conversation: Conversation, fix: Fix, tell: Callable[[str], None]) -> FixMessage:
     """Check out the pull request, and return the message to send in `conversation`. Raises ZenmeshError.
 
-    A turn also receives the unapplied changes of earlier turns. So the conversation continues only if it belongs to
-    the pull request and has no such changes. Otherwise the object starts a new one with the same settings.
+    A turn also receives the unapplied changes of earlier turns, which must not end up in the fix. The conversation is
+    therefore continued only if it belongs to the pull request and has no unapplied changes. In all other cases,
+    `conversation` is reset to start a new conversation with the same settings.
     """
     status, to = fix.status, fix.status.to
     status.checkout.check(fix.merges)
@@ -171,7 +174,7 @@ def rows_of(feedback: Feedback) -> Iterator[Row]:
 
 
 def nothing_to_send(status: PullRequestStatus) -> str:
-    """Return the message for an empty fix. It must not suggest that the checks have passed unless they have."""
+    """Return the message to show when there is nothing to fix. It says so if some checks have not passed yet."""
     states = {check.state for check in status.checks}.difference(HARMLESS, FAILED)
     return "There is nothing to send" + ", but not all checks have passed" * bool(states)
 
@@ -213,7 +216,7 @@ async def request_fix(user: User, conversation: Conversation, again: bool) -> Fi
         await waiting(user, "Querying the forge", lambda: check_push(status.to))
     except OperationFailed as error:
         warnings.append(f"The fix would stay local, because {error}")
-    is_known = not status.checkout.moves  # otherwise it depends on the files after the checkout
+    is_known = not status.checkout.moves  # if the checkout changes files, the reason is known only afterwards
     if is_known and (why := await waiting(user, "Comparing", lambda: _why_not_continued(conversation, status))):
         warnings.append(f"The fix starts a new conversation, because {why}")
     if rest := postponed(feedback, fix):
@@ -231,7 +234,7 @@ async def request_fix(user: User, conversation: Conversation, again: bool) -> Fi
 
 
 async def _select(user: User, feedback: Feedback) -> Fix:
-    """Ask about the comments that are not sent by default."""
+    """Ask the user whether to include the comments that are not sent by default, and return the resulting fix."""
     if feedback.status.conflicts:
         return feedback.select()
     outsiders = []

@@ -76,10 +76,10 @@ def _is_drop(paste: str, here: Path) -> bool:
 def missing_files(
     conversation: Conversation, directory: Path, text: str, pastes: Sequence[str] = ()
 ) -> dict[Path, bool]:
-    """Map each file in a prompt that the agent would not receive to whether attaching it requires confirmation.
+    """Find the files that a prompt mentions but that the agent would not receive.
 
-    An image path that appears among other text in one of `pastes`, such as a log, does not count as chosen by the
-    user.
+    Each file maps to True if the user must confirm before it is attached. A screenshot that the user dropped in needs
+    no confirmation, unless its path was part of a longer text in `pastes`, such as a log.
     """
     if not (named := dict(named_files(text, directory / conversation.start_in))):
         return {}
@@ -132,7 +132,10 @@ async def offer_instructions(user: User, conversation: Conversation, directory: 
 
 
 def include_instructions(conversation: Conversation, directory: Path) -> list[str]:
-    """Include the git-ignored instruction files that the user has allowed. Return those not yet decided."""
+    """Add the git-ignored instruction files that the user has allowed to the conversation's `include` option.
+
+    Return the files that the user has not been asked about yet.
+    """
     start, undecided = Path(conversation.start_in), []
     names = [str(folder / name) for folder in (start, *start.parents) for name in _INSTRUCTIONS]
     if not (found := [os.fsencode(name) for name in names if os.path.isfile(directory / name)]):

@@ -25,7 +25,8 @@ class ConversationOptions:
     attach: list[Path] = field(default_factory=list)
     only_words: bool = False  # True if agents of `type` work on their lender's project and accept no files
     settings: UserSettings | None = None
-    first: TaskOptions = field(default_factory=TaskOptions)  # first conversation only, not after /new
+    # Options for the first conversation only, not for those started with /new.
+    first: TaskOptions = field(default_factory=TaskOptions)
     start_in: str = ""  # the user's working directory, relative to `directory`
 
     def __post_init__(self) -> None:
@@ -35,7 +36,10 @@ class ConversationOptions:
 
     @property
     def resuming(self) -> TaskOptions:
-        """The options for resuming a conversation. Defaults never override its agent, lender or limits."""
+        """The options for resuming a conversation.
+
+        The user's defaults never override the agent, lender or limits that the conversation already has.
+        """
         return with_defaults(self.settings, [], self._given, Derived.CHAT)[1]
 
     def new(self, client: Client, type_: str, offers: Sequence[Offer] = ()) -> Conversation:

@@ -22,7 +22,10 @@ from zenmesh.files.trees.errors import Report, as_directory_error
 
 
 class Preview(NamedTuple):
-    """What an apply would do now. Conflicts are shown with git-style markers."""
+    """The result that applying the changes would have on the current files.
+
+    Conflicts are shown with git-style markers.
+    """
 
     writes: dict[bytes, tuple[Blob | None, Blob | None]]  # each file before and after
     changes: list[Change]
@@ -32,7 +35,10 @@ class Preview(NamedTuple):
 
 @contextmanager
 def previewed(work: Task, directory: Path, paths: Sequence[str] = ()) -> Iterator[Preview]:
-    """Preview all changes, or only `paths`. The files are readable within the block. Raises ZenmeshError."""
+    """Yield a preview of all changes, or only of `paths`.
+
+    Its file contents can be read only inside the `with` block. Raises ZenmeshError.
+    """
     (sent, result), store, tell = work._roots(), work._session.chunks(), work._warn_once
     with Report(tell) as report, as_directory_error():
         conversation = Conversation(sent, store, directory)

@@ -36,10 +36,10 @@ _UNSET: dict[str, object] = {
 
 
 class Project:
-    """Computes the project's request `fields` for a first task, or for one that follows `parent`. Raises UsageError.
+    """Computes the request `fields` that come from the project file, for a first task or a turn after `parent`.
 
-    In a chat, a command that the user specified keeps overriding the project file in later turns. Outside a chat, a
-    turn rereads the file only if it specifies its repository.
+    In a chat, a setup or check command that the user specified keeps overriding the project file in later turns.
+    Outside a chat, a later turn rereads the file only if the repository is specified again. Raises UsageError.
     """
 
     def __init__(
@@ -78,7 +78,7 @@ class Project:
         self.fields, note.project = with_image(session, fields, directory, agents, parent), today
 
     def remember(self, task: Mapping[str, Any]) -> None:
-        """Store the choices for the turns that follow the submitted `task`."""
+        """Store the project settings and the user's overrides, so that the turns after `task` can inherit them."""
         note = self._note
         if self._named:
             note.named = sorted({*(note.named or ()), *self._named})

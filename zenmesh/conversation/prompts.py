@@ -29,7 +29,10 @@ def typed_in(session: Session, conversation: str) -> set[str]:
 
 
 def forget(typed: Collection[str]) -> list[str]:
-    """Remove the prompts from `typed_in` from all history files. Return a warning for each file that keeps some."""
+    """Remove the given prompts, as returned by `typed_in`, from all history files.
+
+    Return a warning for each file that could not be updated.
+    """
     warnings = []
     for file in sorted(_folder().glob("*")) if typed else ():
         with suppress(OSError):  # the file was just deleted

@@ -12,7 +12,11 @@ from zenmesh.files.borrower import origins
 
 
 async def publish(user: User, conversation: Conversation, options: PullRequestOptions, title: str = "") -> str:
-    """Open or update the pull request. If a hook rejected the preceding commit, return a prompt for the agent."""
+    """Open or update the pull request, offering to commit the agent's work first.
+
+    Returns a prompt if a hook rejected that commit and the user chose to send the hook's output to the agent, and
+    otherwise an empty string.
+    """
     work = await waiting(user, "Comparing", conversation._finished_work)
     committing = Committing(user, conversation, work)
     if await waiting(user, "Comparing", lambda: is_uncommitted(conversation, work)):

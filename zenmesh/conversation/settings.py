@@ -23,7 +23,10 @@ RESTRICTIONS = ("to", "exclude", *CAPS)
 
 
 def user_settings(warn: Callable[[str], None] = lambda _: None, *, ignored: bool = False) -> UserSettings | None:
-    """Read the settings file, except inside an agent, whose HOME may be the lender's. Raises UsageError."""
+    """Read the user's settings file. Raises UsageError.
+
+    Returns None inside an agent, because HOME may then be the lender's home directory.
+    """
     if ignored or os.environ.get("ZENMESH_SOCKET"):
         return None
     from zenmesh.common.directories import settings_file
@@ -125,6 +128,9 @@ def restricted_request(session: Session, fields: Mapping[str, Any]) -> dict[str,
 
 
 def has_coding_agent(agents: Mapping[str, Any], types: Sequence[str]) -> bool:
-    """Return True if any of `types` is a general coding agent. Project agents are tied to one lender anyway."""
+    """Return True if any of `types` is a coding agent that works on the borrower's files.
+
+    Agents that work on a lender's project are not counted, since they are already tied to one lender.
+    """
     rows = (*agents["offers"], *agents["agents"])
     return any(row["type"] in types and row.get("coding_agent") and not row.get("works_on") for row in rows)

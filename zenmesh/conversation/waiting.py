@@ -59,7 +59,10 @@ def _items(client: Client, row: ConversationInfo) -> Iterator[Waiting]:
 
 
 def _is_left(client: Client, work: TaskInfo) -> bool:
-    """Return True if the changes were never applied or saved to a branch. Only the sending machine can tell."""
+    """Return True if a turn's changes were never applied or saved to a branch.
+
+    Only the machine that sent the turn records this, so other machines return False.
+    """
     from zenmesh.files.borrower import origins
 
     if not ((sent := work.get("sent_files")) and (result := work["files"])):

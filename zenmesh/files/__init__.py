@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING
 from zenmesh.files.borrower.preview import Preview, preview
 from zenmesh.files.trees.errors import Conflict, DirectoryError, Tell
 
-Skip = Tell  # its name in `pack`
+Skip = Tell  # the name that `pack` uses for this callback type
 # Register the module's old name now. Importing it later would shadow the function `preview` in this package.
 sys.modules[f"{__name__}.preview"] = sys.modules[preview.__module__]
 

@@ -1,7 +1,8 @@
 """Distinguish the user's real messages from those that a lender's history merely attributes to the user.
 
 An agent treats user messages as permission to act. An exported message therefore keeps the user role only if it can
-be verified locally: the node stores the prompts, and a per-conversation file stores the hashes of imported messages.
+be verified locally. It must match either a prompt that the node has stored, or the recorded hash of a message that
+was imported into the conversation.
 """
 
 from __future__ import annotations
@@ -27,9 +28,9 @@ def remember(conversation: str, messages: Iterable[tuple[str, str]]) -> None:
 
 
 def forget(conversation: str) -> list[str]:
-    """Delete a conversation's hashes, which could be used to confirm a guessed prompt.
+    """Delete a conversation's message hashes, since they could be used to confirm a guessed prompt.
 
-    Return a warning on failure.
+    Return a list of warnings, which is empty on success.
     """
     try:
         _note(conversation).unlink(missing_ok=True)

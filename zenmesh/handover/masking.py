@@ -99,8 +99,9 @@ class Secrets:
                 self._add_file(directory / os.fsdecode(path))
 
     def add_seen(self, line: str) -> None:
-        """Add the values that look like secrets in a transcript line, since their file may be deleted or
-        elsewhere.
+        """Add the values that look like secrets in a line of a transcript.
+
+        This catches secrets from files that have since been deleted, or that are outside the repository.
         """
         data = line.encode(errors="replace")
         small = data.translate(_SMALL_LETTERS).decode("latin-1")  # IGNORECASE is slow
@@ -190,9 +191,9 @@ def _parts(word: str) -> Iterator[str]:
 
 
 def without_places(text: str, directory: Path) -> str:
-    """Make paths relative to the repository or `~`.
+    """Rewrite the absolute paths in `text` to be relative to the repository or to `~`.
 
-    Absolute paths reveal the username and are invalid on the lender.
+    Absolute paths would reveal the username, and are invalid on the lender.
     """
     for place, short in ((directory, "."), (Path.home(), "~")):
         if place.name:

@@ -79,14 +79,18 @@ def texts_of(content: object) -> list[str]:
 
 
 def note(text: str) -> Message:
-    """Return a message from zenmesh to the agent. Its tag excludes it from later imports and exports."""
+    """Return a message from zenmesh to the agent.
+
+    It is wrapped in a tag, so that later imports and exports can recognize and skip it.
+    """
     return Message(Role.USER, f"<zenmesh-note>{text}</zenmesh-note>")
 
 
 def newest(messages: Sequence[Message]) -> tuple[list[Message], int]:
     """Return the newest messages that fit the size limit, and the number of older ones omitted.
 
-    A summary may quote anything that the agent has read, so one is included only if it replaces missing messages.
+    A compaction summary may quote anything that the agent has read, including secrets. A summary is therefore
+    included only if some of the messages that it covers are missing.
     """
     room, start = MAX_TEXT, len(messages)
     while start and (room := room - len(messages[start - 1].text) * _is_said(messages[start - 1])) >= 0:

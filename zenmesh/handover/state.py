@@ -1,4 +1,7 @@
-"""Pack and unpack a borrowed agent's history: its home directory, with a transcript and the adapter's record."""
+"""Pack and unpack a borrowed agent's history.
+
+The history is the agent's home directory, which contains a transcript and the ACP adapter's record of the session ID.
+"""
 
 from __future__ import annotations
 
@@ -26,7 +29,10 @@ MAX_HISTORY = 512 * MIB
 
 
 class Handover(NamedTuple):
-    """The messages that a new conversation starts with. The task is sent only to agents of `preset`."""
+    """The messages that a new conversation starts with.
+
+    The task is sent only to agents that use the given `preset`.
+    """
 
     preset: str
     messages: Sequence[Message]

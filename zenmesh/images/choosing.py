@@ -95,7 +95,7 @@ def with_image(
     agents: Sequence[tuple[str, Sequence[str]]],
     last_turn: Mapping[str, Any] | None = None,
 ) -> dict[str, object]:
-    """Return a project's `fields` with the image resolved for the node. Raises UsageError.
+    """Return a project's request `fields`, with `image` selected and pinned to a digest. Raises UsageError.
 
     `agents` lists each agent type that will work on the project, with the swarms that may lend it (empty means any).
     """
@@ -133,7 +133,10 @@ def reader_of(directory: Path) -> Read:
 
 
 def _pools(session: Session) -> list[Mapping[str, Any]]:
-    """Return the agents that accept a borrower's files. Task sockets and restricted credentials cannot list them."""
+    """Return the available agents that accept a borrower's files.
+
+    The list is empty for task sockets and restricted credentials, which may not list agents.
+    """
     with suppress(Rejected):
         listed = session.retry("agents")
         return [row for row in (*listed["offers"], *listed["agents"]) if not row.get("works_on")]

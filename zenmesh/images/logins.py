@@ -1,7 +1,7 @@
 """Fetch registry credentials from the user's Docker credential helper, and pass them to skopeo in a file.
 
-skopeo ignores Docker's `credsStore`. During a pull, it also sees the file system read-only, which crashes gcloud's
-helper.
+skopeo cannot be left to call the helper itself, for two reasons. It ignores Docker's `credsStore` setting, and during
+a pull it runs with a read-only file system, which crashes gcloud's helper.
 """
 
 from __future__ import annotations
@@ -21,9 +21,10 @@ _UNUSABLE = (OSError, ValueError, LookupError, TypeError, AttributeError, subpro
 
 
 def login_option(registry: str, directory: Path) -> list[str]:
-    """Write the credentials into a private `directory`, and return the skopeo option that uses them. This blocks.
+    """Write a registry's credentials to the private `directory`, and return the skopeo option that uses them.
 
-    If no credential helper has any, the result is empty and skopeo looks for credentials itself.
+    If no credential helper has credentials for the registry, the result is empty and skopeo looks for credentials
+    itself. This call blocks.
     """
     if not (login := login_from_program(registry)):
         return []

@@ -38,7 +38,7 @@ def reason_in(output: bytes) -> str:
 
 
 def has_login(registry: str) -> bool:
-    """Return True if skopeo has credentials for `registry`, its own or Docker's or Podman's. This blocks."""
+    """Return True if skopeo, Docker or Podman has credentials for `registry`. This call blocks."""
     if login_from_program(registry.partition("/")[0]):
         return True
     command = ["skopeo", "login", "--get-login", registry]

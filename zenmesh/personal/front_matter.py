@@ -1,7 +1,7 @@
 """Read and write Markdown front matter, restricted to simple values.
 
-Each agent has its own YAML parser. Lines are never copied verbatim, so no parser can find a key that this module
-missed.
+Agents use different YAML parsers, which may read the same text differently. Front matter is therefore always
+rewritten from the parsed values, so that no agent can find a key that this module missed.
 """
 
 from __future__ import annotations

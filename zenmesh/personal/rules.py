@@ -49,7 +49,7 @@ class Admitted(NamedTuple):
 
 
 def admit(path: PurePosixPath, data: bytes) -> Admitted:
-    """Sanitize the file at `path` in the personal directory for sending. Raises LeftOut."""
+    """Sanitize the file at `path` in the personal directory for sending. Raises FileSkipped."""
     check_place(path)
     kind = path.parts[0]
     is_parsed = kind != "skills" or path.name.casefold() == SKILL.casefold()
@@ -74,7 +74,7 @@ def admit(path: PurePosixPath, data: bytes) -> Admitted:
 
 
 def check_place(path: PurePosixPath) -> None:
-    """Raise LeftOut unless this path is allowed in the personal directory."""
+    """Raise FileSkipped unless this path is allowed in the personal directory."""
     kind, *names = path.parts
     if any(name.startswith(".") for name in names):
         raise FileSkipped("is hidden")
@@ -90,7 +90,7 @@ def check_place(path: PurePosixPath) -> None:
 
 
 def text_of(data: bytes) -> str:
-    """Decode a UTF-8 or UTF-16 text file and normalize its line endings. Raises LeftOut."""
+    """Decode a UTF-8 or UTF-16 text file and normalize its line endings. Raises FileSkipped."""
     try:
         text = data.decode("utf-16" if data[:2] in (b"\xff\xfe", b"\xfe\xff") else "utf-8-sig")
     except UnicodeError:

@@ -38,7 +38,10 @@ class File(NamedTuple):
 
 
 class Personal:
-    """The personal files to send for `named`. `remarks` describes what was skipped. Raises UsageError."""
+    """The personal files to send, read from the paths in `named`.
+
+    `remarks` lists messages about skipped or modified files. Raises UsageError.
+    """
 
     def __init__(self, named: Named) -> None:
         self.files: dict[PurePosixPath, File] = {}
@@ -138,7 +141,10 @@ class Personal:
         return True
 
     def _has_instructions(self, data: bytes) -> bool:
-        """Return True for empty or duplicate instructions. Many users share one file between all their agents."""
+        """Return True if the instructions in `data` are empty or were already added.
+
+        Duplicates are common, because many users share one file between their agents.
+        """
         known = (file.data for place, file in self.files.items() if place.parts[0] == "instructions")
         return not data.strip() or data in known
 
@@ -181,7 +187,7 @@ def shown(path: Path) -> str:
 
 
 def _read(path: Path) -> tuple[bytes, bool]:
-    """Return a file's contents and whether it is executable. Raises LeftOut."""
+    """Return a file's contents and whether it is executable. Raises FileSkipped."""
     real = Path(os.path.realpath(path))
     # Symlinks into a dotfiles repository are common. Any other symlink could disguise a secret with a harmless name.
     if path.is_symlink() and (real.suffix != ".md" or real.name.startswith(".")):
@@ -201,7 +207,7 @@ def _toml_bodies(kind: str) -> list[str]:
 
 
 def _from_toml(data: bytes, bodies: Sequence[str]) -> bytes:
-    """Convert a sub-agent or a command to Markdown. Raises LeftOut."""
+    """Convert a sub-agent or a command from TOML to Markdown. Raises FileSkipped."""
     try:
         table = tomllib.loads(text_of(data))
     except (ValueError, RecursionError) as error:

@@ -51,7 +51,10 @@ class UserSettings:
                 warn(self._unknown(name, value))
 
     def defaults(self, types: Sequence[str], turn: Derived | None = None) -> dict[str, Any]:
-        """Return the options for a task of `types`. A later `turn` gets only those that it does not inherit."""
+        """Return the default options for a task that uses the agent `types`.
+
+        For a later `turn`, omit the options that it inherits from the previous turn.
+        """
         same_type = not types or "type" not in self.values or list(types) == [self.values["type"]]
         return {
             name: value
@@ -130,9 +133,9 @@ class UserSettings:
         return {host.lower(): command for host, command in table.items()}
 
     def _unknown(self, name: str, value: object) -> str:
-        """Return the warning for a setting that may be meant for a newer version.
+        """Return the warning for an unknown setting, which may be meant for a newer version.
 
-        Raises UsageError for a likely mistake.
+        Raises UsageError if it is more likely a typo or a misplaced setting.
         """
         from zenmesh.personal.rules import KINDS
 

@@ -44,7 +44,10 @@ def _named(text: str) -> set[str]:
 
 
 def _switched_off(table: str) -> set[str]:
-    """Return the tools that a table does not explicitly allow. "ask" counts as denied, since nobody can be asked."""
+    """Return the tools that a table of permissions disables.
+
+    "ask" counts as disabled, since nobody is available to confirm.
+    """
     switches = _SWITCH.findall(table)
     off = _named(" ".join(name for name, value in switches if value not in _ON))
     if table.strip("\"'") in ("deny", "ask") or (switches and switches[0][0] == "*" and switches[0][1] not in _ON):

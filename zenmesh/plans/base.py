@@ -1,10 +1,11 @@
 """Choose the files that a plan's steps start from: those of the previous run, or the user's current files.
 
-The node reuses a step only if it receives exactly the same root hash. But a root also covers modification times, the
-commit and the plan file itself. The previous run's root is therefore resent if nothing else differs, or if the plan
-keeps its base.
+The node reuses a finished step only if it receives exactly the same root hash. That hash also covers modification
+times, the commit and the plan file itself, so it can change even if the project's files have not. The previous run's
+root is therefore sent again if only those things differ, or if the plan keeps its base.
 
-After a failover, that root comes from another machine, and a local clone replaces its original directory.
+After a failover, the previous root was sent from another machine. The local clone then takes the place of the
+directory that it came from.
 """
 
 from __future__ import annotations
@@ -73,11 +74,11 @@ class Bases:
         return {name: kept.get(name, newest) for name in steps}
 
     def _is_of(self, repo: Path, last: str, now: str, *, may_adopt: bool) -> bool:
-        """Return True if the root `last` belongs to `repo`. A root from another machine adopts this clone and its
-        rules.
+        """Return True if the previous run's root hash `last` belongs to the repository `repo`.
 
-        Raises UsageError if the plan must keep such a root, but this repository lacks the commit needed to create its
-        branch.
+        With `may_adopt`, a root that was sent from another machine is associated with this clone and its ignore
+        rules. Raises UsageError if the plan must keep such a root, but this clone lacks the commit that is needed to
+        create the plan's branch.
         """
         old, new = bytes.fromhex(last), bytes.fromhex(now)
         if (note := origins.recall(old)) is not None:

@@ -90,7 +90,10 @@ def _file_in(answer: str) -> str:
 
 
 def _check(path: Path, text: str, agents: Agents) -> None:
-    """Validate a drafted plan. The drafting agent must not choose other files to send, or a plan to replace."""
+    """Validate a drafted plan.
+
+    Fields that would let the drafting agent send other files, or replace an existing plan, are rejected.
+    """
     file, types = PlanFile(path, text), sorted({str(row["type"]) for row in _rows(agents)})
     for key in tomllib.loads(text).keys() - {"steps", "max_usd"}:
         file.fault((key,), f"{key} is not allowed")

@@ -110,7 +110,10 @@ class Plan:
 
 
 def branch_owner(plan: str) -> str:
-    """Return the owner label of a plan's branches. A later run of the plan may replace a branch that has it."""
+    """Return the owner label of a plan's branches.
+
+    A later run of the same plan may overwrite a branch with this label.
+    """
     return f"of the plan {plan}"
 
 

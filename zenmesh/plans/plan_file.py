@@ -182,8 +182,9 @@ class PlanFile:
         return [steps[name] for name in order]
 
     def _check_budget(self, written: list[Step]) -> None:
-        """Reject a `max_usd` at the end of the file: TOML assigns it to the last step, leaving the others
-        unlimited.
+        """Reject a `max_usd` at the end of the file, which was probably meant for the whole plan.
+
+        TOML assigns it to the last step, which would leave the other steps without a limit.
         """
         if not (written and list(written[-1].fields)[-1:] == ["max_usd"]):
             return

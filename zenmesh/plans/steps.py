@@ -102,10 +102,10 @@ def _all_commands(merge: Merge, key: str, project: Mapping[str, object]) -> str:
 
 
 def with_types(file: PlanFile, agents: Agents, last_run: Sequence[PlanStepInfo] = ()) -> list[Step]:
-    """Return the steps, filling in each missing type with the only type that its swarm offers. Raises UsageError.
+    """Return the steps, filling in each missing agent type with the only type that the step's swarm offers.
 
-    If the swarm now offers none or several, the step keeps its type from the previous run, since it may already be
-    done.
+    If the swarm now offers no type or several, the step keeps its type from the previous run, since the step may
+    already be done. Raises UsageError.
     """
     before = {row["name"]: row for row in last_run}
     steps, offered = [], [(one["swarm"], one["type"]) for one in (*agents["offers"], *agents["agents"])]
@@ -152,9 +152,10 @@ def _at_project(file: PlanFile, step: Step, agents: Agents) -> Step:
 
 
 def with_restrictions(file: PlanFile, steps: Sequence[Step], agents: Agents, rules: Mapping[str, Any]) -> list[Step]:
-    """Apply the user's restrictions to the steps. Raises UsageError.
+    """Apply the restrictions from the user's settings file to the steps. Raises UsageError.
 
-    A step receives the diffs of its dependencies, so the restrictions apply even if it has no repository itself.
+    A step receives the diffs of its dependencies, so the restrictions also apply to a step that has no repository but
+    depends on a step that has one.
     """
     rules, result, with_files = dict(rules), list[Step](), set[str]()
     if most := rules.pop("conversation_usd", None):  # a step is a conversation of one turn
@@ -184,7 +185,7 @@ def works_on(step: Step, types: Sequence[str], agents: Agents) -> bool:
 def step_fields(session: Session, steps: Sequence[Step], bases: Bases | None = None) -> list[dict[str, object]]:
     """Return the steps in the format of `plan/run`, uploading each repository once.
 
-    `bases` may select older files.
+    `bases` may substitute the files from the plan's previous run.
     """
     sent: dict[str, Mapping[str, object]] = {}
     for repo in dict.fromkeys(step.repo for step in steps if step.repo):

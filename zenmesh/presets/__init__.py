@@ -23,14 +23,19 @@ _WITHOUT_PRESET = any_of([preset.dialect for preset in PRESETS.values()])
 
 
 def dialect_of(preset: str) -> Dialect:
-    """Return a preset's dialect. Without a preset, combine all dialects: it may be a known agent lent by command."""
+    """Return a preset's dialect.
+
+    If `preset` is empty, return a combination of all dialects, because a known agent may have been lent with a plain
+    command.
+    """
     return PRESETS[preset].dialect if preset else _WITHOUT_PRESET
 
 
 def declared_by(preset: str) -> tuple[Ability, ...]:
-    """Return a preset's abilities.
+    """Return the abilities that a preset declares.
 
-    An agent without a preset advertises all of them, and a task fails if one is missing.
+    An agent without a preset advertises every ability. A task then fails if it needs one that the agent turns out to
+    lack.
     """
     if not preset:
         return tuple(Ability)

@@ -1,4 +1,4 @@
-"""Google's Gemini CLI, which speaks ACP itself."""
+"""The preset for Google's Gemini CLI, which supports ACP natively."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""opencode, which speaks ACP itself, and works with the models of several vendors."""
+"""The preset for opencode, which supports ACP natively and works with models from several vendors."""
 
 from __future__ import annotations
 
@@ -65,7 +65,7 @@ def _choose(terms: PoolSettings) -> Environment:
 
 def _limit(tools: Sequence[str]) -> Json:
     denied = {permission for tool, permission in _PERMISSIONS.items() if tool not in tools}
-    denied.add("task")  # it would start a sub-agent without the limit
+    denied.add("task")  # the task tool would start a sub-agent without these restrictions
     return {"permission": dict.fromkeys(sorted(denied), "deny")}
 
 
@@ -80,7 +80,7 @@ PRESET = Preset(
         "OPENCODE_DISABLE_AUTOUPDATE": "1",
         "XDG_CONFIG_HOME": "/tmp/config",
     },
-    # It would install packages into this directory at each start, if it could write there.
+    # opencode would install packages into this directory at each start, so these files make it read-only.
     settings={"/tmp/config/opencode/opencode.jsonc": "{}", "/tmp/config/opencode/.gitignore": ""},
     hides_history=True,
     apis=("openai", "anthropic", "gemini"),

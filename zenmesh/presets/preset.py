@@ -44,20 +44,23 @@ class PoolSettings(NamedTuple):
     def longest_answer(self) -> int:
         """The maximum number of output tokens.
 
-        Servers reject requests whose prompt and output could exceed the window.
+        It is at most a quarter of the context window, because servers reject a request if its prompt plus the maximum
+        output would exceed the window.
         """
         return min(LONGEST_ANSWER, self.context_window // 4)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Dialect:
-    """How an agent deviates from the Agent Client Protocol, and how it handles what the protocol leaves
-    unspecified.
+    """How an agent deviates from the Agent Client Protocol (ACP).
+
+    This also covers behavior that the protocol leaves unspecified.
     """
 
-    saves_each_turn: bool = False  # its history is on disk when a turn ends, so its process can keep running
-    rewinds: bool = False  # `session/cancel` drops the whole turn from its history, so it is killed instead
-    resumes_anywhere: bool = False  # it finds sessions from any directory, so one may start in a subdirectory
+    saves_each_turn: bool = False  # the agent's history is on disk when a turn ends, so its process can keep running
+    rewinds: bool = False  # `session/cancel` drops the whole turn from the history, so the agent is killed instead
+    # The agent finds its sessions from any directory, so one may start in a subdirectory.
+    resumes_anywhere: bool = False
     sign_in: str = ""  # an `authenticate` method, offered to clients that put this key in the `_meta` of `auth`
     session_meta: Json = field(default_factory=dict)  # the `_meta` of `session/new`
     tool_meta: Json = field(default_factory=dict)  # the `_meta` of each tool of the adapter's MCP server
@@ -65,13 +68,14 @@ class Dialect:
     pdf: Literal["resource", "image", "file"] = "resource"  # the block type for a PDF; "file" sends only its path
     noise: str = ""  # a regular expression for message chunks to hide from the user
     failure_meta: Callable[[Json], bool] = lambda meta: False  # true if an update's `_meta` means the turn failed
-    async_meta: Callable[[Json], bool] = lambda meta: False  # true if a question's `_meta` means it does not wait
+    # True if a question's `_meta` means that the agent does not wait for the answer.
+    async_meta: Callable[[Json], bool] = lambda meta: False
     # Normalizes the form of a question.
     plain_form: Callable[[str, Json], tuple[str, Json]] = lambda message, form: (message, form)
-    plan_option: str = ""  # the config option for plan mode, if that is not one of its modes
-    after_plan: str = ""  # the mode after plan mode, if that is not its first other mode
+    plan_option: str = ""  # the config option that selects plan mode, if the agent has no ACP mode for it
+    after_plan: str = ""  # the mode to use after plan mode; defaults to the agent's first other mode
     plan_title: str = ""  # a regular expression for the title of a call that proposes a plan; group 1 is its file
-    answer_is_plan: bool = False  # it has no tool that proposes a plan
+    answer_is_plan: bool = False  # the agent has no tool for proposing a plan, so its answer is the plan
     plan_drafts: str = ""  # the directory for plan drafts, which are not shown as edits since the plan follows
 
 
@@ -79,9 +83,10 @@ PLAIN_ACP = Dialect()
 
 
 def any_of(dialects: Sequence[Dialect]) -> Dialect:
-    """Return a dialect that understands the messages of all these agents.
+    """Return a dialect that understands the messages of all the given agents.
 
-    It includes only the fields that react to agent-specific markers in a message, so other agents are unaffected.
+    It includes only the fields that react to an agent-specific marker in a message, so each field has no effect on
+    agents that never send that marker.
     """
 
     def plain_form(message: str, form: Json) -> tuple[str, Json]:
@@ -109,7 +114,8 @@ class Places:
     instructions: str = ".agents/AGENTS.md"
     skills: str = ".agents/skills"
     subagents: str = ".agents/agents"
-    commands: str = ".agents/commands"  # if empty, it supports none over ACP, so each becomes a skill
+    # Empty if the agent has no commands over ACP; each command then becomes a skill.
+    commands: str = ".agents/commands"
     subagent_toml: str = ""  # if a sub-agent is a TOML file: the key of its instructions
     subagent_fields: Json = field(default_factory=dict)  # the front matter that marks a sub-agent
     # Builds the front matter that restricts a sub-agent to some SUBAGENT_TOOLS. If None, the prompt states the limit.
@@ -146,9 +152,9 @@ class ProjectFiles:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Preset:
-    """Describes a vendor's coding agent.
+    """Describes how to install, configure and run a vendor's coding agent.
 
-    In environment values, $url expands to the gateway and $model to the model.
+    In the values of environment variables, `$url` expands to the gateway's URL and `$model` to the model name.
     """
 
     # the program
@@ -159,9 +165,10 @@ class Preset:
     node: int  # the oldest major version of Node.js that runs it
     environment: Environment = field(default_factory=dict)
     settings: Mapping[str, str] = field(default_factory=dict)  # files by path; their directories are read-only
-    calls_home: Collection[str] = ()  # hosts that it contacts by itself, but does not need
-    preloads: bool = False  # it reads neither its project nor its home before its first message
-    hides_history: bool = False  # its history is in hidden directories of its home, so a check may use the rest
+    calls_home: Collection[str] = ()  # hosts that the agent contacts by itself, but does not need
+    preloads: bool = False  # the agent reads neither its project nor its home before the first message
+    # The history is in hidden directories of the agent's home, so a check may use the others.
+    hides_history: bool = False
 
     # the model
     apis: Collection[str]  # the supported APIs, default first
@@ -169,9 +176,9 @@ class Preset:
     needs_model: bool = False  # it has no default model
     takes_window: bool = False  # `choose` passes it the context window size
     aliases: Collection[str] = ()  # patterns for its own model aliases, which the vendor's server does not recognize
-    trial_model: str = ""  # the model that it uses for hard tasks, if it uses a different one for tiny prompts
-    # Its shell tools other than the usual `bash`, each with a function that builds its arguments. For scripted
-    # models.
+    trial_model: str = ""  # the agent's model for hard tasks, if it picks a different one for tiny prompts
+    # The agent's shell tools other than `bash`, each with a function that builds its arguments. Scripted models use
+    # these to run commands.
     shell_tools: Mapping[str, Callable[[str], Json]] = field(default_factory=dict)
 
     # sessions

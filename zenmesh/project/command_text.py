@@ -1,4 +1,7 @@
-"""Detect stray characters in setup and check commands. A shell would run such a command, and it might even pass."""
+"""Detect stray characters, such as typographic quotes, in setup and check commands.
+
+A shell would still run such a command, and a check might even pass without testing what was intended.
+"""
 
 from __future__ import annotations
 
@@ -17,8 +20,9 @@ _TYPOGRAPHIC = re.compile(r"[\u2018-\u201f\u00ab\u00bb\uff02\uff07]|(?<!\S)[\u20
 
 
 def find_stray_character(command: str) -> str:
-    """Describe the problem with a command as a sentence fragment that follows its name, or return "" if it is
-    valid.
+    """Describe the first stray character in a command, or return "" if there is none.
+
+    The result is a sentence fragment that follows the command's name in a message.
     """
     if found := _ESCAPED.search(command):
         return f"contains the control character {_place(command, found.start())}: {BACKSLASH}"

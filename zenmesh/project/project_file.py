@@ -1,7 +1,8 @@
 """Parse `.zenmesh.toml`: a project's setup, check, services and sandbox requirements.
 
-An agent can edit this file, so it contains only what runs in a lender's sandbox and grants no access there. A typo in
-its name, location or contents is an error, because work would otherwise be accepted without a check.
+An agent can edit this file, so its settings affect only what runs inside a lender's sandbox, and cannot grant any
+additional access. A typo in the file's name, location or contents is an error, because work would otherwise be
+accepted without a check.
 """
 
 from __future__ import annotations

@@ -1,8 +1,9 @@
 """Rewrite setup and check scripts so that a failure on any line fails the whole script.
 
-`sh -e` continues after `a && b` if `a` fails, and after `! a` if `a` succeeds. It does stop at a following
-`(exit $?)`, so `strict` adds that wherever a newline or a `;` ends a command. Where the shell tests a status, such as
-after `if` or before `||`, the addition just preserves the status.
+`sh -e` alone is not enough: it continues after `a && b` if `a` fails, and after `! a` if `a` succeeds. It does stop
+if such a line is followed by `(exit $?)`, so `strict` adds that wherever a newline or a `;` ends a command. The
+addition is harmless where the shell tests a status, such as after `if` or before `||`, because it preserves the
+status.
 """
 
 from __future__ import annotations
@@ -40,8 +41,9 @@ def strict(script: str) -> str:
 
 
 def hiding_filter(script: str) -> str:
-    """Return the name of a program such as `tee` that ends a pipeline and hides its exit status, or "" if none
-    does.
+    """Return the name of a program, such as `tee`, that ends a pipeline and so hides its exit status.
+
+    Return "" if the script has no such pipeline.
     """
     tokens, last = _tokens(script), ""
     words = [token.text for token in tokens]
@@ -54,7 +56,7 @@ def hiding_filter(script: str) -> str:
 
 
 def _guards(tokens: list[_Token]) -> Iterator[tuple[int, int, str]]:
-    """Yield an insertion for each newline and `;` that ends a command."""
+    """Yield a (start, end, text) edit that inserts `_GUARD` before each newline or `;` that ends a command."""
     at_start, is_complete, head_ends, last = True, False, tuple[str, ...](), _Token("", 0)
     for token in tokens:
         text = token.text

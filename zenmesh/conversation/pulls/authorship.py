@@ -78,7 +78,11 @@ class Authorship:
             return {line for change in self._agents.get(path, ()) for line in change.removed}
 
     def of_agent(self, commits: Sequence[str]) -> list[str]:
-        """Return the agent's commits: those that are new, change only its files, and contain its lines."""
+        """Return those of `commits` that are the agent's work.
+
+        A commit qualifies if it is newer than the first turn, changes only files that the agent changed, and contains
+        lines that the agent wrote.
+        """
         first = [sent.record.head for sent in self._sent[:1] if sent.record and sent.record.head]
         revisions = "".join(f"{one}\n" for one in commits).encode()
         options = "--ignore-missing", "--stdin", "--not", *first
@@ -108,7 +112,10 @@ class Authorship:
         return not changes
 
     def _user_edits(self, path: bytes) -> Iterator[Change]:
-        """Yield the user's uncommitted change to a file in each turn, unless it was the agent's applied version."""
+        """For each turn, yield the uncommitted change that the user had in `path` when the turn was sent.
+
+        Versions that came from applying the agent's work are skipped.
+        """
         agents = [change.after for change in self._agents.get(path, ())]
         for sent in self._sent:
             inner = path.removeprefix(sent.tree.prefix)
@@ -150,5 +157,5 @@ def changes_of(top: Path, commit: str) -> dict[bytes, Change]:
 
 
 def normalized_lines(*versions: Blob | None) -> set[bytes]:
-    """Return the letters and digits of each line of these files."""
+    """Return the set of lines in these files, each reduced to its letters and digits."""
     return {_FORM.sub(b"", line) for line in lines_of(*versions)} - {b""}

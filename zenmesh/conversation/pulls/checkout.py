@@ -1,7 +1,7 @@
-"""Checks out a pull request: its head on the forge, with the user's unpushed commits on top.
+"""Checks out a pull request's head commit from the forge, with the user's unpushed commits on top.
 
-This is what `git switch` followed by `git pull --rebase` does. A local commit that the forge once had is not unpushed
-work, so a head that somebody has force-pushed replaces it.
+This is equivalent to `git switch` followed by `git pull --rebase`. Local commits that were once part of the pull
+request do not count as unpushed, so they are dropped if somebody has force-pushed over them.
 """
 
 from __future__ import annotations
@@ -30,7 +30,10 @@ _REBASE = "-c", "rebase.updateRefs=false", "rebase", "--quiet", "--no-autostash"
 
 
 class Checkout:
-    """Compares the local branch with the pull request of `to`. Only `run` changes anything. Raises ZenmeshError."""
+    """A planned checkout of the pull request of `to` into its local branch.
+
+    Only `run` modifies the branch or the files. Raises ZenmeshError.
+    """
 
     def __init__(self, to: Destination) -> None:
         assert to.open is not None
@@ -72,7 +75,10 @@ class Checkout:
         return steps
 
     def check(self, merges: bool = False) -> None:
-        """Raise ZenmeshError if the checkout, and with `merges` a merge of the base, is not safe."""
+        """Raise ZenmeshError if the checkout is not safe.
+
+        With `merges`, also check that the base branch can be merged afterwards.
+        """
         to, top = self._to, self._to.top
         is_resumed = merges and not self.moves and merge_heads(top) == [to.base_commit]
         if (command := unfinished_command(top)) and not is_resumed:

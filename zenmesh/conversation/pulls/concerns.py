@@ -1,4 +1,7 @@
-"""The review before every push: lists what the commits would publish or trigger. The user must allow each kind."""
+"""Reviews commits before every push, and lists the risks: what they would publish or trigger.
+
+The user must allow each kind of concern before the push proceeds.
+"""
 
 from __future__ import annotations
 
@@ -32,14 +35,14 @@ _CI = re.compile(
 
 
 class Concern(NamedTuple):
-    """`kind` is a value of `--pr-allow`. `text` is safe to print."""
+    """One risk of a push. `kind` is the `--pr-allow` value that permits it, and `text` is a printable description."""
 
     kind: str
     text: str
 
 
 def concerns_of(push: Push, base: str, work: Work) -> Iterator[Concern]:
-    """Yield the concerns about the new commits, based on the final commits after any hooks ran."""
+    """Yield the concerns about the commits to be pushed, as they are after any commit hooks have run."""
     paths = push.paths()
     made = set(work.made)
     uncommitted = set(work.uncommitted)
@@ -92,10 +95,10 @@ def concerns_of(push: Push, base: str, work: Work) -> Iterator[Concern]:
 
 
 def _new_secrets(push: Push, work: Work, named: Collection[str]) -> Iterator[bytes]:
-    """Yield the files that look like secrets and are new or gain lines that the agent did not write.
+    """Yield the secret-looking files that a commit creates, or to which it adds lines that the agent did not write.
 
-    A file is published even if a later commit deletes or empties it. Changes to the files in `named` are reported by
-    another concern.
+    Every commit is inspected, because a push publishes a file even if a later commit deletes or empties it. Added
+    lines are ignored for the files in `named`, which the "uncommitted" concern already reports.
     """
     for commit in push.new:
         for path, change in changes_of(push.repository.top, commit).items():

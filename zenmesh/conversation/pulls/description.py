@@ -1,7 +1,8 @@
-"""Writes the description of a pull request. All text from an agent is made inert.
+"""Writes the description of a pull request.
 
-The title and description are written once, and people may edit them afterwards. The section about the commits, the
-check and the cost is enclosed by two markers, and each update replaces it.
+Text from an agent is made inert, so that it cannot mention users or close issues. The title and description are
+written once, and people may edit them afterwards. zenmesh maintains one section, about the commits, the check and the
+cost. That section is enclosed by two markers, and is replaced on each update.
 """
 
 from __future__ import annotations
@@ -39,7 +40,7 @@ _MARKUP = re.compile(r"`(?=``)|<(?=!--\s+zenmesh)")  # these could end the code 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Facts:
-    """The information in the section that zenmesh maintains."""
+    """The contents of the description's zenmesh section: the agents, the check result and the cost."""
 
     agents: Sequence[str]
     check: ProjectCheck | None
@@ -67,7 +68,11 @@ def description_of(text: str) -> str:
 
 
 def review_description(review: Review, secrets: Secrets) -> str:
-    """Return the borrower's first request as the title, and below it all requests and the agent's answer."""
+    """Build a pull request description for a review.
+
+    The title is the borrower's first request, and the body contains all of the borrower's requests and the agent's
+    answer.
+    """
     asked = [secrets.mask(one["text"]).strip() for one in review["requests"] if one["by"] == "borrower"]
     if not (asked := list(filter(None, asked))):
         return ""
@@ -78,7 +83,7 @@ def review_description(review: Review, secrets: Secrets) -> str:
 
 
 def split(description: str) -> tuple[str, str]:
-    """Return the title and the text."""
+    """Split a description into its title (the first line) and its body."""
     title, _, body = description.strip().partition("\n")
     return shortened(title.strip(), _MAX_TITLE), body.strip()
 
@@ -86,7 +91,10 @@ def split(description: str) -> tuple[str, str]:
 def text_of(
     facts: Facts, commit: str, remarks: Sequence[str], links: Sequence[str], subjects: Sequence[str] = ()
 ) -> str:
-    """Return the maintained section for the pushed `commit`. `remarks` explain how it differs from the work."""
+    """Return zenmesh's section of the description for the pushed `commit`.
+
+    `remarks` explain how that commit differs from the files that were checked.
+    """
     parts = list(facts.notes)
     if subjects:
         more = [f"- and {len(subjects) - _MAX_COMMITS:,} more"] * (len(subjects) > _MAX_COMMITS)

@@ -1,8 +1,12 @@
 """Determines the remotes, head branch, base branch and forge of a pull request. Nothing is written to a remote.
 
-`/pr` and `--pr` follow the same rules. A shared branch is never the head. The base is the first of: the one
-specified, that of the open or merged pull request, the branch that the work started from or tracks, and the default
-branch.
+`/pr` and `--pr` follow the same rules. A branch that is shared with others is never used as the head. The base is
+chosen in this order:
+
+- the branch that the user specified
+- the base of the open or merged pull request
+- the branch that the work started from, or the branch that it tracks
+- the default branch
 """
 
 from __future__ import annotations
@@ -37,11 +41,14 @@ class PullRequestOptions:
 
 
 class BranchUnavailable(UsageError):
-    """The branch cannot be the head, because it is the base, is shared, or belongs to somebody else."""
+    """The branch cannot be used as a pull request's head.
+
+    It is the base branch, is shared with others, or belongs to somebody else.
+    """
 
 
 class PullRequestEnded(UsageError):
-    """The pull request of this work is merged or closed."""
+    """The pull request for this work has already been merged or closed."""
 
     def __init__(self, found: PullRequestInfo) -> None:
         super().__init__(
@@ -51,12 +58,15 @@ class PullRequestEnded(UsageError):
 
 
 class Destination:
-    """Queries the forge and the remotes, which also verifies the credentials for both. Raises ZenmeshError.
+    """Where a pull request goes: its remotes, head branch, base branch and forge.
 
-    `owner` identifies the conversation, plan or review. `start` is the local branch on which its work started.
-    `default` is the head branch, unless the user specifies one or has done so earlier. With `is_user_branch`, the
-    commits are on the user's branch, and earlier names are ignored. With `may_have_ended`, a merged or closed pull
-    request is not an error.
+    The constructor queries the forge and the remotes, which also verifies the credentials for both. It raises
+    ZenmeshError.
+
+    `owner` identifies the conversation, plan or review, and `start` is the local branch on which its work started.
+    `default` is the head branch to use if the user has not specified one, now or for an earlier push. With
+    `is_user_branch`, the commits are on the user's own branch, and the branch names of earlier pushes are ignored.
+    With `may_have_ended`, a merged or closed pull request is not an error.
     """
 
     def __init__(
@@ -124,7 +134,7 @@ class Destination:
 
     def remember(self) -> None:
         """Save `pushed`, so that later commands find the same pull request without options."""
-        # Until the first push, these are inferred again each time.
+        # Before the first push, the remotes and the base are not stored, so that each command infers them again.
         if self.pushed.tips or self._options.base is not None:
             self.pushed.source, self.pushed.target, self.pushed.base = self.source.name, self.target.name, self.base
         self.pushed.start = self._start
@@ -152,7 +162,10 @@ class Destination:
         return commands[host]
 
     def _read_notes(self) -> dict[str, PushRecord]:
-        """Return the owner's branches, plus its start branch if another conversation has pushed that."""
+        """Return the owner's push records by branch.
+
+        If another conversation has pushed the start branch, its record is included too.
+        """
         noted = self._notes.read()
         if self._start in noted:  # keep its position, since the newest comes last
             return noted
@@ -179,7 +192,7 @@ class Destination:
             self.remotes = Remotes(self.programs, "", commands)
 
     def _find_at_project(self) -> PullRequestInfo | None:
-        """Look for an open pull request at the main repository. A remote may be a contributor's fork."""
+        """Look for an open pull request in the upstream repository, in case the source remote is a fork."""
         project = self.remotes.project_of(self.source)
         if project.path == self.target.path:
             return None
@@ -192,7 +205,10 @@ class Destination:
         return None
 
     def _choose_base(self, chosen: str, noted: dict[str, PushRecord]) -> None:
-        """Set the base, and `earlier`: the other pushes, whose work may be merged by now."""
+        """Choose the base branch.
+
+        This also sets `earlier` to the owner's pushes to other branches, which may have been merged since.
+        """
         earlier = {name: one for name, one in list(noted.items())[-_EARLIER:] if one.tips}
         merged = {name: one for name, one in earlier.items() if one.merged_in or self._is_merged(name, one)}
         of_start = [one.base for name, one in reversed(merged.items()) if self._start in (name, one.start)]
@@ -237,7 +253,7 @@ class Destination:
         return bool(self.remote_commit) and found.head in ("", self.remote_commit)
 
     def _check_head(self) -> None:
-        """Raise BranchUnavailable unless the branch may be the head."""
+        """Raise BranchUnavailable if the chosen branch cannot be used as the pull request's head."""
         is_fork = self.source.path != self.target.path
         if self.branch in (self.base, self.default) and not is_fork:
             raise BranchUnavailable(

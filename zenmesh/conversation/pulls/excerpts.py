@@ -40,7 +40,10 @@ def log_text(log: str, secrets: Secrets) -> str:
 
 
 def tail_of(log: str, limit: int = LOG_TAIL) -> str:
-    """Return the last lines of a log. On GitHub, the cleanup steps after the last error annotation do not count."""
+    """Return the last lines of a log.
+
+    In a GitHub log, the cleanup steps after the last error annotation are skipped.
+    """
     text = found[0] if (found := _LAST_ERROR.match(log)) else log
     return text if len(text) <= limit else text[-limit:].partition("\n")[2] or text[-limit:]
 

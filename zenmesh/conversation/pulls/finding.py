@@ -25,9 +25,10 @@ _FORGE_REFS = ("refs/pull/", "refs/merge-requests/")
 
 
 def find_pull_request(top: Path, owner: str, *, prefer_owner: bool = False, prompts: bool = False) -> Destination:
-    """Return the open pull request of the current branch, whoever opened it, or else that of `owner`.
+    """Return the destination of the current branch's open pull request, regardless of who opened it.
 
-    `prefer_owner` reverses that order. Raises ZenmeshError.
+    If the branch has none, fall back to the pull request that `owner` last pushed to. `prefer_owner` reverses this
+    order. Raises ZenmeshError.
     """
     current = git.branch_of(top)
     pushed = [name for name, record in PushRecords(top, owner).read().items() if record.url][-1:]
@@ -69,7 +70,12 @@ class Finder:
         self._current = git.branch_of(self._top)
 
     def _find(self) -> Destination:
-        """Prefer the specified branch, then the current or the conversation's branch if it has a pull request."""
+        """Choose the head branch.
+
+        A branch that the user specified is always used. Otherwise the current branch or the conversation's last
+        pushed branch is preferred if it has a pull request. The fallback is the current branch, or a new one if the
+        current branch cannot be a head.
+        """
         if self._options.branch:
             return self._named(self._options.branch)
         own = None
@@ -85,7 +91,7 @@ class Finder:
         return own or self._new()
 
     def for_push(self) -> Destination:
-        """Return a destination that accepts a push. After a pull request is merged, that is a new branch."""
+        """Return the destination to push to. If the previous pull request has been merged, this is a new branch."""
         to = self._find()
         if to.ended and (self._options.branch or to.ended.state != "merged"):
             raise PullRequestEnded(to.ended)

@@ -50,9 +50,10 @@ def place_of(comment: Comment) -> str:
 
 
 class Feedback:
-    """The status of a pull request, with the `comments` that no agent has received.
+    """A pull request's status, and the `comments` that have not been sent to an agent yet.
 
-    Comments count as unsent if their turn `is_lost`. With `again`, all do.
+    A comment counts as unsent again if `is_lost` returns True for the turn that received it. With `again`, all
+    comments count as unsent.
     """
 
     def __init__(
@@ -70,9 +71,10 @@ class Feedback:
         return list(dict.fromkeys(comment.author for comment in self.comments if not comment.can_write))
 
     def select(self, outsiders: Collection[str] = (), *, internal: bool = False, merge: bool = True) -> Fix:
-        """Choose the content of the next turn.
+        """Choose which conflicts, failed checks and comments to send in the next turn.
 
-        A conflict is sent alone, since other changes to the conflicting files would end up in the merge commit.
+        A merge conflict is sent on its own, because any other changes to the conflicting files would end up in the
+        merge commit.
         """
         if merge and self.status.conflicts:
             return Fix(self.status, merges=True)
@@ -97,7 +99,7 @@ class Fix:
 
     @property
     def summary(self) -> str:
-        """For example "1 failed check, 2 comments". Empty if there is nothing to send."""
+        """A short description of the fix, such as "1 failed check, 2 comments". Empty if there is nothing to send."""
         counts = (len(self.checks), "failed check"), (len(self.comments), "comment")
         parts = [counted(count, noun) for count, noun in counts if count]
         return f"the conflict with {self.status.base}" if self.merges else ", ".join(parts)
@@ -106,7 +108,10 @@ class Fix:
         return "\n\n".join([f"Fix my pull request: {self.summary}.", *self._paragraphs(conflicts, tail)])
 
     def logs(self) -> dict[str, str]:
-        """Return the full log of each failed check, by file name. Lenders keep `*.ci.log` files out of the prompt."""
+        """Return the full log of each failed check, keyed by attachment name.
+
+        Lenders recognize the `.ci.log` suffix, and do not inline these files in the prompt.
+        """
         checks = (check for check in self.checks if check.log)
         return {
             f"{number}-{'-'.join(re.findall('[A-Za-z0-9]+', check.name))[:60]}.ci.log": f"{check.log}\n"
@@ -161,7 +166,7 @@ def _comments_file(status: PullRequestStatus) -> Path:
 
 
 def _sent_comments(status: PullRequestStatus) -> dict[str, str]:
-    """Return the turn that received each comment."""
+    """Map the ID of each comment that was already sent to the ID of the turn that received it."""
     with suppress(OSError, msgspec.DecodeError):
         return msgspec.json.decode(_comments_file(status).read_bytes(), type=dict[str, str])
     return {}

@@ -29,9 +29,11 @@ def has_hook(top: Path) -> bool:
 
 
 def applied_files(top: Path, base: str, commits: Sequence[str], uncommitted: Collection[str]) -> list[str]:
-    """Return the files of `commits` whose working tree version differs from both `base` and the version before them.
+    """Return the files changed by `commits` whose changes appear to be present in the working tree.
 
-    `commits` is ordered oldest first. The first is the user's own if it changes only the `uncommitted` files.
+    A file qualifies if it is untracked, or differs both from `base` and from its version before `commits`. `commits`
+    is ordered oldest first. The first commit is skipped if it changes only the `uncommitted` files, because it then
+    contains the user's own changes.
     """
 
     def listed(*arguments: str) -> set[str]:

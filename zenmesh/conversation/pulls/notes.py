@@ -17,7 +17,7 @@ from zenmesh.common.structs import prepare
 from zenmesh.files.borrower import origins
 from zenmesh.files.git import git
 
-USER_BRANCHES = "the user's branches"  # owns a second record of each, for later conversations; this string is stored
+USER_BRANCHES = "the user's branches"  # the owner of records that later conversations can find; this string is stored
 
 
 @dataclass
@@ -59,7 +59,10 @@ class PullRequestRecord:
 
 
 class PushRecords:
-    """The branches of one conversation, plan or review in one repository, the most recently saved last."""
+    """The push records of one conversation, plan or review in one repository.
+
+    They are keyed by branch, with the most recently saved record last.
+    """
 
     def __init__(self, top: Path, owner: str) -> None:
         name = sha256(os.fsencode(git.directory_of(top) / owner)).hexdigest()[:32]

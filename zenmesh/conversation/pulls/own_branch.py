@@ -1,4 +1,7 @@
-"""Publishes the branch that is checked out. On a shared branch, the commits move to a new one."""
+"""Publishes the checked-out branch as a pull request.
+
+If that branch is shared with others, its new commits are moved to a new branch first.
+"""
 
 from __future__ import annotations
 
@@ -37,7 +40,10 @@ from zenmesh.files.trees.errors import as_directory_error
 
 
 class OwnBranch:
-    """Prepares `pull` for the conversation of `task`. No branch changes before `publish`. Raises ZenmeshError."""
+    """Prepares a pull request (`pull`) from the user's current branch, for the conversation of `task`.
+
+    No branch is modified until `publish` is called. Raises ZenmeshError.
+    """
 
     def __init__(self, task: Task, drafts: Drafts, options: PullRequestOptions) -> None:
         self._task, self._drafts, self._top = task, drafts, git.top_of(drafts.files.place)
@@ -106,7 +112,7 @@ class OwnBranch:
         options = "--quiet", "--no-track", "--no-recurse-submodules", "--no-overwrite-ignore", *merging
         git.run(self._top, "switch", *options, "--force-create", to.local_branch, self.pull.tip)
         origins.move_to_branch(apply_id_of(self._task.info), to.local_branch)
-        # Otherwise a pull would conflict with the squashed pull request.
+        # Reset the local base branch, or a later `git pull` would conflict with the squashed pull request.
         if to.base == self._current != to.local_branch:
             reason = f"zenmesh: moved to {to.branch}"
             self._git("update-ref", "-m", reason, f"refs/heads/{to.base}", self._fork, self._tip)

@@ -1,4 +1,7 @@
-"""Runs programs that use the user's credentials. No repository file may select one, since an agent can write it."""
+"""Runs the programs that use the user's credentials, such as git, ssh and the forge's CLI.
+
+An agent can write any file in the repository, so no such file may determine which program runs.
+"""
 
 from __future__ import annotations
 
@@ -62,7 +65,10 @@ class Programs:
         return [program, *arguments]
 
     def run(self, command: Sequence[str], stdin: bytes = b"", remote: str = "") -> str:
-        """Run a command in an empty directory, or an empty repository with the URL `remote`. Return its output."""
+        """Run a command in an empty temporary directory, and return its output.
+
+        With `remote`, the directory is a git repository whose origin is that URL.
+        """
         with tempfile.TemporaryDirectory(prefix="zenmesh-") as empty:
             if remote:
                 git.run(Path(empty), "init", "--quiet", "--template=", scratch=True)
@@ -74,9 +80,10 @@ class Programs:
         self._environment |= variables
 
     def git(self, *arguments: str, hooks: bool = False, stdin: bytes = b"") -> str:
-        """Run a git command that contacts a remote.
+        """Run a git command that contacts a remote, and return its output.
 
-        With `hooks`, output goes to the terminal, where they may prompt.
+        With `hooks`, the user's git hooks run. If prompts are allowed, the output then goes to the terminal so that
+        the hooks can prompt.
         """
         program = self.find(["git"])
         command = program + git_command(self.top, arguments, self._environment, hooks=hooks)[1:]
@@ -120,7 +127,10 @@ class Programs:
         )
 
     def _check_git_config(self, guarded: tuple[str, ...]) -> None:
-        """Reject a config file in the working tree that git includes, if it can select a program or URL."""
+        """Raise UsageError if a `guarded` git setting comes from a config file inside the working tree.
+
+        Such settings can select a program or URL, and an agent could edit that file.
+        """
         rows = git.names(git.run(self.top, "config", "-z", "--list", "--show-origin", "--name-only").stdout)
         for origin, name in zip(map(os.fsdecode, rows[::2]), map(os.fsdecode, rows[1::2]), strict=True):
             if origin.startswith("file:") and name.startswith(guarded):

@@ -68,12 +68,12 @@ class Pull:
 
     @property
     def tip(self) -> str:
-        """The last commit of the work, without what is merged already."""
+        """The last commit of the work, after any already merged commits have been removed."""
         return self._work.tip
 
     @property
     def is_current(self) -> bool:
-        """Whether the open pull request has these commits, this base and these facts."""
+        """Whether the open pull request already has the same commits, base branch and zenmesh section."""
         found = self.to.open
         if found is None or self._push.commit != self.to.remote_commit or found.base != self.to.base:
             return False
@@ -97,7 +97,11 @@ class Pull:
         return [(commit, clean(subject)) for commit, _, subject in rows]
 
     def draft(self, title: str = "") -> str:
-        """Return the agent's draft description, or else the first commit's message with the repository's template."""
+        """Return a title and description for the pull request.
+
+        The agent drafts them if it can. The fallback is the first commit's message, followed by the repository's pull
+        request template.
+        """
         to, work, text = self.to, self._work, ""
         path, template = template_in(to.top, to.base_commit)
         fork = self._push.repository.merge_base(to.base_commit, work.tip)
@@ -114,7 +118,7 @@ class Pull:
         return "\n\n".join(filter(None, [title or drafted, body, template]))
 
     def facts(self) -> str:
-        """Return the part of the text that zenmesh keeps up to date, for the user to read."""
+        """Return zenmesh's section of the description, without its markers, for display to the user."""
         return self._facts(()).removeprefix(BEGIN).removesuffix(END).strip()
 
     def prepare(self) -> None:
@@ -127,7 +131,7 @@ class Pull:
         self._push.run()
 
     def describe(self, links: Sequence[str] = ()) -> PullRequest:
-        """Open the pull request of the pushed branch, or bring its facts up to date."""
+        """Open the pull request for the pushed branch, or update zenmesh's section in its description."""
         to, commit, text = self.to, self._push.commit, self._facts(links)
         title, description = split(self._work.secrets.mask(self.description) or to.branch)
         try:
@@ -150,7 +154,7 @@ class Pull:
         )
 
     def news(self) -> list[str]:
-        """Describe what the push does besides adding the work."""
+        """Return notices about the side effects of the push, such as a rebase, a merge or replaced commits."""
         to, push, news = self.to, self._push, []
         if self.tip != self._original:
             commits = counted(len(push.between(self.tip, to.base_commit)), "commit")
@@ -172,7 +176,7 @@ class Pull:
         return news + ["your pre-push hook runs first"] * push.runs_hook
 
     def _messages(self) -> list[str]:
-        """Return the messages of all its commits, the oldest first."""
+        """Return the messages of the pull request's commits, oldest first."""
         options = "-z", "--no-show-signature", "--no-merges", "--reverse", "--encoding=UTF-8", "--format=%B"
         log = self._push.repository.run("log", *options, f"{self.to.base_commit}..{self._push.commit}", "--")
         return [_OF_ZENMESH.sub("", one).strip() for one in log.decode(errors="replace").split("\0") if one]
@@ -199,7 +203,10 @@ class Pull:
 
 
 def publish(pulls: Sequence[Pull], links: Sequence[str] = ()) -> list[PullRequest]:
-    """Push each branch, and save its pull request with links to the others, and with `links`."""
+    """Push each branch, and open or update its pull request.
+
+    Each description links to the other pull requests in `pulls`, and to the URLs in `links`.
+    """
 
     def describe(pull: Pull) -> PullRequest:
         return pull.describe([*links, *(other.url for other in pulls if other is not pull and other.url)])

@@ -29,9 +29,10 @@ def check_push(to: Destination) -> None:
 
 
 class Push:
-    """Pushes the work that ends at `tip` and consists of the commits `made`. Raises ZenmeshError.
+    """A push of the work that ends at the commit `tip`. `made` lists the commits that zenmesh created for it.
 
-    With `is_user_branch`, the branch is pushed unchanged and never merged.
+    If others have pushed to the remote branch, the work is merged with their commits. With `is_user_branch`, the
+    branch is always pushed unchanged. Raises ZenmeshError.
     """
 
     def __init__(
@@ -53,7 +54,7 @@ class Push:
         self.runs_hook = self.commit != remote and has_hook(destination.top)
 
     def between(self, tip: str, *others: str) -> list[str]:
-        """Return the commits of `tip` that `others` lack."""
+        """Return the commits that are reachable from `tip` but not from any of `others`."""
         return self.repository.run("rev-list", tip, "--not", *others, "--").decode().split()
 
     def log(self, *options: str) -> list[str]:
@@ -70,7 +71,7 @@ class Push:
         return sorted(set(self.log("--format=", "--name-only", "--no-renames", "--root", "-c")))
 
     def within_reach_of_hook(self, made: Collection[str], uncommitted: Collection[str]) -> list[str]:
-        """Return the agent's files that the user's hook could run."""
+        """Return the working tree files that the agent changed, which the user's pre-push hook could run."""
         if not self.runs_hook:
             return []
         work = self.repository.run("rev-list", "--topo-order", "--reverse", self._tip, f"^{self._to.base_commit}")
@@ -105,7 +106,7 @@ class Push:
 
     def _upload(self) -> None:
         to = self._to
-        if self._has_large_files():  # the hook of Git LFS would do this
+        if self._has_large_files():  # the Git LFS hook would normally upload these, but hooks are disabled
             to.programs.git("lfs", "push", to.source.for_push, self.commit)
         try:
             to.programs.git("push", *_OPTIONS, *self._what())
@@ -135,7 +136,7 @@ class Push:
         return set(self.between(remote, self._tip, self._to.base_commit)) <= set(self._to.pushed.commits)
 
     def _joined(self, remote: str) -> str:
-        """Return a commit on top of `remote`, with what the work has gained since it was last pushed."""
+        """Return a commit that merges the work added since the last push into the commit `remote`."""
         to, repository = self._to, self.repository
         advice = f"Check out {to.source.name}/{to.branch} and continue from there, or specify a new branch"
         there = (one for one in reversed(to.pushed.tips) if repository.commit_of(one))

@@ -1,10 +1,12 @@
-"""Removes the work that an earlier pull request has already brought into the base, however it was merged.
+"""Rebases work onto the base branch, dropping the part that an earlier pull request has already merged.
+
+This works for any merge method, including squash merges:
 
     fork - merged work - new work          the local commits
         \\- others - the squash - new work  the commits that are pushed
 
-The new work is the difference between the last commit and `fork` plus the merged work. Git merges that into the base.
-The same inputs produce the same commits, so an update of the pull request adds to them.
+The new work is the difference between the last commit and `fork` plus the merged work. That difference is merged into
+the base. The same inputs always produce the same commits, so a later update of the pull request only appends commits.
 """
 
 from __future__ import annotations
@@ -49,7 +51,10 @@ _PEOPLE = {
 
 @dataclass(frozen=True, slots=True)
 class Rebased:
-    """The last commit of the new work. `originals` maps each new commit to the one it was copied from."""
+    """The result of a rebase.
+
+    `tip` is its last commit, and `originals` maps each new commit to the one it was copied from.
+    """
 
     tip: str
     originals: dict[str, str] = field(default_factory=dict)
@@ -58,7 +63,10 @@ class Rebased:
 
 @dataclass(frozen=True, slots=True)
 class _Merged:
-    """The merged commits, after `start` and up to `last`. The base contains them from `landed` at the latest."""
+    """A range of merged commits, `start..last`.
+
+    `landed` is a commit on the base branch that already contains their changes.
+    """
 
     start: str
     last: str
@@ -67,10 +75,11 @@ class _Merged:
 
 
 def without_merged(to: Destination, work: Work) -> Rebased:
-    """Return the work without what is merged. No branch changes. Raises ZenmeshError."""
+    """Return the work with any already merged commits removed. No branch is modified. Raises ZenmeshError."""
     repository = OwnRepository(to.top)
     fork = repository.merge_base(to.base_commit, work.tip)
-    if not fork or (to.open and (work.is_user_branch or not to.pushed.original)):  # people have read these commits
+    # Do not rewrite commits that reviewers have already seen.
+    if not fork or (to.open and (work.is_user_branch or not to.pushed.original)):
         return Rebased(work.tip)
     with as_directory_error(to.top), tempfile.TemporaryDirectory(prefix="zenmesh-") as scratch:
         return _Rebase(repository, to, work, fork, Path(scratch)).run()
@@ -125,7 +134,10 @@ class _Rebase:
         return _Merged(start, last, landed, pushed.original) if landed else None
 
     def _found(self) -> _Merged | None:
-        """Return the leading commits of the work whose changes are already in the base. This requires no record."""
+        """Return the leading commits of the work whose changes are already in the base.
+
+        This compares contents, so it works without a record of the earlier push.
+        """
         base = self._to.base_commit
         options = "-z", "--format=", "--name-only", "--no-renames"
         changed = set(git.names(self._repository.run("log", *options, base, f"^{self._fork}", "--")))
@@ -152,9 +164,9 @@ class _Rebase:
         return tree
 
     def _has_had(self, files: CommitFiles, path: bytes, edit: Edit) -> bool:
-        """Return True if the work contains a merged edit, or the agent reverted it.
+        """Return True if the work contains the merged `edit`, or contained it until the agent reverted it.
 
-        Otherwise its absence is ignored.
+        If the work never had the edit, its absence must not be treated as a change that reverts it.
         """
         change = Change([edit.base], edit.result)
         authorship = self._work.authorship
@@ -176,9 +188,10 @@ class _Rebase:
         return new
 
     def _places(self, merged: list[_Merged]) -> list[str]:
-        """Return the base commits that the new work can be put on, best first.
+        """Return the base commits onto which the new work can be rebased, in order of preference.
 
-        An update keeps its position. Work that conflicts with later commits goes directly after the merged work.
+        An open pull request keeps its current fork point. The next choice is the tip of the base branch. The last
+        resort, for work that conflicts with newer commits, is the commit at which the earlier work was merged.
         """
         base = self._to.base_commit
         places = [self._to.pushed.fork if self._to.open else "", base, merged[-1].landed]
@@ -242,7 +255,7 @@ class _Rebase:
     ) -> tuple[str, list[bytes]]:
         """Merge the change from `old` to `new` into `onto`.
 
-        Return the tree and the conflicts, in which `onto` wins.
+        Return the resulting tree and the conflicting paths. For those paths, the tree keeps the version from `onto`.
         """
         start = CommitFiles(self._repository, old)
         ours = CommitFiles(self._repository, onto)
@@ -270,5 +283,5 @@ class _Rebase:
 
 
 def _none(_: object) -> dict[bytes, str]:
-    """Reject no file: the commits have already passed the file rules."""
+    """A file filter that rejects nothing, because these commits have already passed the file rules."""
     return {}

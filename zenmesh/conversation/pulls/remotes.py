@@ -27,10 +27,10 @@ _PRINTS_ARGUMENTS = {"GIT_SSH_COMMAND": r"printf '%s\0' >&2", "GIT_SSH_VARIANT":
 class Remote:
     """A repository on a forge."""
 
-    name: str  # of a remote, or else `url`
+    name: str  # the remote's name, or `url` if it has none
     host: str  # without a port, since the SSH port says nothing about the API
     path: str  # such as "group/project"
-    location: str  # for `git fetch`: the remote's name, or its URL for pushes if that is another
+    location: str  # for `git fetch`: the remote's name, or its push URL if that differs from its fetch URL
     url: str = ""  # as the forge spells it, without a password
     for_push: str = ""  # for `git push`: the remote's name, or the URL in the branch's settings
 
@@ -44,7 +44,10 @@ class Address(NamedTuple):
 
 
 class Remotes:
-    """The remotes of a repository, for work that began on the branch `start`. `hosts` have a known forge."""
+    """The remotes of a repository, for work that began on the branch `start`.
+
+    `hosts` are the hosts whose forge is known.
+    """
 
     def __init__(self, programs: Programs, start: str, hosts: Container[str]) -> None:
         self._programs = programs
@@ -85,7 +88,10 @@ class Remotes:
         )
 
     def target(self, source: Remote, named: str = "") -> Remote:
-        """Return the remote that gets the pull request: `named`, or the project of a fork. Raises UsageError."""
+        """Return the remote in which to open the pull request.
+
+        This is `named` if given, and otherwise the upstream of `source` if that is a fork. Raises UsageError.
+        """
         if named in self.names:
             if (remote := self._read(named)).host != source.host:
                 advice = "select your fork with `git config remote.pushDefault NAME`"
@@ -96,7 +102,7 @@ class Remotes:
         return self.project_of(source)
 
     def project_of(self, fork: Remote) -> Remote:
-        """Return the remote of which `fork` would be a fork, or `fork` itself."""
+        """Return the remote that is most likely the upstream of `fork`, or `fork` itself if there is none."""
         tracked = "" if self._tracked == fork.name else self._tracked
         return self._first_beside(fork, [*self._chosen(), "upstream", tracked, "origin", fork.name])
 
@@ -147,7 +153,7 @@ class Remotes:
         return urls[0], urls[-1]
 
     def _behind_alias(self, address: Address) -> str:
-        """Return the host that the user's ssh would reach."""
+        """Resolve an SSH host alias to the real host name, using the user's ssh configuration."""
         check_login(self._programs.top, git.environment())
         ssh = os.environ.get("GIT_SSH_COMMAND") or self._setting("core.sshCommand")
         ssh = ssh or shlex.quote(os.environ.get("GIT_SSH", "ssh"))
@@ -166,7 +172,7 @@ class Remotes:
 
 
 def parse_url(url: str) -> Address:
-    """Return the address in a remote's URL. A directory is on `localhost`. Passwords are dropped."""
+    """Parse a remote's URL, dropping any password. For a local directory, the host is `localhost`."""
     host = "localhost"
     path = url
     if arguments := _ssh_arguments(url):

@@ -11,11 +11,13 @@ _REFLOG = 500  # how many reflog entries are read
 
 
 def is_shared(top: Path, branch: str, commit: str, base: str, *, is_open: bool) -> bool:
-    """Return True unless the remote's `branch`, which is at `commit`, is the user's own. Raises DirectoryError.
+    """Return True if the remote `branch`, whose tip is `commit`, is shared with other people.
 
-    It is the user's if the user wrote all its commits that are not in `base`. If it was pushed from this clone,
-    commits of other branches are ignored, since it may have started from one. Later commits are also ignored once its
-    pull request `is_open`.
+    A branch is the user's own if the user wrote all of its commits that are not in `base`. Two exceptions apply if it
+    was pushed from this clone. Commits that are also on other branches are ignored, since it may have started from
+    one of those branches. If its pull request `is_open`, only the author of the first commit counts.
+
+    Raises DirectoryError.
     """
     authors = _authors(top, commit, "--not", base)
     if _has_pushed(top, branch):
@@ -34,7 +36,7 @@ def earlier_tips(top: Path, branch: str) -> list[str]:
 
 
 def _authors(top: Path, *revisions: str) -> list[str]:
-    """Return the address of each commit's author, the oldest first."""
+    """Return the email address of each commit's author, oldest first."""
     return _ask(top, "log", "--reverse", "--topo-order", "--format=%ae", *revisions, "--").lower().splitlines()
 
 

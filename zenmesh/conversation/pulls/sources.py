@@ -55,10 +55,10 @@ def task_destination(turn: Task | None, directory: Path | None, options: PullReq
 
 
 def local_name(to: Destination) -> str:
-    """Return the local branch for a conversation's work. Raises DirectoryError.
+    """Return the name of the local branch to write a conversation's work to. Raises DirectoryError.
 
-    After a push, the user may check that branch out or move it. The work then goes to a local branch with another
-    name.
+    This is normally the pull request's head branch. If the user has checked that branch out or moved it since the
+    last push, a numbered variant of its name is used.
     """
     if to.pushed.tips or (to.is_start and to.open):
         for name in (to.branch, *(f"{to.branch}-{number}" for number in range(2, _SPARE_NAMES))):
@@ -76,7 +76,7 @@ def task_work(
     source: str | None = None,
     include: Sequence[str] = (),
 ) -> tuple[Branch, Work]:
-    """Create a task's branch, and return it with its work."""
+    """Create a task's branch, and return it together with the `Work` to publish."""
     if (name := local_name(to)) != to.branch:
         text = f"you have checked out or moved {to.branch}, so the work is on your branch {name}"
         task._session.warn(Coded(Code.BRANCH_TAKEN, text))
@@ -87,7 +87,7 @@ def task_work(
 
 
 def task_facts(task: Task, unchecked: Sequence[str], to: Destination) -> tuple[Facts, list[Turn]]:
-    """Return the facts about a conversation up to `task`, and its turns."""
+    """Return the agents, check result and cost of a conversation, and the turns that lead to `task`."""
     conversation = cast("ConversationTurns", task._session.retry("conversation/show", {"conversation": task.id}))
     turns = _lineage(conversation["turns"], task.id)
     earlier_turns = to.earlier_turns - {task.id}
@@ -159,7 +159,10 @@ def plan_works(
 
 
 def review_destination(review: Review, base: str, options: PullRequestOptions) -> Destination:
-    """Return the destination for a review. `base` is that of its pool, if the owner has named one."""
+    """Return the pull request destination for a review.
+
+    `base` is the base branch configured for the review's pool, or empty.
+    """
     top = Path(review["repo"])
     repository = OwnRepository(top)
     if base and not repository.commit_of(f"refs/heads/{base}"):  # such as origin/main
@@ -241,7 +244,11 @@ def _work(
 
 
 def _committed_work(to: Destination, head: str, authorship: Authorship) -> str:
-    """Return `head`, from which the last turn was sent, if it has work of earlier turns that the base lacks."""
+    """Return `head` if it contains agent commits that are not in the base branch, and otherwise "".
+
+    `head` is the commit from which the last turn was sent. It can contain work from earlier turns that the user has
+    already committed.
+    """
     if not head:
         return ""
     to.fetch()
@@ -263,6 +270,9 @@ def _agent(turn: TaskInfo) -> str:
 
 
 def _checker(turn: TaskInfo) -> str:
-    """Return the lender that reported the check's result. A comparison runs the check in the user's own sandbox."""
+    """Return the name of the lender that reported the check result.
+
+    Return "" if a best-of-N comparison ran the check in the user's own sandbox.
+    """
     comparison = turn.get("comparison")
     return "" if comparison and not comparison["no_sandbox"] else turn["swarm"] or ""

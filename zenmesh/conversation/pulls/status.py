@@ -1,6 +1,7 @@
 """Reads the status of an open pull request: its checks, its open comments, and its conflicts with the base.
 
-Nothing is written. All text from the forge is masked, made printable and limited in size here.
+This module writes nothing. It sanitizes all text from the forge by masking secrets, removing unprintable characters
+and limiting its size.
 """
 
 from __future__ import annotations
@@ -49,7 +50,7 @@ class PullRequestStatus:
         self.checkout = Checkout(to)
         self.checks = self._read_checks()
         self._read_comments()
-        # A rebase puts the unpushed commits on top of the head, and cannot be predicted.
+        # If unpushed commits have to be rebased, the result cannot be predicted, so the head is checked instead.
         self.conflicts = self._conflicts(self.checkout.tip or self.head)
         self.warnings = [clean(secrets.mask(text)) for text in (*to.forge.warnings, *self._warnings)]
 
@@ -88,7 +89,11 @@ class PullRequestStatus:
                 self._add(comment, line or 0)
 
     def _add(self, comment: Comment, line: int) -> None:
-        """An edited comment gets a new ID. The ID does not depend on what is masked."""
+        """Sanitize a comment and add it to `comments`.
+
+        Its ID is a hash of the forge's ID and the unmasked text. An edited comment therefore counts as new, but a
+        change in masking has no effect.
+        """
         if text := comment_text(comment.text, self._secrets):
             id_ = sha256(f"{comment.id}\n{comment.text}".encode(errors="replace")).hexdigest()[:32]
             author = one_line(comment.author, self._secrets) or "a deleted user"
@@ -96,7 +101,10 @@ class PullRequestStatus:
             self.comments.append(Comment(id_, author, text, comment.can_write, path, line, internal=comment.internal))
 
     def _line_at_head(self, comment: Comment) -> int | None:
-        """Return the number that a comment's line has now, or None if the line has changed."""
+        """Return a comment's line number in the current head commit.
+
+        Return None if that line has changed since the comment was written.
+        """
         is_older = comment.commit != self.head and COMMIT.fullmatch(comment.commit)
         if not (comment.line and is_older and comment.path.isprintable()):
             return comment.line

@@ -18,7 +18,10 @@ _MAX_BYTES = 16 * KIB
 
 
 def template_in(top: Path, commit: str) -> tuple[bytes, str]:
-    """Return the path and text of the default template, or of the only one. Both are empty if there is none."""
+    """Return the path and text of the default pull request template, or of the repository's only template.
+
+    Both are empty if there is none.
+    """
     paths = git.names(git.run(top, "ls-tree", "-z", "--name-only", commit, "--", *_FOLDERS, *_OF_SEVERAL).stdout)
     named = list(filter(_NAMED.search, paths))
     chosen = list(filter(_DEFAULT.search, paths)) or named * (len(named) == 1)

@@ -17,13 +17,13 @@ class Work:
 
     tip: str
     made: Collection[str]  # the commits that zenmesh has built
-    uncommitted: Collection[str]  # the paths of the user's own changes in them, beside those that `authorship` finds
+    uncommitted: Collection[str]  # paths with the user's own changes, in addition to those that `authorship` finds
     facts: Facts
     is_final: bool = False  # the user cannot send another turn
     is_user_branch: bool = False  # the commits are on the user's own branch
-    is_built: bool = False  # a strict `Gate` has just passed `made`
+    is_built: bool = False  # the commits in `made` have just passed a strict `CommitFilter`
     removed: Collection[str] = ()  # the paths with changes that the user has since reverted
     secrets: Secrets = field(default_factory=Secrets)
     drafts: Drafts | None = None
     summary: str = ""  # the title and description, if no agent drafts them
-    authorship: Authorship | None = None  # of the turns that the work comes from
+    authorship: Authorship | None = None  # for the turns that produced the work

@@ -1,5 +1,6 @@
-"""Filter an agent's changes: it may modify only files that were sent, and create only paths new to both disk and git.
+"""Filter an agent's changes before they reach the user's files.
 
+An agent may modify only files that were sent to it, and may create only paths that exist neither on disk nor in git.
 `patch.py` applies the filter to a result's files, and `branch_files.py` to the files of each intermediate commit.
 """
 
@@ -77,10 +78,10 @@ class ChangeFilter:
         return refused
 
     def _rule_paths(self, changes: Iterable[bytes]) -> set[bytes]:
-        """Return the files and symlinks through which a `.zenmeshignore` is read.
+        """Return the `.zenmeshignore` files, and the symlinks that lead to them.
 
-        Without the user's disk, only those above a changed path are looked up, since finding all would read the whole
-        tree.
+        If the user's directory is not available, only the ignore files above a changed path are looked up, because
+        finding all of them would read the whole stored tree.
         """
         sent, survey, name = self._conversation.sent, self._conversation.survey, os.fsencode(IGNORE_FILE)
         files = {name, *(parent + b"/" + name for path in changes for parent in parents(path))}

@@ -1,8 +1,8 @@
-"""Preserve the shape of the agent's history for branches and `/commit`, so that a merge or a rebase remains one.
+"""Preserve the agent's merges and rebases when its commits are recreated for a branch or `/commit`.
 
-Such commits also contain other people's work. Anything that they take unchanged from the sent history goes into the
-new commit exactly as git stored it. The rules for the agent's files do not apply to that: for example, a merge that
-omitted a teammate's new submodule would revert the teammate's work.
+Merge and rebase commits also contain other people's work. Any file that they take unchanged from the sent history is
+copied into the new commit exactly as git stored it, bypassing the rules for the agent's files. For example, agents
+may not add submodules, but a merge that omitted a teammate's new submodule would revert the teammate's work.
 """
 
 from __future__ import annotations
@@ -41,7 +41,10 @@ class _Original(NamedTuple):
 
 
 def read_work(tree: BaseTree, result: bytes, place: Path, tell: Tell) -> tuple[GitData, Work]:
-    """Return the agent's commits. If they are invalid, warn and return none, so that their changes are squashed."""
+    """Read the agent's commits from a result.
+
+    If they are invalid, warn and return no commits, so that their changes are squashed into one.
+    """
     try:
         data = tree.latest(result)
         work = data.work() or Work()
@@ -69,9 +72,9 @@ def _check_sent(commits: Iterable[str], record: Sent | None, place: Path) -> Non
 class AgentHistory:
     """The agent's commits up to `last`, as returned by `read_work`. Methods raise DirectoryError or ManifestError.
 
-    `foundations` are the sent commits that they build on, other than the user's own. `replaced` are the commits on
-    the user's branch that they no longer contain. `theirs` contains each foundation's changes since it diverged from
-    that branch.
+    `foundations` are the commits from the sent history that the agent merged or rebased onto, excluding the user's
+    own commit. `replaced` are the commits on the user's branch that a rebase removed. `theirs` contains each
+    foundation's changes since it diverged from the user's branch.
     """
 
     def __init__(self, record: Sent | None, place: Path, data: GitData, work: Work, last: str) -> None:
@@ -89,10 +92,10 @@ class AgentHistory:
         self.theirs = [self._entries_between(fork, one) for one, fork in self._forks.items()]
 
     def step(self, commit: Commit, message: str, changes: Changes, moved: Container[bytes] = ()) -> Step:
-        """Return the step that recreates a commit with `changes`. `moved` are paths that the user has committed
-        since.
+        """Return the step that recreates `commit` with the given `changes`.
 
-        A commit that replays one of the user's keeps its original author and message.
+        `moved` contains the paths that the user has committed since the task was sent. If the commit is a rebased
+        copy of one of the user's commits, it keeps the original author and message.
         """
         entries = {path: entry for path, entry in self.entries_of(commit).items() if path not in moved}
         own = {path: blob for path, blob in changes.items() if path not in entries}
@@ -109,8 +112,9 @@ class AgentHistory:
         return replace(commit, changes=changes, submodules=submodules)
 
     def entries_of(self, commit: Commit) -> Entries:
-        """Return the entries that a commit takes unchanged from the user's branch, a merged branch or its
-        original.
+        """Return the tree entries that a commit takes unchanged from existing history.
+
+        They can come from the user's branch, from a merged branch, or from the commit that it is a rebased copy of.
         """
         sources = [self._entries_between(one, self._head) for one in self.foundations]
         if commit.parents[1:]:
@@ -125,11 +129,11 @@ class AgentHistory:
         return found
 
     def theirs_among(self, changes: Changes) -> Entries:
-        """Return the subset of `changes` that was made by a foundation."""
+        """Return the subset of `changes` that came from the commits that the agent merged or rebased onto."""
         return _among(changes, self.theirs)
 
     def hers(self) -> Entries:
-        """Return the changes on the user's branch since it diverged from the foundations."""
+        """Return the changes on the user's branch since it diverged from the commits in `foundations`."""
         return {
             path: entry
             for fork in self._forks.values()
@@ -137,7 +141,10 @@ class AgentHistory:
         }
 
     def is_public(self, path: bytes, blob: Blob) -> bool:
-        """Return True for a file version from the sent history, or one that a rebase merged from such versions."""
+        """Return True if this version of a file is already in the sent history.
+
+        A version that a rebase produced by merging such versions also counts.
+        """
         if not self._head:
             return False
         options = "-1", "-s", "--format=%H", "--ignore-missing", f"--find-object={git.id_of(blob).decode()}"

@@ -56,8 +56,8 @@ def apply(
 
     `directory` may be anywhere in the repository, and defaults to where `sent` came from. With `conflicts`,
     conflicting lines get git-style markers, and other conflicts keep the user's file. `task` identifies the journal.
-    If a check passed, `checked` is the ID of its tree, or "" if unknown, and a warning lists what the check did not
-    cover.
+    If a check passed, `checked` is the ID of the tree that it ran on, or "" if unknown, and a warning lists what the
+    check did not cover.
 
     With `paths`, only those files and directories are applied. With `lacking`, an earlier apply of this result is
     left as it is, and only missing edits are applied. In both cases, the apply can be undone separately.
@@ -161,7 +161,7 @@ def undo(directory: Path | None, tell: Tell, *, conflicts: bool = False, task: s
 
 
 def check_undo(place: Path, applies: Sequence[Applied]) -> None:
-    """Raise Conflict unless all these applies can be undone, in this order. Nothing is written."""
+    """Raise Conflict unless all changes in `applies` can be undone in the given order. Nothing is written."""
     with as_directory_error(place), working_tree(place) as tree, ExitStack() as stack:
         files = Overlay(tree, {})
         for applied in applies:
@@ -182,7 +182,10 @@ def _lacking_among(
 
 
 def _note_rules(sent: bytes, place: Path) -> None:
-    """Add the current ignore rules to the conversation. The user may rely on a rule that the undo removes."""
+    """Add the current ignore rules to the conversation's stored rules before an undo.
+
+    The undo may remove a `.gitignore` line that the user now relies on to keep a file private.
+    """
     if _top_of(place) is not None:
         today, origin = DirectoryScan(place, repo=True).rules, origins.recall(sent)
         if origin is not None and origin.rules is not None and origin.rules.git:

@@ -125,7 +125,10 @@ def pack_allowed(
 
 
 def note(root: bytes, survey: DirectoryScan, rules: Rules, kept: Collection[bytes] = ()) -> None:
-    """Record the directory and rules for `root`. An existing note keeps its rules, which can only be stricter."""
+    """Record the directory and rules from which `root` was sent.
+
+    If a record already exists, its rules are kept, because they are at least as strict.
+    """
     origin = origins.recall(root) or origins.Origin(str(survey.place), list(rules.exclude), rules=rules)
     origin.branch = None if survey.checkout is None else current_branch(survey.place)
     origin.kept = sorted(map(os.fsdecode, kept))
@@ -251,7 +254,11 @@ def _check_not_excluded(place: Path, rules: Rules) -> None:
 
 
 def _with_own_rule(survey: DirectoryScan) -> set[bytes]:
-    """Return the tracked files that are ignored or unwatched. If renamed, a branch would drop or leak them."""
+    """Return the tracked files that git ignores or that are marked skip-worktree or assume-unchanged.
+
+    These settings are tied to the file's exact name, so under a different spelling a branch would drop or leak the
+    file.
+    """
     return {*survey.known.unwatched, *map(os.fsencode, survey.git.tracked if survey.git else ())}
 
 

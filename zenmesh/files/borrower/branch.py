@@ -71,9 +71,10 @@ class Branch:
 def check_branch(
     directory: Path, name: str, conversation: str = "", whose: str = "conversation", advice: str = ""
 ) -> str:
-    """Raise DirectoryError unless a task in `conversation` may write the branch. Return its tip, or "" if it is new.
+    """Check that a task in `conversation` may write the branch `name`, and return its tip, or "" if it is new.
 
-    The error message mentions `whose` work was expected, and ends with `advice` if given.
+    Raises DirectoryError if the branch contains other work. In the error message, `whose` is the kind of owner, such
+    as "conversation", and `advice` replaces the default suggestion.
     """
     ref, told = f"refs/heads/{name}", shown(os.fsencode(name))
     if not check_name(
@@ -216,7 +217,10 @@ def _tell_moved_base(place: Path, tip: str, tell: Tell) -> None:
 
 
 def _reason(conversation: str) -> str:
-    """Return the reflog message that marks a branch as this conversation's, until something else moves the branch."""
+    """Return the reflog message that marks a branch as belonging to this conversation.
+
+    The mark applies only while it is the branch's newest reflog entry.
+    """
     return REFLOG_OF_BRANCH.format(conversation)
 
 
@@ -266,8 +270,8 @@ class _Builder:
     ) -> tuple[str | None, Changes, list[bytes]]:
         """Build the commits that lead to the tree of `patch`.
 
-        Return the last commit, and the files and submodules in which it differs from that tree. The commit is None if
-        the branch would contain none of the agent's work.
+        Return the last commit, followed by the files and the submodules in which that commit differs from the patch's
+        tree. The commit is None if the branch would contain none of the agent's work.
         """
         merged = self._merged_with_start(patch)
         files, last = self._files(report, {*patch.left_out, *merged}, aside), work.commit_of(work.head)
@@ -296,9 +300,10 @@ class _Builder:
         return self._unless_empty(*self._commit_all(files, data, history, final))
 
     def _merged_with_start(self, patch: Patch) -> Changes:
-        """Merge the agent's versions of files that predate a pull or branch switch.
+        """Merge the agent's changes into the branch's starting commit, where the agent had outdated files.
 
-        Raises DirectoryError on conflict.
+        These are files that the agent received before the user pulled or switched branches. Raises DirectoryError on
+        a conflict.
         """
         origin, tree = self._conversation.origin, self._tree
         paths = patch.edits.keys() & (map(os.fsencode, origin.kept) if origin else tree.tree.local)
@@ -359,8 +364,9 @@ class _Builder:
         return base, build(self._writer, base, steps, commit).get(history.last, history.last)
 
     def _withdrawn(self, hers: Changes, final: Overlay) -> Changes:
-        """Return the committed version of each file with uncommitted lines that neither the user nor the agent
-        kept.
+        """Find files whose uncommitted lines were sent, but have since been removed by both the user and the agent.
+
+        Return the committed version of each such file, so that the removed lines do not appear on the branch.
         """
         paths = [path for path, blob in hers.items() if blob and blob != final.get(path)]
         start = versions_in(self._place, self._start, paths)
@@ -409,8 +415,10 @@ class _Builder:
         return self._commit(final, [parent], f"{message}\n\n{LEFT}")
 
     def _to_add_to(self, tip: str, final: str) -> str:
-        """Return the old tip, or only its pushed part if the rest contains a prompt or lines that were since
-        removed.
+        """Return the commit to append to, which is normally the branch's previous tip.
+
+        Unpushed commits are dropped if they may contain a prompt, or if they contain lines that have since been
+        removed. The last pushed commit is returned in that case.
         """
         old = self._old[-1].id
         unpushed = self._writer.ask("rev-list", old, "--not", "--remotes", *filter(None, [tip]), "--").split()

@@ -26,7 +26,10 @@ Changes = dict[bytes, Blob | None]  # None deletes
 
 
 class Omission(NamedTuple):
-    """The reason why a path is omitted. The surrounding advice is shown only when creating a branch."""
+    """The reason why a path is omitted from a commit.
+
+    `alternative` and `remedy` add advice, which is shown only when creating a branch.
+    """
 
     why: str
     alternative: str = ""
@@ -97,10 +100,10 @@ class BranchFiles:
         differing: Iterable[bytes],
         include: Sequence[str] = ANY,
     ) -> Changes:
-        """Return the files in the agent's working tree that may differ from its last commit.
+        """Return the files in the agent's working tree that may differ from the agent's last commit.
 
-        `committed` are the paths that its commits touched. `differing` are those in which its last commit differs
-        from the user's.
+        `committed` are the paths that the agent's commits touched. `differing` are the paths that differ between the
+        agent's last commit and the user's commit.
         """
 
         def final(path: bytes) -> Blob | None:
@@ -122,9 +125,9 @@ class BranchFiles:
         return sorted(path for path in self._submodules if digest_of(path) in dirty)
 
     def _unstaged_secrets(self, new: Iterable[bytes]) -> list[bytes]:
-        """Return the secret files that existed only in the user's working tree.
+        """Return the secret-looking files among `new` that the user has not staged.
 
-        Branches get pushed, so they must not contain these.
+        These files exist only in the user's working tree, and must stay off a branch that may be pushed.
         """
         versions = ((path, blob) for path in new for blob in (self._tree.base(path), self._tree.own(path)) if blob)
         found = {path for path, blob in versions if looks_secret(path, blob.size, blob.read)}

@@ -3,12 +3,13 @@
     the later task's files - the commits of the first result ---- a merge commit
                            \\ the commits of the second result -/
 
-Anything that an agent left uncommitted becomes a commit. Commits are content-addressed, so results that started from
-the same earlier result share its commits, and the newest shared commits are their merge base. This is true even if
-the user edited files in between, because each commit is replayed onto them deterministically.
+Anything that an agent left uncommitted becomes a commit. Commits are content-addressed, so two results that started
+from the same earlier result share that result's commits, and the newest shared commits are their merge base. This
+also holds if the user edited files between the tasks, because each commit is replayed onto the edited files
+deterministically.
 
-Only the store is read, never the user's directory. Each result contributes the tree that its branch would have (see
-`patch.py`), and the outcome is an ordinary result.
+Only the chunk store is read, never the user's directory. Each result contributes the tree that its branch would have
+(see `patch.py`), and the combination is stored as an ordinary result.
 """
 
 from __future__ import annotations
@@ -114,7 +115,7 @@ def _for_later(patch: Patch, later: SentTree | None) -> dict[bytes, Edit]:
 
 
 class _History:
-    """Commits on top of the sent files, and their merge so far."""
+    """The commits of the earlier results on top of the sent files, and the state of the merge that combines them."""
 
     def __init__(self, sent: bytes, store: Chunks) -> None:
         self._sent, self._store = sent, store
@@ -195,7 +196,10 @@ class _History:
         return Combined(packer.finish(git=write_files(data, self._store)), conflicts, left_out, paths)
 
     def _ignored(self, writes: Writes) -> tuple[str, ...]:
-        """Return the new files that git ignores. A lender returns these only if they are marked as committed."""
+        """Return the new files that git ignores.
+
+        They must be marked as committed, or the lender would leave them out of the result.
+        """
         new = [path for path, blob in writes.items() if blob and not self._files.get(path)]
         files, folders = Overlay(self._files, writes), {b"", *(one + b"/" for path in new for one in parents(path))}
         found = ((folder, files.get(folder + b".gitignore")) for folder in folders)

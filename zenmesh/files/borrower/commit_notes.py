@@ -42,7 +42,11 @@ class CommitNotes:
     def tell(
         self, made: Sequence[Made], tip: str, mixed: Collection[bytes], whole: Collection[bytes], report: Report
     ) -> None:
-        """Report the files that a hook changed, and the user's lines in the `mixed` and `whole` files."""
+        """Report the files that a hook changed, and any lines from the user that were committed.
+
+        `mixed` are the files in which the user's edits overlap the agent's. `whole` are the files that were committed
+        as they are in the working tree.
+        """
         top = git.top_of(self._place)
         by_hook = defaultdict[bytes, list[str]](list)  # the commits in which each file is not as planned
         for one in made:
@@ -63,7 +67,7 @@ class CommitNotes:
                 report(path, f"was committed with your edits, because they overlap the agent's{lines}")
 
     def _other_lines(self, path: bytes, earlier: Iterable[Blob | None], last: Blob | None) -> str:
-        """Describe the lines that the commits add or remove but the agent did not, as a suffix for a message."""
+        """Return a message suffix that lists the committed line changes that the agent did not make."""
         agents = old = _lines(self._version(self._start, path))
         for edit in (edits[path] for edits in self._turns if path in edits):
             sent, result = _lines(edit.sent), _lines(edit.result)
@@ -88,7 +92,10 @@ class CommitNotes:
 
 
 def _lines(blob: Blob | None) -> Counter[bytes]:
-    """Count the lines of a text, without their indentation. A binary or large file has none."""
+    """Count the occurrences of each line in a text file, ignoring indentation.
+
+    The result is empty for a binary or large file.
+    """
     if blob is None or blob.size > MAX_COMPARED or 0 in (text := blob.read()):
         return Counter()
     return Counter(filter(None, map(bytes.strip, text.splitlines())))

@@ -45,7 +45,7 @@ _MARKER = re.compile(rb"^<{7} ", re.MULTILINE)  # of a conflict, from `apply` or
 
 
 class Turn(NamedTuple):
-    """The files that a turn received and returned, and the beginning of its prompt."""
+    """The root hashes of the files that a turn received and returned, and the beginning of its prompt."""
 
     sent: bytes
     result: bytes
@@ -53,7 +53,10 @@ class Turn(NamedTuple):
 
 
 class _Step(NamedTuple):
-    """The edits of one turn. The user has since committed the paths in `moved`, possibly with these edits."""
+    """The edits of one turn.
+
+    `moved` contains the paths that the user has committed since that turn, possibly including these edits.
+    """
 
     message: str
     edits: dict[bytes, Edit]
@@ -61,11 +64,12 @@ class _Step(NamedTuple):
 
 
 class Plan:
-    """Plans the contents of the commits. `final` holds the last version of each changed path.
+    """Plans the contents of the commits that `/commit` creates.
 
-    The changes start from `start`, which is the commit `head` or the tree of the unfinished `merge`. `line` holds the
-    agent's first-parent commits on top of `head`. If there is no such chain, the agent rewrote history
-    (`is_rewrite`).
+    `final` maps each changed path to its version in the last commit. The changes are relative to `start`, which is
+    the commit `head`, or the tree of the user's unfinished `merge`. `line` holds the agent's first-parent commits on
+    top of `head`. If the agent's commits do not lead back to `head`, it has rewritten history, and `is_rewrite` is
+    True.
     """
 
     def __init__(
@@ -117,7 +121,10 @@ class Plan:
             self._check_rewrite()
 
     def admit(self, conversation: Conversation) -> None:
-        """Exclude the files that a branch would also exclude. Raises DirectoryError for an unresolved conflict."""
+        """Remove the files that may not be committed from the plan, using the same rules as for a branch.
+
+        Raises DirectoryError for an unresolved conflict.
+        """
 
         def leave_out(path: bytes, why: str) -> None:
             if path in self.final:
@@ -149,7 +156,11 @@ class Plan:
             )
 
     def steps(self, message: str, strict: bool, tell: Tell) -> tuple[list[Step], Step]:
-        """Return the agent's commits or the user's merge, and the commit for the agent's uncommitted changes."""
+        """Return the commits to create, in two parts.
+
+        The first part is the agent's commits, or the commit that concludes the user's merge. The second is a final
+        commit for the agent's uncommitted changes.
+        """
         gate = CommitFilter(self._old.get, self._final_or_old, strict=strict, is_public=self.history.is_public)
         gate.folded |= self.mixed
         changes = {commit.id: self._changes_of(commit) for commit in self.history.commits}
@@ -172,7 +183,7 @@ class Plan:
         return _leading_to(self.history.last, steps), rest
 
     def lacking(self) -> set[bytes]:
-        """Return the agent's files that are not committed although no rule excludes them."""
+        """Return the files that the agent changed but that the commits omit, although no rule excludes them."""
         others = self._offered.keys() - self.final.keys() - set(self.merge.resolved if self.merge else ())
         edits = {path: edit for path in others if (edit := self._offered[path]).sent != edit.result}
         there = versions_in(self.disk.directory, self.start, edits)
@@ -180,18 +191,18 @@ class Plan:
         return missing.keys() - self.history.theirs_among(missing).keys() - self.refused.keys()
 
     def agents_files(self) -> set[bytes]:
-        """Return the paths that the agent has changed, and that a commit may have."""
+        """Return the paths that the agent has changed and that may be committed."""
         return self._old.keys() - self.refused.keys()
 
     def agents_version(self, path: bytes) -> Blob | None:
         return self._agents.get(path)
 
     def still_edited(self) -> list[bytes]:
-        """Return the agent's files that would differ from the last commit afterwards."""
+        """Return the files changed by the agent that will still differ from HEAD after the planned commits."""
         return [path for path in sorted(self.agents_files()) if self._final_or_old(path) != self.disk.get(path)]
 
     def tell_unchecked(self, patch: Patch, tip: str, tell: Tell) -> None:
-        """Warn unless the commit `tip` has exactly the checked files."""
+        """Warn if the commit `tip` differs from the files on which the check passed."""
         found, modes = differing_on_disk(patch, self.disk), self.writer.modes_in(tip)
         checked = {entry.path for entry in self._base.tree.files()}.union(patch.tree)
         submodules = [one[:-1] for one in self._known.submodules]
@@ -210,7 +221,7 @@ class Plan:
             )
 
     def _follow(self, work: Work) -> None:
-        """Use the history that leads to the agent's HEAD."""
+        """Set `history`, `line` and `is_rewrite` from the commits that lead to the agent's HEAD."""
         last = work.commit_of(work.head)
         self.history = AgentHistory(self._base.record, self.disk.directory, self._data, work, last)
         line, first = work.line_to(last)
@@ -218,7 +229,10 @@ class Plan:
         self.line = [] if self.is_rewrite else line
 
     def _check_rewrite(self) -> None:
-        """Ignore a rebase that the user has committed or reverted. Raise DirectoryError if it cannot be kept."""
+        """Check that the agent's rebase can be committed, and raise DirectoryError if not.
+
+        The rebase is ignored if the user has already committed or reverted it.
+        """
         record = self._base.record
         assert record is not None
         has_moved = record.head != self.head
@@ -236,7 +250,7 @@ class Plan:
             )
 
     def _edits_of_line(self) -> list[dict[bytes, Edit]]:
-        """Return what each commit in `line` changes in the files that differ from HEAD."""
+        """Return the edits of each commit in `line`, limited to the files that have uncommitted changes."""
         paths, files, found = self.changed - self._unreachable.keys(), Changes(), []
         for commit in self.line:
             changes = {one.path: self._data.blob(one) for one in commit.changes if one.path in paths}
@@ -246,7 +260,11 @@ class Plan:
         return found
 
     def _changes_of(self, commit: Commit) -> Changes:
-        """Return the changes that a commit may contain: those in the diff and, outside `line`, also public ones."""
+        """Return the changes of one of the agent's commits that may be committed.
+
+        These are limited to the paths in `final`. A commit outside `line` may also contain file versions that are
+        already in the sent history.
+        """
         if (replayed := self._replayed.get(commit.id)) is not None:
             paths = replayed.keys() & self.final
             changes = self._with_hook_edits({path: replayed[path] for path in paths})
@@ -259,7 +277,7 @@ class Plan:
         }
 
     def _on_line(self, step: Step, commit: Commit, done: Changes) -> Step:
-        """Return a step without the changes that the branch already has, and add its files to `done`."""
+        """Return `step` without the changes that the branch already has, and record the step's files in `done`."""
         new = {path: blob for path, blob in step.changes.items() if blob != done[path]}
         taken = {path: blob for path, blob in self._replayed[commit.id].items() if path in (step.entries or ())}
         first, *merged = step.parents or (BASE,)
@@ -340,7 +358,7 @@ class Plan:
         return _Step(turn.prompt, edits, moved or ())
 
     def _replay_turns(self, steps: Sequence[_Step]) -> Changes:
-        """Return the files of the user's commit, with the changes of all turns."""
+        """Return the files of the user's commit, with the edits of all turns merged into them in order."""
         files = dict(self._old)
         for step in steps:
             merge = Merge(self._on_disk(step.edits), Overlay(self.disk, files))
@@ -355,9 +373,9 @@ class Plan:
     def _replay_commits(
         self, line_edits: Sequence[dict[bytes, Edit]], returned: Mapping[bytes, Edit]
     ) -> dict[str, Changes]:
-        """Return the commits of the line as changes of the user's commit.
+        """Replay the commits in `line` onto the user's commit, and return the changes of each by commit ID.
 
-        They decide the last version of each file that the agent has not changed since.
+        This also updates `final` for each file that the agent did not modify after committing it.
         """
         files, stuck, last, found = dict(self._old), set[bytes](), Changes(), dict[str, Changes]()
         for commit, given in zip(self.line, line_edits, strict=True):
@@ -378,7 +396,7 @@ class Plan:
         return found
 
     def _on_disk(self, edits: Mapping[bytes, Edit]) -> Edits:
-        """Return the edits that are at least partly in the working tree. The user has reverted the others."""
+        """Return the edits that are at least partly in the working tree, omitting any that the user reverted."""
         back = {path: Edit(edit.result, edit.result, edit.base) for path, edit in edits.items()}
         merge = Merge(Edits(back), self._working)
         return Edits({path: one for path, one in edits.items() if path in merge.writes or path in merge.conflicts})

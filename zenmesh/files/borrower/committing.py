@@ -83,7 +83,7 @@ class Commits:
     directory: Path | None = None
     checked: str | None = None
     mask: Callable[[str], str] = str
-    strict: bool = False  # as for `Gate`
+    strict: bool = False  # as for `CommitFilter`
     whole: set[bytes] = field(default_factory=set)  # the files to commit as the working tree has them
     rewrites_pushed: bool = False  # the agent's rebase may replace commits that a remote has
 
@@ -106,7 +106,10 @@ class Commits:
             return Planned(messages, trees, plan.still_edited(), merge, _rewrite_of(plan))
 
     def make(self, message: str = "", own: OwnGit | None = None) -> Branch:
-        """Create the commits. `message` is for the agent's uncommitted changes, and defaults to their prompt."""
+        """Create the commits.
+
+        `message` is used for the agent's uncommitted changes, and defaults to the prompt that led to those changes.
+        """
         own = own or OwnGit()
         with self._opened() as (conversation, plan, report):
             if (rewrite := _rewrite_of(plan)) and rewrite.pushed and not self.rewrites_pushed:
@@ -157,10 +160,10 @@ class Commits:
 
 
 class _Maker:
-    """Creates the commits of a plan with the user's git. `made` holds them by step, oldest first.
+    """Creates the commits of a plan with the user's git. `made` maps each step to its commit, oldest first.
 
-    The first-parent chain is committed on the current branch. Merged and rebased commits are created off the branch,
-    so that a rebase moves it in one step.
+    The first-parent chain is committed directly on the current branch. Merged and rebased commits are created without
+    updating any branch, so that after a rebase the branch can be moved to its new tip in one step.
     """
 
     def __init__(self, plan: Plan, own: OwnGit, mask: Callable[[str], str], tell: Tell, report: Report) -> None:
@@ -175,7 +178,10 @@ class _Maker:
         self.made: dict[str, Made] = {}
 
     def make(self, steps: Sequence[Step], rest: Step, *, user_message: str) -> str:
-        """Return the last commit. If git rejects a commit, the report covers those before it."""
+        """Create the commits for `steps` and `rest`, and return the last one.
+
+        If git rejects a commit, the commits created before it are still reported.
+        """
         plan = self._plan
         if user_message:
             self._user_step = MERGE if plan.merge and not (rest.changes or rest.entries) else REST
@@ -200,7 +206,8 @@ class _Maker:
     def _commit(self, step: Step, tree: str, parents: Sequence[str]) -> str:
         writer, masked = self._plan.writer, self._mask(step.message)
         is_users = step.author or step.id == self._user_step
-        text = step.message if is_users else masked  # a password may be a word: "postgres"
+        # Do not mask the user's own message: a password may be an ordinary word, such as "postgres".
+        text = step.message if is_users else masked
         if step.id in self._on_branch:
             merged = () if self._plan.merge else parents[1:]
             with self._staged(parents[0], tree):
@@ -247,10 +254,11 @@ class _Maker:
 
     @contextmanager
     def _staged(self, parent: str, tree: str) -> Iterator[None]:
-        """Stage the files for the commit made in the block. The user's staged changes are kept unless they conflict.
+        """Stage the files of `tree` for the commit that the `with` block creates.
 
-        Staging comes first, so that a kill leaves the work staged rather than its reversal. A failure restores the
-        index.
+        Changes that the user has already staged are kept unless they conflict. The index is updated before the
+        commit: in the opposite order, killing the process between the two would leave a revert of the work staged. If
+        the commit fails, the index is restored.
         """
         plan, place = self._plan, self._place
         if git.commit_of(place, "HEAD") != self._head or bool(merge_heads(place)) != self._is_merging:
@@ -305,7 +313,8 @@ def _rewrite_of(plan: Plan) -> Rewrite | None:
 def _reset(place: Path, tree: str, paths: Collection[bytes]) -> None:
     """Set these paths of the user's index to those of `tree`."""
     if paths:
-        # A kill could truncate a pipe, and a partial name can match other files.
+        # Pass the paths in a file. A pipe could be truncated if this process is killed, and a partial path can match
+        # other files.
         with tempfile.NamedTemporaryFile() as names:
             names.write(b"".join(b":(literal)%s\0" % path for path in paths))
             names.flush()

@@ -25,11 +25,15 @@ from zenmesh.files.trees.store import Chunks
 
 
 class Conversation:
-    """Opens the tree `sent` for a diff, an apply or the next turn. Raises DirectoryError, ManifestError or OSError.
+    """The tree `sent`, with its local directory and ignore rules, opened for a diff, an apply or the next turn.
 
-    `directory` may be anywhere in the repository, and defaults to where `sent` came from. If that no longer exists
-    and is not `required`, `survey` is None. With `note`, the current ignore rules are added to the conversation's
-    rules. Without `local`, only the store is read. Without `scan`, `survey` is None until `scan` is called.
+    - `directory`: any directory in the repository. Defaults to where `sent` came from.
+    - `required`: if False, a default directory that no longer exists is not an error, and `survey` is None.
+    - `note`: add the current ignore rules to the conversation's stored rules.
+    - `local`: if False, read only the chunk store, and not the user's directory.
+    - `scan`: if False, `survey` is None until `scan` is called.
+
+    Raises DirectoryError, ManifestError or OSError.
     """
 
     def __init__(

@@ -21,7 +21,10 @@ from zenmesh.files.trees.paths import in_git
 
 
 def fork_on_disk(conversation: Conversation, own: Overlay, include: Sequence[str]) -> Fork:
-    """Return the `Fork` between a result and the working tree. `own` undoes any earlier apply of the task."""
+    """Return the `Fork` for merging a result into the working tree.
+
+    `own` is the working tree with any earlier apply of the task undone.
+    """
 
     def moved() -> set[bytes]:
         before, top = paths_of(conversation.sent), os.fsencode(conversation.place) + b"/"

@@ -24,7 +24,7 @@ class GitFiles:
         self._place, self._writer, self._sample = place, writer, sample
 
     def read(self, tree: str, paths: Collection[bytes]) -> Changes:
-        """Return these files of a commit or a tree, as a checkout would write them. Raises DirectoryError."""
+        """Read `paths` from a commit or tree, converted as a checkout would write them. Raises DirectoryError."""
         modes = self._writer.modes_in(tree) if paths else {}
 
         def read(path: bytes) -> Blob | None:
@@ -38,7 +38,10 @@ class GitFiles:
         return {path: read(path) for path in paths}
 
     def _with_her_line_ends(self, path: bytes, name: str, text: bytes) -> bytes:
-        """Convert `text` to the sample's line endings if git sees no difference, as with `core.autocrlf`."""
+        """Convert `text` to the line endings of the working-tree file.
+
+        This is done only if git treats both forms as the same, as it does with `core.autocrlf`.
+        """
         if (sample := self._sample(path)) is None or (_CRLF in sample.read()) == (_CRLF in text):
             return text
         other = text.replace(_CRLF, _LF) if _CRLF in text else text.replace(_LF, _CRLF)

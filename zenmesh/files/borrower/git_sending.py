@@ -55,8 +55,8 @@ def add_git(
 ) -> bytes:
     """Add git data to the root of a repository that was just sent, and return the new root. Raises DirectoryError.
 
-    `last_turn` is the previous turn's sent root and result. With `on_branch` or `history`, the agent's branch is
-    named after the user's, and keeps following it in later turns.
+    `last_turn` is the previous turn's sent root and result. With `on_branch` or `history`, the agent's branch gets
+    the same name as the user's current branch, and is renamed in later turns if the user switches branches.
     """
     with as_directory_error():
         top, origin = root_of(root, store), origins.recall(root)
@@ -110,7 +110,7 @@ def _check_rules(place: Path, head: str, rules: Rules, turn: _NextTurn | None) -
 
 
 class _NextTurn:
-    """Carries the base and the agent's commits over from one turn to the next."""
+    """Carries the conversation's base files and the agent's commits over from one turn to the next."""
 
     def __init__(
         self, root: bytes, sent: bytes, result: bytes | None, store: Chunks, place: Path, rules: Rules
@@ -146,7 +146,10 @@ class _NextTurn:
         return sorted(private and private - encrypted_among(self._place, private))  # those are committed encrypted
 
     def carry(self, record: Sent, files: Files, tell: Tell) -> Sent:
-        """Add the agent's work to `files`, and return `record` with the base."""
+        """Add the agent's commits and the conversation's base files to `files`.
+
+        Return `record`, updated to describe that base.
+        """
         new, before = self._new, self._old.record or Sent(record.head)
         committed = committed_between(self._place, before.head, record.head)
         base, dirty = [], set(record.dirty | before.dirty)
@@ -187,8 +190,9 @@ class _NextTurn:
         return files | {WORK: [msgspec.json.encode(work)]}
 
     def _without_repeats(self, work: Work, before: Sent, record: Sent, tell: Tell) -> Work:
-        """After the user's branch has moved, drop commits that would duplicate it: a rebase, or a merge that it
-        has.
+        """Drop the agent's merge or rebase if it would duplicate commits now that the user's branch has moved.
+
+        A rebase is always dropped. A merge is dropped only if the user's branch already contains the merged commits.
         """
         place, last = self._place, work.commit_of(work.head)
         foundations = [one for one in work.foundations_of(last) if was_sent(one, before, place)]
@@ -210,9 +214,10 @@ class _NextTurn:
     def _rebased(
         self, data: GitData, work: Work, blobs: dict[str, Blob], committed: Container[bytes], moved_to: Sent | None
     ) -> Work:
-        """Strip from the agent's commits whatever the user has committed, removed or excluded, and fill in `blobs`.
+        """Rewrite the agent's commits without the changes that the user has since committed, removed or excluded.
 
-        Nothing is lost: any changes to such a file that the user did not commit are still in the working tree.
+        The contents of the remaining changes are added to `blobs`. No work is lost when a committed file is dropped,
+        because any changes to it that the user did not commit are still in the working tree.
         """
         current = {commit.id for commit in work.leading_to(work.commit_of(work.head))}
         known, dropped, commits = {commit.id for commit in work.commits}, dict[str, str](), list[Commit]()
@@ -221,7 +226,10 @@ class _NextTurn:
             return dropped.get(one, one if one in known or moved_to is None else BASE)
 
         def merged(one: str) -> str:
-            """Keep a sent commit that the agent has merged, until the user's branch contains it too."""
+            """Return the new ID of a merge's additional parent.
+
+            A commit from the sent history is kept until the user's branch contains it too, and then becomes BASE.
+            """
             place = self._place
             if moved_to and one not in known and was_sent(one, moved_to, place):
                 return BASE if git.reaches(place, [moved_to.head], one) else one
@@ -255,8 +263,8 @@ class _NextTurn:
             return None
         if is_current:
             return None if path in committed or removals.are_in(path, blob) else (version, blob)
-        # Work on another branch or in a stash is in no working tree, so merge it. A whole file would revert user
-        # edits.
+        # Work on another branch or in a stash is not in any working tree, so it cannot be dropped. Merge it, because
+        # keeping the whole file would revert the user's edits.
         if blob and path in committed:
             new = removals.merged(path, self._old.base(path), self._new.own(path), blob, "the agent's")
         if (new := removals.without(path, new)) == blob:

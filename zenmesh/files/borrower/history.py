@@ -1,7 +1,7 @@
 """Pack the history of the borrower's branch, with its tags and the default branch.
 
-History is sent in layers of one git pack each. A note records the layers of the last send. The next send reuses those
-that are still part of the history, and packs only the newer commits.
+History is sent in layers of one git pack each, and the layers of the last send are recorded in the state directory.
+The next send reuses the layers that are still part of the history, and packs only the newer commits.
 """
 
 from __future__ import annotations
@@ -78,8 +78,8 @@ def pack_history(top: Path, head: str, store: Chunks) -> tuple[History, list[Lis
     note = origins.state_directory() / "history" / origins.name_of(top).hex()
     layers = _reusable(note, top, tips, shallow, store)
     default = next((name for name in branches if name.startswith("refs/remotes/")), "")
-    # Commits that are not on the default branch are often rewritten, so they get their own layer. Without a remote,
-    # the same goes for the default branch's recent commits.
+    # Commits that are not on the default branch are often rewritten, so they get their own layer. In a repository
+    # without a remote, the default branch's recent commits also get their own layer.
     main = list(branches.values())[:1]
     settled = [] if default or layers else _settled(top, (main or tips)[0])
     for wanted in filter(None, (settled, main, tips)):
@@ -123,7 +123,10 @@ def _branches(top: Path) -> dict[str, str]:
 
 
 def _settled(top: Path, tip: str) -> list[str]:
-    """Return the newest commit that is not among the recent ones of `tip`, or else its first commit."""
+    """Return the commit `RECENT` commits before `tip`, or the root commit if the history is shorter.
+
+    The result is a list with one element.
+    """
     return _run(top, "rev-list", "--first-parent", f"-{RECENT + 1}", tip, "--").decode().split()[-1:]
 
 
@@ -147,8 +150,10 @@ def _reusable(note: Path, top: Path, tips: list[str], shallow: tuple[str, ...], 
 
 
 def _large(layers: list[_Layer]) -> int:
-    """Return how many layers to keep if there are too many: the first, and those larger than all later ones
-    together.
+    """Return how many of the oldest layers to keep when there are too many.
+
+    The first layer is always kept. Each following layer is kept as long as it is at least as large as all later
+    layers together.
     """
     sizes = [layer.listing.size for layer in layers]
     return next((at for at in range(1, MAX_LAYERS // 2) if sizes[at] < sum(sizes[at + 1 :])), MAX_LAYERS // 2)

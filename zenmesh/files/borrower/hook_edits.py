@@ -39,7 +39,10 @@ class HookEdits:
         self._directory = origins.state_directory() / "hook-edits" / origins.name_of(disk.directory).hex()
 
     def record(self, before: dict[bytes, Blob]) -> set[bytes]:
-        """Compare the working tree with the files `before` the hook ran. Return the paths that it rewrote."""
+        """Record the files that a hook has rewritten, and return their paths.
+
+        `before` contains the files as they were before the hook ran.
+        """
         rewritten = {path: new for path, new in read_files(self._disk, before).items() if new != before[path]}
         for path, new in rewritten.items():
             original = self._original(path, before[path]) or before[path]
@@ -52,7 +55,10 @@ class HookEdits:
         return {path: old for path, blob in current.items() if (old := self._original(path, blob))}
 
     def repeat(self, path: bytes, original: Blob, planned: Blob | None) -> Blob | None:
-        """Return `planned` with the hook's edits, except those to lines that `planned` does not contain."""
+        """Apply the hook's edits, from `original` to the file on disk, to the `planned` version of the file.
+
+        Edits to lines that `planned` does not contain are skipped.
+        """
         rewritten = self._disk.get(path)
         if planned == original:
             return rewritten

@@ -23,9 +23,10 @@ _LINK = b"120000"
 
 
 class IgnoreSearch:
-    """Searches for the ignore files that apply to the resolved path `place`. `submodules` are those below it.
+    """Searches for the ignore files that apply to the directory `place`, which must be a resolved path.
 
-    Pass `tracked=False` if git is known to track no such file below `place`.
+    `submodules` lists the submodules below `place`. Pass `tracked=False` if git is known to track no `.zenmeshignore`
+    below `place`.
     """
 
     def __init__(self, place: Path, submodules: Collection[bytes] = (), *, tracked: bool = True) -> None:
@@ -105,7 +106,10 @@ def _ways_to_files(place: Path, listed: Collection[bytes]) -> set[bytes]:
 
 
 def _listed(top: int, path: bytes) -> tuple[list[str], list[str]]:
-    """Return the names of the subdirectories and other entries at `path`, or none if a send could not enter it."""
+    """List the directory `path`, returning the names of its subdirectories and of its other entries.
+
+    Both lists are empty if the directory cannot be entered, since it is then not sent either.
+    """
     directories, others = list[str](), list[str]()
     try:
         if len(path) < MAX_PATH:

@@ -72,7 +72,10 @@ def file_of(place: Path, task: str) -> Path:
 
 
 def applies_of(place: Path, tasks: Iterable[str]) -> list[Applied]:
-    """Return these tasks' applies that can be undone, newest first. Raises DirectoryError or OSError."""
+    """Return the records of the applies that can still be undone for the given tasks, newest first.
+
+    Raises DirectoryError or OSError.
+    """
     names, found = tuple(file_of(place, task).name for task in tasks), []
     for file in reversed(files_in(place)):
         if file.name.startswith(names):
@@ -117,7 +120,10 @@ def write(place: Path, journal: Journal) -> None:
 
 
 def forget(tasks: Iterable[str]) -> list[str]:
-    """Delete these tasks' journals in all directories. Return a warning for each that cannot be deleted."""
+    """Delete the journals of the given tasks in all directories.
+
+    Return a warning for each journal that cannot be deleted.
+    """
     names, warnings = tuple(file_of(Path(), task).name for task in tasks), []
     for file in origins.state_directory().glob("applied/*/*"):
         if file.name.startswith(names):
@@ -130,7 +136,10 @@ def forget(tasks: Iterable[str]) -> list[str]:
 
 @contextmanager
 def read(file: Path) -> Iterator[Journal | None]:
-    """Open a journal, or yield None. It remains readable even if it is replaced. Raises DirectoryError or OSError."""
+    """Open a journal, or yield None if it does not exist.
+
+    The journal remains readable even if its file is replaced in the meantime. Raises DirectoryError or OSError.
+    """
     if not os.path.isfile(file):
         yield None
         return
@@ -146,7 +155,7 @@ def read(file: Path) -> Iterator[Journal | None]:
 
 
 def _remove_empty_folders(parent: Path) -> None:
-    """Forget the directories whose journals have expired, such as worktrees that are long gone."""
+    """Remove the journal folders that have expired and contain no journals, such as those of deleted worktrees."""
     for folder in parent.iterdir():
         with suppress(OSError):
             if os.listdir(folder) == ["place"] and (folder / "place").lstat().st_mtime < time.time() - origins.KEPT_S:

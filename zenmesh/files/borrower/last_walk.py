@@ -38,7 +38,7 @@ Stamps = dict[bytes, tuple[int, int]]  # each path's mode, and a hash of its sta
 
 
 class LastWalk(msgspec.Struct, array_like=True):
-    """The findings of a walk, valid for one index and one set of rules."""
+    """The recorded results of the last directory walk, valid only for the same git index and ignore rules."""
 
     index: int
     rules: bytes
@@ -49,9 +49,9 @@ class LastWalk(msgspec.Struct, array_like=True):
     groups: Groups  # the summary of the index
 
     def following(self, index: int, entries: IndexEntries) -> LastWalk:
-        """Update this record for a new index, such as after a commit.
+        """Return this record, updated for a new git index, for example after a commit.
 
-        Sections with changed entries lose their keys.
+        The keys of sections whose index entries have changed are cleared, so that those sections are walked again.
         """
         keys = self.keys.copy()
         for _, (first, last) in self.groups.items() ^ entries.groups.items():
@@ -78,7 +78,10 @@ class LastWalk(msgspec.Struct, array_like=True):
 
 @dataclass(frozen=True, kw_only=True)
 class Candidates:
-    """The paths that a send may include, and git's comparison of them. Raises DirectoryError."""
+    """The paths that a send may include, together with git's report of which ones have changed.
+
+    Raises DirectoryError.
+    """
 
     survey: DirectoryScan
     comparison: Comparison
@@ -87,7 +90,10 @@ class Candidates:
     takes: Callable[[Found], bool]
 
     def index(self, racy_ns: int) -> int | None:
-        """Return a fingerprint of git's index, or None if git currently cannot vouch for any file."""
+        """Return a fingerprint of git's index.
+
+        Return None if the index cannot currently be trusted to show that a file is unchanged.
+        """
         with suppress(OSError):
             status = os.stat(git.index_of(self.survey.place))
             if status.st_ctime_ns < self.survey.began_ns - racy_ns and self._is_compared:
@@ -99,7 +105,10 @@ class Candidates:
         return bool(self.comparison.head) and git.compares_ctimes(self.survey.place)
 
     def unvouched(self, unwatched: Iterable[bytes]) -> set[bytes]:
-        """Return the paths that git does not vouch for. This waits for git."""
+        """Return the paths that must be checked with `lstat`, because git cannot confirm that they are unchanged.
+
+        Blocks until git's comparison has finished.
+        """
         known, files = self.survey.known, self.files
         inner = under((top.rstrip(b"/") for top in known.submodules), files)
         paths = self.directories.union(files - known.tracked, inner, files.intersection(unwatched))
@@ -113,7 +122,7 @@ class Candidates:
         return stamps_of(filter(self.takes, found))
 
     def count(self, unvouched: set[bytes], stamps: Stamps) -> int:
-        """Return how many entries a walk must find."""
+        """Return the number of entries that a complete walk is expected to find."""
         return len(self.files) - len(unvouched & self.files) + len(stamps)
 
 

@@ -1,6 +1,7 @@
 """Keep changes meant for later commits out of an earlier one when a hook stages whole files.
 
-The working tree contains the changes of all commits, so a formatter's `git add` would put them all into the first.
+The working tree already contains the changes of all planned commits. A formatting hook that runs `git add` would
+therefore put all of a file's changes into the first commit.
 """
 
 from __future__ import annotations
@@ -29,9 +30,10 @@ class LaterWork:
         self._before = {path: blob and Blob.of(blob.kind, blob.read()) for path, blob in blobs.items()}
 
     def left_out(self, step: Step, planned: str, commit: str) -> str:
-        """Return the tree of `commit` without the later changes, or "" if it contains none.
+        """Return the tree of `commit` without the changes that belong to later commits, or "" if it contains none.
 
-        The hook's changes to the lines in the tree `planned` are preserved.
+        `planned` is the tree that was staged before the hook ran. The hook's edits to lines in that tree are
+        preserved.
         """
         plan = self._plan
         if not (later := self._later.get(step.id)):

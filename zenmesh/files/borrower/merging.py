@@ -1,7 +1,7 @@
 """Compute the merge of a patch with the edits that the user has made in the meantime, without writing anything.
 
 Git performs the merge (see `git_merge.py`). This module selects the files that git needs to see, and enforces the
-file rules on its output. A change that the other side cannot affect is applied directly, without git.
+file rules on git's output. A change that cannot interact with the user's edits is applied directly, without git.
 """
 
 from __future__ import annotations
@@ -72,10 +72,10 @@ class SentFiles:
 
 @dataclass(frozen=True, slots=True)
 class Fork:
-    """The point where two sides diverged. It lets a merge follow our renames and detect renamed directories.
+    """The common base of a merge, which lets it follow files and directories that our side has renamed.
 
     `moved` returns the paths that our side may have added to or deleted from `base`. `refusals` checks the files that
-    the merge creates or moves, like `Admission.refusals`. Both are called only if needed.
+    the merge creates or moves, like `ChangeFilter.refusals`. Both are called only if needed.
     """
 
     base: Tree
@@ -86,9 +86,10 @@ class Fork:
 class Merge:
     """Merges a patch into the user's tree `ours`. `writes` maps each path to its new file, or to None to delete it.
 
-    `conflicts` maps each conflicting path to the reason. By default, the user's side wins a conflict. If `label`
-    names the patch, conflicting lines get git-style markers instead, and a conflicting file is written if the user
-    has none at that path. Without `fork`, only the paths in the patch are considered.
+    `conflicts` maps each conflicting path to the reason. By default, the user's side wins a conflict. If a `label` is
+    given, conflicting lines get git-style markers that use it as the name of the patch's side. A conflicting file
+    from the patch is then also written if the user has no file at that path. Without `fork`, only the paths in the
+    patch are considered.
     """
 
     def __init__(self, patch: Edits, ours: Tree, label: str = "", fork: Fork | None = None) -> None:
@@ -114,8 +115,9 @@ class Merge:
         return not self.writes and not self.conflicts
 
     def _started(self, path: bytes, edit: Edit) -> Edit:
-        """Rebase the edit onto the version from an earlier turn or an interrupted apply, if the user has that
-        version.
+        """Return the edit with `edit.sent` as its base, if that is the version that the user currently has.
+
+        This happens after an earlier turn was applied, or after an interrupted apply.
         """
         return (
             replace(edit, base=edit.sent)
@@ -140,7 +142,10 @@ class Merge:
         return edits | deleted | added if both or deleted or added else {}
 
     def _may_rename_a_directory(self) -> bool:
-        """Return True if the patch adds a file, and either side may have emptied a directory that affects it."""
+        """Return True if git's directory rename detection could move a file that the patch adds.
+
+        That requires one side to have emptied a directory.
+        """
         added = [path for path, edit in self._edits.items() if edit.base is None]
         deleted = {path for path, edit in self._edits.items() if edit.result is None}
         samples = (next(iter(self._base.below(directory)), None) for directory in _directories_of(added))
@@ -181,8 +186,9 @@ class Merge:
         return self._withhold([path for path, one in merged.unmerged.items() if not self._is_taken(path, one)])
 
     def _is_taken(self, path: bytes, versions: Unmerged) -> bool:
-        """Return True if git's version of a conflict should be written: it has both sides' lines, or replaces
-        nothing.
+        """Return True if git's output for a conflicting path should be written.
+
+        It is written if it combines lines from both sides, or if it does not replace a file of ours.
         """
         if versions.has_two_files:
             return self.writes.get(path) not in (None, self._ours.get(path))
@@ -220,7 +226,8 @@ class Merge:
     def _withhold(self, paths: Collection[bytes]) -> None:
         """Drop the writes to `paths`.
 
-        Keep the source of a dropped rename, since it may have the only copy of an edit.
+        If a dropped write is the destination of a rename, the source file is not deleted, since it may contain the
+        only copy of an edit.
         """
         renames = renames_in(self._edits) if paths else {}
         for path in paths:
@@ -230,7 +237,10 @@ class Merge:
 
 
 def _is_settled(edit: Edit, ours: Blob | None) -> bool:
-    """Return True if our side left the path unchanged or has the same new file. A deletion may be a rename."""
+    """Return True if an edit needs no merge, because our side left the file unchanged or already has the new version.
+
+    A file that both sides deleted still needs a merge, since either deletion may be part of a rename.
+    """
     return ours == edit.base or (ours is not None and ours == edit.result)
 
 

@@ -26,7 +26,7 @@ KEPT_S = 90 * 24 * 3600  # longer than any task keeps its files
 
 @dataclass
 class Origin:
-    """The directory from which a root was sent, and the rules that applied."""
+    """The directory from which a set of files was sent, and the ignore rules that applied."""
 
     directory: str
     exclude: list[str] = field(default_factory=list)
@@ -34,7 +34,7 @@ class Origin:
     rules: Rules | None = None  # earlier versions recorded only `exclude`
     branch: str | None = None  # the branch that was checked out
     unapplied: dict[str, list[str]] = field(default_factory=dict)  # the paths not yet applied, by result
-    # Files in conflict with the user's commits, for which the agent kept its version.
+    # Files that conflicted with the user's commits, and of which the agent kept its own version.
     kept: list[str] = field(default_factory=list)
 
     def applied_among(self, result: bytes, paths: Iterable[bytes]) -> set[bytes]:
@@ -44,7 +44,7 @@ class Origin:
 
 
 def recall(root: bytes) -> Origin | None:
-    """Return the note about `root`, if this user has one."""
+    """Return the recorded origin of the sent files `root`, or None if this user has no record of them."""
     try:
         return msgspec.convert(json.loads(_place(root).read_bytes()), Origin)
     except (OSError, ValueError, msgspec.ValidationError):
@@ -52,32 +52,41 @@ def recall(root: bytes) -> Origin | None:
 
 
 def remember(root: bytes, origin: Origin) -> None:
-    """Write the note. If that fails, later commands ask for the directory."""
+    """Record the origin of `root`.
+
+    Write errors are ignored: later commands then require the user to specify the directory.
+    """
     write_note(_place(root), json.dumps(asdict(origin)).encode())
 
 
 def copy(root: bytes, other: bytes) -> None:
-    """Copy the note for `root` to another root with the same files."""
+    """Copy the origin record of `root` to `other`, a root with the same files."""
     if (origin := recall(root)) is not None:
         remember(other, replace(recall(other) or origin, branch=origin.branch))
 
 
 def keep_rules(later: bytes, earlier: bytes) -> None:
-    """Add a turn's rules to those of the earlier turn from which the conversation resumes."""
+    """Add the ignore rules of the turn `later` to those of the turn `earlier`.
+
+    This preserves newer exclusions when a conversation is rewound to the earlier turn.
+    """
     if (new := recall(later)) and new.rules and (origin := recall(earlier)):
         rules = (origin.rules or Rules(tuple(origin.exclude))).joined(new.rules)
         remember(earlier, replace(origin, exclude=list(rules.exclude), rules=rules))
 
 
 def add_excludes(root: bytes, patterns: Iterable[str]) -> None:
-    """Add patterns to the rules of a root that was sent already."""
+    """Add exclude patterns to the recorded rules of files that were already sent."""
     if (origin := recall(root)) and origin.rules:
         rules = origin.rules.joined(Rules(tuple(patterns)))
         remember(root, replace(origin, exclude=list(rules.exclude), rules=rules))
 
 
 def note_applied(sent: bytes, result: bytes, place: Path, *, applied: bool, rest: Iterable[bytes] = ()) -> None:
-    """Record whether `result` was applied in `place`, except for `rest`. Do nothing unless `sent` came from there."""
+    """Record that `result` was applied in `place`, or is no longer applied.
+
+    `rest` lists the paths that a partial apply left out. Nothing is recorded unless `sent` came from `place`.
+    """
     if (origin := recall(sent)) is not None and origin.directory == str(place):
         origin.applied = [one for one in origin.applied if one != result.hex()] + [result.hex()] * applied
         origin.unapplied[result.hex()] = sorted(map(os.fsdecode, rest))
@@ -103,7 +112,11 @@ def was_taken(origin: Origin, result: bytes) -> bool:
 
 
 def note_branch(task: str, sent: bytes) -> None:
-    """Record a new task's branch separately, since two branches with the same files share a root and its note."""
+    """Record the branch from which a new task was sent.
+
+    This is stored per task, because two branches with identical files produce the same root and would share one
+    origin record.
+    """
     origin, file = recall(sent), _branch(task)
     if origin is not None and origin.branch is not None and not os.path.exists(file):
         write_note(file, os.fsencode(origin.branch))
@@ -172,7 +185,7 @@ def write_note(place: Path, data: bytes) -> None:
 
 
 def remove_old(notes: Iterable[Path]) -> None:
-    """Remove the notes that no task can need any more. Skip those that cannot be removed."""
+    """Remove the files in `notes` that are older than `KEPT_S`, skipping any that cannot be removed."""
     with suppress(OSError):  # `notes` may still be listing a directory
         for note in notes:
             with suppress(OSError):

@@ -1,6 +1,7 @@
-"""A merge in the user's working tree. The agent resolves the conflicts in the files, and a commit concludes it.
+"""Start and inspect a merge in the user's working tree, so that an agent can resolve its conflicts.
 
-This way the agent needs no history, and git performs the merge.
+The user's git performs the merge, the agent edits the conflicting files, and a commit concludes the merge. The agent
+therefore needs no git history.
 """
 
 from __future__ import annotations
@@ -61,7 +62,11 @@ def unmerged(place: Path) -> list[bytes]:
 
 
 class OwnMerge:
-    """The merge in progress in `disk`. `tree` is the index, with the `resolved` files from the working tree."""
+    """The merge that is in progress in the working tree `disk`.
+
+    `resolved` lists the paths that git still marks as conflicting. `tree` is the index, with those paths taken from
+    the working tree.
+    """
 
     def __init__(self, disk: WorkingTree, writer: CommitWriter) -> None:
         place = disk.directory
@@ -75,7 +80,10 @@ class OwnMerge:
         self.message = plain_message(git.run(place, "stripspace", "--strip-comments", stdin=text).stdout)
 
     def check_resolved_by(self, agents: Container[bytes]) -> None:
-        """Raise DirectoryError for a conflict that the agent has not touched. Some conflicts leave no markers."""
+        """Raise DirectoryError if a conflicting file is not among `agents`, the files that the agent changed.
+
+        Looking for conflict markers is not enough, because some conflicts leave none.
+        """
         if others := [path for path in self.resolved if path not in agents]:
             raise _not_added(others)
 
@@ -87,7 +95,7 @@ def _not_added(paths: list[bytes]) -> DirectoryError:
 
 
 def _merged_cleanly(place: Path, conflicts: list[bytes]) -> str:
-    """Return the tree of the index without these paths."""
+    """Return the ID of the tree in the index, without the paths in `conflicts`."""
     with tempfile.TemporaryDirectory(prefix="zenmesh-") as scratch:
         variables = {"GIT_INDEX_FILE": str(shutil.copy2(git.index_of(place), scratch))}
         names = b"".join(path + b"\0" for path in conflicts)

@@ -24,9 +24,10 @@ _MARKER = re.compile(rb"<{7}|={7}|>{7}|\|{7}")
 def files_losing_user_lines(
     conversation: Conversation, store: Chunks, tree: WorkingTree, writes: Mapping[bytes, Blob | None]
 ) -> list[bytes]:
-    """Return the files that lose lines which are not in HEAD or a merge head, and were not written by an apply.
+    """Return the files in which `writes` would remove lines that the user has not committed.
 
-    Only a file that was untracked or modified when it was sent can lose any, since the merge keeps later additions.
+    Lines that are in HEAD or a merge head, or that an earlier apply wrote, do not count. Only files that were
+    untracked or modified when they were sent are checked, because the merge preserves any lines added after that.
     """
     record = GitData(conversation.root, store).sent() if conversation.sent.checkout else None
     if record is None or conversation.survey is None:

@@ -52,9 +52,9 @@ class Change:
 class Target(Enum):
     """The kind of destination that a result is applied to."""
 
-    FILES = auto()  # a working tree, which accepts no new files that the rules ignore
-    COMMITS = auto()  # a branch or later step, which accepts them if committed and storable in git
-    BOTH = auto()  # a best-of or review proposal, which must be the same in both
+    FILES = auto()  # a working tree: new files that the rules ignore are rejected
+    COMMITS = auto()  # a branch or later step: ignored files are accepted if the agent committed them
+    BOTH = auto()  # a best-of or review proposal: only changes that both other targets accept
 
 
 class Patch(Edits):
@@ -106,9 +106,10 @@ class Patch(Edits):
 
     @cached_property
     def checked_tree(self) -> Mapping[bytes, Edit] | None:
-        """The tree that was checked, or None if it is unknown.
+        """The tree on which the check passed, as edits to the sent files, or None if it is unknown.
 
-        A lender checks everything that it returns, and the user's node checks the tree that it proposes.
+        There are two candidates. A check on the lender covers all returned files, and a check on the user's node
+        covers only the filtered ones.
         """
         if not self._checked:
             return None
@@ -137,14 +138,12 @@ class Patch(Edits):
         return record.head if record else ""
 
     def only(self, paths: Container[bytes]) -> Edits:
-        """Return the edits of these paths."""
+        """Return only the edits to `paths`."""
         renames = {new: old for new, old in self.renames.items() if new in paths and old in paths}
         return Edits({path: edit for path, edit in self.edits.items() if path in paths}, renames)
 
     def diff(self, limit: int | None = None) -> bytes:
-        """Return the patch for `git apply`, with paths relative to the repository root, truncated to `limit`
-        bytes.
-        """
+        """Return the patch for `git apply`, truncated to `limit` bytes. Paths are relative to the repository root."""
         return patch_of(self, self.prefix, limit)
 
     def lines(self) -> tuple[int, int]:

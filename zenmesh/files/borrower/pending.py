@@ -1,7 +1,8 @@
 """Determine which of a turn's edits are missing from the user's files. An edit is present if merging it is a no-op.
 
-The files alone cannot show whether a conflict arose before or after the edit arrived. An edit that was once applied
-or committed and conflicts now therefore counts as present: the user has changed those lines since.
+If merging an edit causes a conflict, the files alone cannot show whether the edit was ever applied. It counts as
+present if it is known to have been applied or committed earlier, since the user must then have changed those lines
+afterwards.
 """
 
 from __future__ import annotations
@@ -78,8 +79,9 @@ def seems_applied(sent: bytes, result: bytes, store: Chunks) -> bool | None:
 
 
 def edits_behind(paths: Collection[bytes], edits: Edits, ours: Overlay) -> set[bytes]:
-    """Return the edits that cause a merge to write to, or conflict at, these paths, including both sides of
-    renames.
+    """Return the paths of the edits that caused a merge to write to, or conflict at, `paths`.
+
+    If one side of a rename is included, so is the other.
     """
     found = edits.edits.keys() & paths
     if len(found) < len(paths):  # the merge has followed a file that the user has moved
@@ -88,9 +90,9 @@ def edits_behind(paths: Collection[bytes], edits: Edits, ours: Overlay) -> set[b
 
 
 def named(patch: Patch, names: Sequence[str]) -> set[bytes]:
-    """Return the edited paths that match these files, directories or globs.
+    """Return the edited paths that match `names`, which are files, directories or globs.
 
-    Raises DirectoryError if one has no match.
+    Raises DirectoryError if a name matches nothing.
     """
     found = set[bytes]()
     for name in (os.fsencode(os.path.normpath(name)) for name in names):
@@ -104,9 +106,10 @@ def named(patch: Patch, names: Sequence[str]) -> set[bytes]:
 def reverted_applies(
     sent: SentTree, place: Path, applies: Sequence[journal.Applied]
 ) -> Iterator[tuple[str, list[bytes]]]:
-    """Yield each task with the applied files that were sent in `sent` but have since been reverted. Raises OSError.
+    """Yield each task whose applied changes the user has reverted, with the affected paths.
 
-    `applies` must be ordered newest first.
+    Only files that were reverted after `sent` was sent are included. `applies` must be ordered newest first. Raises
+    OSError.
     """
     written = set[bytes]()  # paths whose current contents come from a later apply
     with working_tree(place) as tree:

@@ -28,7 +28,10 @@ class Preview:
 
 
 def preview(send: Callable[[Chunks], bytes], node: Chunks) -> Preview:
-    """Run `send` against a temporary store, and list the tree. `node` is only read. Raises DirectoryError."""
+    """Run `send` against a temporary store, and list the files that it stored.
+
+    Missing chunks are read from `node`, which is never written to. Raises DirectoryError.
+    """
     with as_directory_error(), tempfile.TemporaryFile() as file:
         root = send(store := _Scratch(file, node))
         entries = (entry for entry in entries_of(root, store) if entry.kind is not Kind.DIRECTORY)

@@ -1,7 +1,7 @@
 """Find the uncommitted lines, whether the user's or the agent's, that the user has removed between two turns.
 
-The base and the agent's commits are sent to each later lender and become the branch, so those lines must be removed
-from them too.
+The conversation's base files and the agent's commits may still contain those lines. Both are sent to each later
+lender and end up on the branch, so the lines must be removed from both.
 """
 
 from __future__ import annotations
@@ -19,7 +19,10 @@ from zenmesh.files.trees.blobs import Blob, Edit, Edits
 
 
 class Removals:
-    """Compares the agent's edits (`left`) in turn `old` with turn `new`. Only those and `paths` may differ."""
+    """The lines that the user removed between the end of the turn `old` and the start of the turn `new`.
+
+    `left` contains the edits that the agent returned in `old`. Only those files and `paths` are compared.
+    """
 
     def __init__(
         self, place: Path, old: BaseTree, left: Mapping[bytes, Edit], new: BaseTree, paths: Collection[bytes]
@@ -39,14 +42,17 @@ class Removals:
         return bool((lines := self._lines.get(path)) and lines & lines_of(blob))
 
     def base(self, path: bytes) -> Blob | None:
-        """Return the base's version of a file, with the user's edit applied if it removes lines from that version."""
+        """Return a file's version in the conversation's base.
+
+        If that version contains removed lines, the user's edit is merged into it first.
+        """
         if not self.are_in(path, base := self._old.base(path)):
             return base
         edited = self.merged(path, self._left[path], base, self._new.sent(path))
         return self._new.own(path) if self.are_in(path, edited) else edited
 
     def without(self, path: bytes, blob: Blob | None) -> Blob | None:
-        """Return a file without the removed lines."""
+        """Return `blob` without the lines that the user has removed, or None if no lines remain."""
         if blob is None or not self.are_in(path, blob):
             return blob
         lines = [line for line in blob.read().splitlines(keepends=True) if line.strip() not in self._lines[path]]

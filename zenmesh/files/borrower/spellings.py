@@ -24,8 +24,8 @@ def folded(path: bytes) -> bytes:
 def respelled(place: Path, paths: Iterable[bytes], *, ignore_case: bool) -> dict[bytes, bytes]:
     """Return the on-disk name of each of git's `paths` that is spelled differently on disk.
 
-    Two spellings are the same file only if git or the file system treats them so. Otherwise, the other one may be a
-    private file.
+    Two spellings count as the same file only if git or the file system treats them as equal. On other systems, the
+    similarly named file is a separate one, and may be private.
     """
     top = os.fsencode(place)
 

@@ -34,7 +34,7 @@ from zenmesh.files.trees.packer import Packer
 from zenmesh.files.trees.packing import Reader
 from zenmesh.files.trees.store import Chunks
 
-RACY_NS = 2 * 10**9  # newer files can change without a new timestamp, since some have 2 s resolution
+RACY_NS = 2 * 10**9  # newer files can change without a new timestamp, since some file systems have 2 s resolution
 SECTION_ENTRIES, SECTION_SIZE = 512, 16 * MIB  # a section ends after about this much
 
 Kinds = Mapping[bytes, Kind]
@@ -62,7 +62,7 @@ class _Walked(NamedTuple):
 def ends_section(path: bytes, size: int) -> bool:
     """Return True if a section ends after this entry.
 
-    Other entries are irrelevant, so edits affect only one section.
+    The result depends only on this entry, so editing a file does not move the other section boundaries.
     """
     return zlib.crc32(path) * SECTION_SIZE < (SECTION_SIZE // SECTION_ENTRIES + size) << 32
 
@@ -79,7 +79,8 @@ def pack_walk(
 ) -> bytes:
     """Store the entries that `walk` selects under `directory`, which is open as `top`, and return the root hash.
 
-    The comparison in `candidates` is marked stale if a file may have changed later than two seconds before it began.
+    Git's comparison in `candidates` may have missed a file that changed after it began, or up to two seconds earlier.
+    If there may be such a file, the comparison is marked as stale.
     """
     origin = origins.name_of(directory)
     file = origins.state_directory() / "stat-cache" / origin.hex()
@@ -151,7 +152,8 @@ def _walked(chosen: Iterable[Found], kinds: Kinds) -> list[_Walked]:
 def _walked_between(same: Container[bytes], last: LastWalk, walk: Walk) -> list[_Walked]:
     """Return all sections, walking only those in `last` whose keys are not in `same`.
 
-    Return [] if a walked section has lost its end, and so extends into one that was not walked.
+    Return [] if a section boundary has disappeared, so that a walked section now extends into one that was skipped.
+    The caller must then walk everything.
     """
     changed = {number: list[Found]() for number, key in enumerate(last.keys) if key not in same}
     for found in walk(lambda one: any(number in changed for number in last.sections_below(one.path))):
@@ -170,7 +172,11 @@ def _walked_between(same: Container[bytes], last: LastWalk, walk: Walk) -> list[
 
 
 def _note_of_all(candidates: Candidates, rules: bytes, sections: list[_Walked]) -> LastWalk | None:
-    """Return the record of a full walk, if it is consistent with git and git vouches for most of it."""
+    """Return a record of a full walk, so that the next walk can skip unchanged sections.
+
+    Return None if the walk is inconsistent with git's index, or if git can confirm fewer than half of the entries as
+    unchanged.
+    """
     if candidates.index(RACY_NS) is None or (entries := read_entries(candidates.survey.place)) is None:
         return None
     unvouched = candidates.unvouched(entries.unwatched)
@@ -201,9 +207,9 @@ def _load(file: Path) -> _Cache:
 
 
 def _held(cache: _Cache, keys: Container[bytes], store: NodeChunks) -> dict[bytes, _Section]:
-    """Return the sections with these keys that the node still stores.
+    """Return the cached sections with the given keys whose chunks the node still stores.
 
-    Asking also keeps their chunks from expiring.
+    The query also renews those chunks, so that they do not expire.
     """
     sections = {key: section for key, section in cache.sections.items() if key in keys}
     missing = store.missing(b"".join(section.chunks for section in sections.values()))
@@ -268,5 +274,5 @@ prepare(_Cache)
 def pack_repository(
     directory: Path, top: int, chosen: Iterable[Found], store: Chunks, report: Report, checkout: Checkout, **more: Any
 ) -> bytes:
-    """Like `pack_walk`, for programs written for earlier releases, which do their own walk."""
+    """Like `pack_walk`, but takes the entries of a finished walk. Kept for programs written for earlier releases."""
     return pack_walk(directory, top, lambda _: chosen, store, report, checkout, **more)

@@ -35,9 +35,10 @@ class StoredTree:
         return (entry.path for entry in self._entries.below(path))
 
     def changed(self, writes: Writes, bases: Mapping[bytes, Entry | None]) -> bytes:
-        """Store the tree with these files written or deleted, and return its root hash.
+        """Store a copy of the tree with `writes` applied, and return its root hash.
 
-        A later patch uses the replaced files as its base, or the entries in `bases` where given.
+        The versions that were replaced are recorded in `Root.local`, where later patches use them as their base. An
+        entry in `bases` overrides the recorded version of its path.
         """
         changes, root = self._changes(writes), self._root
         added = defaultdict[bytes, list[Entry]](list)  # by page

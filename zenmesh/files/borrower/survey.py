@@ -27,10 +27,10 @@ from zenmesh.files.trees.paths import IGNORE_FILE, links_from, parents
 
 
 class DirectoryScan:
-    """A scan of the resolved path `place`, as a repository or as plain files. Raises DirectoryError or OSError.
+    """A scan of the directory `place`, which must be a resolved path, either as a repository or as plain files.
 
-    With `note`, the paths that are excluded now are recorded for later scans. For plain files, directories that match
-    `exclude` are not searched.
+    With `note`, the currently excluded paths are recorded for later scans. When scanning plain files, directories
+    that match `exclude` are not searched. Raises DirectoryError or OSError.
     """
 
     def __init__(self, place: Path, *, repo: bool, note: bool = True, exclude: Sequence[str] = ()) -> None:
@@ -64,8 +64,10 @@ class DirectoryScan:
             self.rules = replace(self._search.rules(exclude=tuple(exclude)), held=held)
 
     def completed(self, rules: Rules) -> Rules:
-        """Extend `rules` with each `.zenmeshignore` in directories that are sent only because of an include or a
-        `!`.
+        """Extend `rules` with the `.zenmeshignore` files in directories that the first search skipped.
+
+        Ignored directories are normally not searched, but an include or a `!` pattern can cause their files to be
+        sent.
         """
         if not rules.include and not any(pattern.startswith("!") for pattern in rules.exclude):
             return rules
@@ -73,7 +75,7 @@ class DirectoryScan:
         return rules.joined(self._search.rules(self._unsent() - entered, rules.exclude))
 
     def rule_paths(self) -> set[bytes]:
-        """Return the files and links through which any `.zenmeshignore` is read."""
+        """Return the paths of all `.zenmeshignore` files, and of the symlinks that lead to them."""
         files = (os.fsencode(directory / IGNORE_FILE) for directory in self._search.directories)
         paths = (path for file in files for path in links_from(file, _target_of))
         return {os.path.relpath(path, os.fsencode(self.place)) for path in paths}

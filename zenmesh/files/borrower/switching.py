@@ -48,14 +48,17 @@ def current_branch(place: Path) -> str:
 
 
 def names_of(place: Path, branch: str) -> set[str]:
-    """Return the name of a branch, and those that it had before a `git branch -m`."""
+    """Return a branch's current name, and any earlier names that it had before being renamed with `git branch -m`."""
     options = "--no-show-signature", "--walk-reflogs", "--format=%gs", "--grep-reflog=^Branch: renamed"
     log = git.run(place, "log", *options, f"refs/heads/{branch}", "--", codes=(0, 128)).stdout if branch else b""
     return {branch, *map(os.fsdecode, _RENAMED.findall(log))}
 
 
 def switch_since(task: str, sent: bytes, place: Path) -> Switch | None:
-    """Return the switch since `task` was sent, or None if there was none, or its branch is not known."""
+    """Return the branch switch that has happened since `task` was sent.
+
+    Return None if there was none, or if the task's branch is unknown.
+    """
     if (was := origins.branch_of(task, sent)) is None:
         return None
     now = current_branch(place)
@@ -69,7 +72,10 @@ def unfinished_command(place: Path) -> str:
 
 
 def uncommitted(place: Path, known: git.ListedPaths, tree: str = "") -> set[bytes]:
-    """Return the paths whose files differ from `tree`, or the user's commit. Ignored files do not count."""
+    """Return the paths whose working tree files differ from `tree`, which defaults to HEAD.
+
+    Ignored files do not count.
+    """
     if not git.commit_of(place, "HEAD"):
         return known.tracked | known.untracked
     options = "-z", "--name-only", "--no-renames", "--relative", "--ignore-submodules"

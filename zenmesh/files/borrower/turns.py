@@ -1,12 +1,12 @@
-"""Compute the files for a conversation's next turn: the agent's work so far, plus the borrower's edits since.
+"""Compute the files for a conversation's next turn: the agent's work so far, plus the borrower's later edits.
 
-If the last turn was applied, that is the working tree. Otherwise the two are merged, and `Root.local` stores the
-borrower's versions of the files that differ. Every turn's patch is therefore relative to the borrower's real files,
-and includes any earlier turns that were not applied.
+If the last turn was applied, the working tree already contains both. If not, the agent's work is merged with the
+working tree in memory, and `Root.local` stores the borrower's versions of the files that differ. Every turn's patch
+is therefore relative to the borrower's real files, and includes any earlier turns that were not applied.
 
-In a conflict, the borrower's uncommitted edit wins. A branch switch, pull or stash, however, does not count as
-rejecting the agent's work. In that case the agent keeps its file, `Root.local` keeps the version that it started
-from, and the conflict is deferred until the apply.
+In a conflict, the borrower's uncommitted edit wins. A conflict caused by a branch switch, pull or stash, however,
+does not count as rejecting the agent's work. In that case the agent keeps its file, `Root.local` keeps the version
+that the agent started from, and the conflict is deferred until the apply.
 """
 
 from __future__ import annotations
@@ -103,10 +103,10 @@ def send_next_turn(
 
 
 def _carried(patch: Patch, switch: Switch | None, task: str, tell: Tell) -> dict[bytes, Edit]:
-    """Return the edits that the next turn receives on top of the user's files.
+    """Return the agent's edits that the next turn receives on top of the user's files.
 
-    An edit that was applied and then reverted is dropped, unless the user switched branches, which suggests that it
-    was on the wrong one.
+    An edit that was applied and then reverted is normally dropped. It is kept if the user has switched branches,
+    which suggests that it was reverted only because it had been applied on the wrong branch.
     """
     with working_tree(patch.conversation.place) as disk:
         pending = Pending(patch, disk)
@@ -125,7 +125,10 @@ def _carried(patch: Patch, switch: Switch | None, task: str, tell: Tell) -> dict
 
 
 def _kept(conflicts: set[bytes], conversation: Conversation, rules: Rules, switch: Switch | None) -> set[bytes]:
-    """Return the conflicts in which the agent keeps its file: all except those with an uncommitted user edit."""
+    """Return the conflicting paths for which the agent keeps its own version.
+
+    These are the conflicts caused by git operations. Where the user has an uncommitted edit, the user's version wins.
+    """
     survey, origin = conversation.survey, conversation.origin
     if not conflicts or survey is None or survey.checkout is None:
         return set()
@@ -136,7 +139,11 @@ def _kept(conflicts: set[bytes], conversation: Conversation, rules: Rules, switc
 
 
 def _never_sent(conversation: Conversation, edits: Mapping[bytes, Edit]) -> tuple[str, ...]:
-    """Return the files that the agent has not seen. They are held back if the first turn's excludes are unknown."""
+    """Return the local files that the agent has never seen.
+
+    If the first turn's exclude patterns are unknown, any of these files may have been excluded, so none of them is
+    sent.
+    """
     seen, survey = set(conversation.sent.base_paths()), conversation.survey
     assert survey is not None
     with working_tree(survey.place) as tree, opened(survey.place) as top:

@@ -23,7 +23,7 @@ OWN_VERSION = Blob(Kind.FILE, -1, tuple)  # a placeholder for an unread user fil
 
 
 def still_checked(sent: bytes, result: bytes | None, checked: str | None, root: bytes, store: Chunks) -> str | None:
-    """Return the tree ID of `root` if its files are exactly those that the last turn checked.
+    """Return the tree ID of `root` if the last turn's check passed on exactly its files, otherwise None.
 
     Raises DirectoryError.
     """
@@ -42,9 +42,10 @@ def still_checked(sent: bytes, result: bytes | None, checked: str | None, root: 
 
 
 def tell_unchecked(patch: Patch, place: str, landed: Mapping[bytes, Blob | None], tell: Tell) -> None:
-    """Warn unless `place` contains exactly the checked files.
+    """Warn if the files at a destination differ from those on which the check passed.
 
-    It contains the tree of `patch`, overlaid with `landed`.
+    The destination's files are the tree of `patch`, overlaid with `landed`. `place` names the destination in the
+    warning, for example "the branch".
     """
     if (checked := patch.checked_tree) is None:
         tell(

@@ -1,8 +1,9 @@
 """Find the merge conflicts that a task received but did not resolve, which a check might not notice.
 
 A text conflict is resolved when its markers are gone. Other conflicts have no markers, for example when one side
-changed a file and the other deleted it, and the task starts with one side's version. Leaving that unchanged may be a
-decision or an oversight, so the agent must change or remove the file, or include the line `Keep: PATH` in its reply.
+changed a file and the other deleted it. The task then starts with one side's version. An unchanged file could be
+either a decision or an oversight, so the agent must change or remove the file, or include the line `Keep: PATH` in
+its reply.
 """
 
 from __future__ import annotations
@@ -75,7 +76,10 @@ def _landing(sent: bytes, result: bytes | None, store: Chunks) -> dict[bytes, Bl
 
 
 def _name_in(conflict: str, names: Mapping[str, bytes]) -> str:
-    """Return the path of a conflict, which has the form "PATH: WHY". Both parts may have colons."""
+    """Extract the path from a conflict message of the form "PATH: WHY".
+
+    Both parts may contain colons, so the longest prefix found in `names` is used.
+    """
     starts = [conflict[: colon.start()] for colon in re.finditer(": ", conflict)] or [conflict]
     return next((start for start in reversed(starts) if start in names), starts[0])
 
@@ -92,6 +96,9 @@ def _markers(blob: Blob | None) -> Counter[bytes]:
 
 
 def _labels(markers: Counter[bytes], own: Blob | None) -> set[bytes]:
-    """Return the labelled markers, except those in the user's own version of the file, such as in documentation."""
+    """Return the conflict markers that have a label.
+
+    Lines that are also in the user's own version of the file, such as examples in documentation, are omitted.
+    """
     labelled = Counter({line: count for line, count in markers.items() if not line.startswith(b"=")})
     return set(labelled - _markers(own)) if labelled else set()

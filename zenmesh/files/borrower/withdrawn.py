@@ -18,9 +18,10 @@ from zenmesh.files.trees.store import Chunks
 
 
 def newly_excluded_files(sent: bytes, store: Chunks) -> str:
-    """List the files in `sent` that may no longer be sent, or return "". This works only for this user's own sends.
+    """Return a short list, for a message, of the files in `sent` that the ignore rules now exclude.
 
-    Raises DirectoryError if the rules cannot be read.
+    The result is "" if there are none, or if another user sent the files. Raises DirectoryError if the rules cannot
+    be read.
     """
     if (origin := origins.recall(sent)) is None:
         return ""

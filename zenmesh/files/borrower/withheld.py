@@ -36,7 +36,10 @@ def has_secret(found: Found) -> bool:
 
 
 def _files(top: int, paths: list[bytes]) -> Iterator[Found]:
-    """Yield the paths that are readable files. A sparse checkout lacks whole directories of them."""
+    """Yield the paths that are readable regular files.
+
+    Each directory is checked first, because a sparse checkout omits whole directories.
+    """
     exists = cache(lambda directory: os.access(directory or b".", os.X_OK, dir_fd=top))
     for path in paths:
         if exists(path.rpartition(b"/")[0]) and os.access(path, os.R_OK, dir_fd=top):

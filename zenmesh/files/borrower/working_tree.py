@@ -151,8 +151,10 @@ class WorkingTree:
             os.rename(new, name, src_dir_fd=staging, dst_dir_fd=parent)
 
     def _clear(self, path: bytes, staging: int, old: bytes, undo: ExitStack) -> None:
-        """Make room for a new name, which the file system may treat as equal to an existing name with another
-        spelling.
+        """Make room for a new entry at `path` by moving an empty directory aside.
+
+        Raises Conflict if anything else exists at that path. The file system may treat a name with a different case
+        or Unicode form as the same path.
         """
         parent, name = self._at(path)
         try:
@@ -182,7 +184,10 @@ class WorkingTree:
             undo.callback(self._remove_directory, directory)
 
     def _at(self, path: bytes) -> tuple[int, bytes]:
-        """Return the open parent and last name of `path`. The descriptor is cached, and valid until the next call."""
+        """Return a descriptor for the parent directory of `path`, and its last component.
+
+        The descriptor is cached, and valid until the next call.
+        """
         above, _, name = path.rpartition(b"/")
         if self._open is None or self._open[0] != above:
             self.close()
@@ -241,7 +246,8 @@ class WorkingTree:
 def _order(writes: Mapping[bytes, Blob | None]) -> Callable[[tuple[int, bytes]], int]:
     """Return the sort key that orders writes.
 
-    Deletions come last, so that a renamed file always exists, unless they block a write.
+    Deletions normally come last, so that a renamed file exists under at least one name at all times. A deletion that
+    is in the way of a write comes first.
     """
     gone = [path for path, blob in writes.items() if blob is None]
     new = [path for path, blob in writes.items() if blob] if gone else []
@@ -258,9 +264,9 @@ def _order(writes: Mapping[bytes, Blob | None]) -> Callable[[tuple[int, bytes]],
 
 
 def _stage(staging: int, name: bytes, blob: Blob) -> None:
-    """Stage a new version of a file.
+    """Write a file's new version to the staging directory.
 
-    It keeps the user's permissions, except that the agent sets the executable bit.
+    The file keeps the user's permissions, except for the executable bit, which comes from the agent's version.
     """
     if blob.kind is Kind.LINK:
         os.symlink(blob.read(), name, dir_fd=staging)

@@ -9,7 +9,11 @@ from zenmesh.files.trees.store import Chunks
 
 
 class BaseTree:
-    """Reads three versions of each file in a sent root: see `sent`, `own` and `base`. Raises ManifestError."""
+    """Reads three versions of each file in a sent root.
+
+    `sent` is what the agent received, `own` is what the borrower had, and `base` is the version in the conversation's
+    base. Raises ManifestError.
+    """
 
     def __init__(self, root: bytes, store: Chunks) -> None:
         self.git = GitData(root, store)
@@ -30,14 +34,17 @@ class BaseTree:
         return self.tree.base(path)
 
     def base(self, path: bytes) -> Blob | None:
-        """Return the base's version of `path`."""
+        """Return the version of `path` in the conversation's base."""
         return self.older[path] if path in self.older else self.sent(path)
 
     def base_paths(self) -> list[bytes]:
-        """Return the paths of all files and links of the base."""
+        """Return the paths of all files and symlinks in the conversation's base."""
         return list(filter(self.base, dict.fromkeys((*self.tree.entries, *self.older))))
 
     def latest(self, result: bytes | None) -> GitData:
-        """Return the git data that contains the agent's newest commits. Results from old lenders have none."""
+        """Return the git data that contains the agent's newest commits.
+
+        Results from old lenders contain no commits, so the sent data is used for those.
+        """
         returned = self.git if result is None else GitData(result, self._store)
         return returned if WORK in returned.entries else self.git

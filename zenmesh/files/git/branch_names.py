@@ -1,7 +1,8 @@
 """Validate a branch that zenmesh is about to write, rejecting everything that `git branch -f` would reject.
 
 `git branch -f` itself is unsuitable: it overwrites a branch that has moved in the meantime, and git 2.34 checks only
-one worktree. Check again right before `git update-ref --no-deref`, which refuses to update a moved or locked branch.
+one worktree. Callers should repeat the validation immediately before running `git update-ref --no-deref`, which
+refuses to update a moved or locked branch.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Recreate an agent's commits, for a branch, a plan, a best-of task, a review or `/commit`.
 
-The user has reviewed a single diff, from the first tree to the last. `CommitFilter` keeps the intermediate commits
-within that diff.
+The user reviews only a single diff, from the first tree to the last. `CommitFilter` keeps the intermediate commits
+from adding content that this diff does not show.
 """
 
 from __future__ import annotations
@@ -23,7 +23,10 @@ Read = Callable[[bytes], Blob | None]
 
 
 class Step(NamedTuple):
-    """A commit to build. Each parent is BASE, an earlier step or a commit. `changes` are relative to the first."""
+    """A commit to build.
+
+    Each parent is BASE, the ID of an earlier step, or an existing commit. `changes` are relative to the first parent.
+    """
 
     id: str
     parents: tuple[str, ...]
@@ -38,7 +41,7 @@ class CommitFilter:
     """Checks each version of a file against the diff from `first` to `last`. Pass it the commits oldest first.
 
     A change to a path that is not in the diff is dropped. A version with lines that are not in the diff is reported.
-    If the gate is `strict`, or the path is in `folded`, that version is replaced by the final one, as with
+    If the filter is `strict`, or the path is in `folded`, that version is also replaced by the final one, as with
     `git commit --fixup`.
     """
 

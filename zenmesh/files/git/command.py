@@ -99,8 +99,9 @@ def changed_files(directory: Path, settings: Sequence[Setting], environment: Map
 
 
 def check_login(directory: Path, environment: Mapping[str, str]) -> None:
-    """Raise DirectoryError if a program used to reach a remote may load a changed file, since it cannot be
-    disabled.
+    """Raise DirectoryError if a program that git uses to reach a remote may load a file with uncommitted changes.
+
+    Unlike a hook or filter, such a program cannot be disabled for one command.
     """
     settings = [one for one in named_programs(directory, environment) if one.section in _OF_A_LOGIN]
     for setting, file in changed_files(directory, settings, environment).items():

@@ -36,10 +36,10 @@ Entries = dict[bytes, bytes]  # the mode and object ID for each path from the re
 
 
 class CommitWriter:
-    """Creates git objects in the repository at `top`. Paths are relative to `prefix`. Raises DirectoryError or
-    OSError.
+    """Creates git objects in the repository at `top`. Paths are relative to `prefix`.
 
     With `exact`, contents and modes are written without conversion. `variables` are environment variables for git.
+    Methods raise DirectoryError or OSError.
     """
 
     def __init__(
@@ -76,7 +76,11 @@ class CommitWriter:
         return self._trees[commit]
 
     def tree(self, parent: str, changes: Mapping[bytes, Blob | None], entries: Entries | None = None) -> str:
-        """Return the tree of `parent` with `entries`, and with these files written as `git add` would, or deleted."""
+        """Write a tree based on that of `parent`, and return its ID.
+
+        Files in `changes` are stored as `git add` would store them, and None deletes a file. `entries` are added
+        unchanged.
+        """
         if not (changes or entries):
             return self.tree_of(parent)
         self._converted = {path: one for path, one in self._converted.items() if path not in changes}
@@ -103,8 +107,9 @@ class CommitWriter:
         return commit
 
     def altered(self) -> list[bytes]:
-        """Return the files whose contents would differ after a checkout, because a filter or `eol` conversion is
-        lossy.
+        """Return the written files that a checkout would not reproduce exactly.
+
+        This happens if a filter or an `eol` conversion is lossy.
         """
         found, file = [], self._scratch / "checkout"
         for path, (name, blob) in self._converted.items():
@@ -117,7 +122,11 @@ class CommitWriter:
         return found
 
     def _write(self, blobs: Mapping[bytes, Blob]) -> dict[bytes, str]:
-        """Store the blobs. The user's git filters run in the user's working tree, never among agent-named files."""
+        """Store the blobs as git objects, and return their IDs by path.
+
+        The contents are written to numbered scratch files, so the user's git filters never run in a directory with
+        files that the agent has named.
+        """
         files, with_returns = dict[bytes, Path](), set[bytes]()
         for number, (path, blob) in enumerate(blobs.items()):
             files[path] = self._scratch / str(number)

@@ -97,11 +97,11 @@ class Work(msgspec.Struct, frozen=True):
 
     commits: Annotated[tuple[Commit, ...], Meta(max_length=MAX_COMMITS)] = ()  # parents first
     head: Name = BASE  # a ref or a commit ID
-    refs: dict[Name, Id] = {}  # the branches and tags that it created, moved or checked out
+    refs: dict[Name, Id] = {}  # the branches and tags that the agent created, moved or checked out
     stashes: tuple[tuple[Id, Name], ...] = ()  # with their messages, oldest first
     worktrees: tuple[Worktree, ...] = ()
-    forced: tuple[Name, ...] = ()  # new files that it committed although a rule ignores them
-    problem: str = ""  # why its commits could not be collected
+    forced: tuple[Name, ...] = ()  # new files that the agent committed although a rule ignores them
+    problem: str = ""  # why the agent's commits could not be collected
 
     def commit_of(self, head: str) -> str:
         """Resolve a ref or an ID to a commit ID. A branch without commits resolves to the base."""
@@ -171,11 +171,14 @@ class GitData:
             self.entries[name] = entry
 
     def sent(self) -> Sent | None:
-        """Return `sent.json`, which old clients do not write."""
+        """Return the contents of `sent.json`, or None for a root from an old client that does not write it."""
         return self._record(SENT, Sent)
 
     def work(self) -> Work | None:
-        """Return `work.json`, which old lenders do not write, after validating its paths and sizes."""
+        """Return the contents of `work.json`, after validating its paths and sizes.
+
+        Return None if the file is missing, as it is in results from old lenders.
+        """
         work = self._record(WORK, Work)
         versions = [version for commit in (work.commits if work else ()) for version in commit.changes]
         blobs = list(filter(None, map(self.blob, versions)))

@@ -127,7 +127,7 @@ def _size(edits: dict[bytes, Edit]) -> int:
 
 
 def _by_form(edits: dict[bytes, Edit], prefix: bytes, *options: str, limit: int | None = None) -> bytes:
-    """Diff text files line by line, overriding git's own detection, and all others as binary files."""
+    """Diff the edits, letting `form_of` rather than git decide which files are text and which are binary."""
     texts = {path: edit for path, edit in edits.items() if form_of(path, edit) is Form.TEXT}
     others = {path: edit for path, edit in edits.items() if path not in texts}
     groups = (texts, "diff"), (others, "-diff")

@@ -13,7 +13,11 @@ _FILTERS = r"^filter\..*(crypt|sops|strongbox).*\."  # "crypt" is also in the na
 
 
 def encrypted_among(directory: Path, paths: Iterable[bytes]) -> set[bytes]:
-    """Return the paths that git encrypts here. A locked repository has no such filter, and no plain text."""
+    """Return those of `paths` that git encrypts in this repository.
+
+    The result is empty for a locked repository, which has no encryption filter configured and no plain text to
+    protect.
+    """
     keys = git.run(directory, "config", "-z", "--name-only", "--get-regexp", _FILTERS, codes=(0, 1)).stdout
     if not (filters := {key.removeprefix(b"filter.").rpartition(b".")[0] for key in git.names(keys)}):
         return set()

@@ -31,8 +31,8 @@ from zenmesh.files.trees.paths import MAX_LINKS, parents
 OF_A_HOOK = ("GIT_DIR", "GIT_WORK_TREE", "GIT_INDEX_FILE", "GIT_COMMON_DIR", "GIT_OBJECT_DIRECTORY", "GIT_PREFIX")
 _CAREFUL = ("--no-optional-locks", "-c", "safe.bareRepository=explicit")
 
-MAX_MEMORY = 200 * MIB  # for a limited git, plus room for its largest input
-MAX_CPU_S = 30  # for a limited git, plus one second per `_BYTES_PER_S` of that input
+MAX_MEMORY = 200 * MIB  # base limit for a resource-limited git process; extended according to its largest input
+MAX_CPU_S = 30  # base CPU limit; extended by one second per `_BYTES_PER_S` of the largest input
 _COPIES = 4  # a limited git has memory for this many copies of its largest input
 _BYTES_PER_S = 2 * MIB
 _PATIENCE = 10  # the wall-clock timeout, as a multiple of the CPU limit
@@ -48,7 +48,7 @@ _SMALL_WINDOWS = (
 _WITH_LIMITS = '{ ulimit -c 0; ulimit -d "$1"; ulimit -t "$2"; } 2>/dev/null; shift 2; exec "$@"'
 _NO_MEMORY = re.compile(rb"^fatal: .*(?:out of memory|attempting to allocate|cannot allocate memory)", re.I | re.M)
 _TRACKED_FILE = b"H 100"  # the tag and the start of the mode, in a row of `ls-files -v --stage`
-UNWATCHED = (b"S", b"h", b"s", b"m")  # its tags: S is skip-worktree, and lowercase is assume-unchanged
+UNWATCHED = (b"S", b"h", b"s", b"m")  # `ls-files -v` tags: S is skip-worktree, and lowercase is assume-unchanged
 _NOT_FOUND = 127  # the shell's exit code for "command not found"
 _NO_GIT = "git is required, but it is not installed"
 
@@ -213,7 +213,7 @@ def known_in(directory: Path) -> ListedPaths:
 
 
 def ignored_in(directory: Path) -> tuple[list[bytes], list[bytes]]:
-    """Return the tracked files that an ignore rule matches, and the ignored files and whole directories."""
+    """Return the tracked files that match an ignore rule, and the ignored untracked files and directories."""
     top, prefix = top_of(directory), os.fsencode(_line(directory, "rev-parse", "--show-prefix"))
     options = "-z", "-t", "--cached", "--others", "--ignored", "--exclude-standard", "--directory"
     rows = names(run(top, "ls-files", *options).stdout)  # run at the root: git fails in an ignored directory
@@ -274,17 +274,18 @@ def id_of(blob: Blob | None) -> bytes:
 def unwatched_in(directory: Path) -> list[bytes]:
     """Return the tracked files whose edits git ignores: those marked skip-worktree or assume-unchanged.
 
-    A sparse checkout disregards skip-worktree while the file exists, so it misses only the file's deletion. This
-    reads only the index. Callers that already have a `ListedPaths` should use that instead.
+    In a sparse checkout, git disregards skip-worktree while the file exists, so only the file's deletion goes
+    unnoticed. This function reads only the index. Callers that already have a `ListedPaths` should use its
+    `unwatched` field.
     """
     rows = names(run(directory, "ls-files", "-z", "-v").stdout)
     return [row[2:] for row in rows if row.startswith(UNWATCHED)]
 
 
 def filtered_among(top: Path, paths: Iterable[bytes], by: Container[bytes] | None = None) -> set[bytes]:
-    """Return the paths whose contents `git add` converts, other than line endings.
+    """Return the paths whose contents `git add` converts, not counting line-ending conversion.
 
-    `by` restricts it to these filters.
+    If `by` is given, only the filters with those names are considered.
     """
     options = "-z", "--stdin", "filter", "ident", "working-tree-encoding"
     asked = b"".join(path + b"\0" for path in paths)
@@ -342,9 +343,10 @@ def _run_limited(
 
 
 def _end_with_pipe(group: int, watched: int) -> None:
-    """Kill a process group when the other end of its pipe closes, as it does if this process receives SIGKILL.
+    """Arrange for a process group to be killed when this process dies, even by SIGKILL.
 
-    Linux then sends SIGIO, which is fatal. On other systems, git keeps running until its time limit.
+    `watched` is the read end of a pipe whose write end this process holds. When that end closes, Linux sends the
+    group SIGIO, which is fatal. On other systems, git keeps running until its time limit.
     """
     with suppress(OSError):
         fcntl.fcntl(watched, fcntl.F_SETOWN, -group)

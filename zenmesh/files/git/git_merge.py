@@ -133,9 +133,9 @@ class _Scratch:
         return Merged({path: self._blob(one) for path, one in changed.items() if not aside.search(path)}, unmerged)
 
     def relabelled(self, blob: Blob, label: str) -> Blob:
-        """Replace the commit IDs in a file's conflict markers with labels.
+        """Replace the commit IDs in a file's conflict markers with readable labels.
 
-        No file can contain those IDs by chance.
+        Searching for the IDs is safe, because a file cannot contain them by chance.
         """
         if blob.size > 3 * MAX_MERGE or (closing := f"> {self._theirs}".encode()) not in (data := blob.read()):
             return blob

@@ -155,9 +155,9 @@ class GitWriter(PackWriter):
         return self.add(len(body), [body], b"commit")
 
     def commit(self, blobs: Blobs, stamps: Mapping[bytes, bytes]) -> None:
-        """Create the first commit, and an index in which the files are unmodified.
+        """Create the first commit from `blobs`, and an index that shows the files as unmodified.
 
-        `stamps` come from `index_stamp`.
+        `stamps` maps each path to its `index_stamp`.
         """
         commit = self.add_commit(self.add_tree(blobs), "The files as they were sent").hex().encode() + b"\n"
         for ref in ("refs/heads/main", "refs/zenmesh/base"):  # the second marks where the agent's commits start

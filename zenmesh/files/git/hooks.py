@@ -1,7 +1,8 @@
 """Finds the hooks and other programs that the user's git runs outside the sandbox.
 
-zenmesh trusts a program's files only in the version that the user has committed or checked out with git. So it never
-moves HEAD to another version, neither with a commit (`check_programs`) nor with a checkout (`check_checkout`).
+zenmesh trusts the files of such a program only in the version that the user has committed or checked out with git. It
+therefore never moves HEAD to a different version of those files. `check_programs` enforces this for commits, and
+`check_checkout` for checkouts.
 """
 
 from __future__ import annotations
@@ -30,7 +31,10 @@ _INCLUDES = r"^include(if\..+)?\.path$"
 
 
 def hooks_directory(place: Path) -> Path:
-    """Return the hooks directory. Git reports it only while hooks are enabled."""
+    """Return the repository's hooks directory.
+
+    Hooks are left enabled for this query, because disabling them overrides the path.
+    """
     return place / os.fsdecode(git.run(place, "rev-parse", "--git-path", "hooks", hooks=True).stdout[:-1])
 
 
@@ -56,7 +60,8 @@ def configured_hooks(place: Path, events: Sequence[str]) -> dict[str, str]:
 def check_programs(place: Path, sections: Container[str] = ("filter",), outcome: str = "committed") -> None:
     """Raise DirectoryError if a program in these config sections may load a file with uncommitted changes.
 
-    Such a filter is disabled, so a commit would contain files that git should have encrypted or stripped.
+    zenmesh disables such a filter rather than run it, so a commit would contain files that git should have encrypted
+    or stripped.
     """
     environment = git.environment()
     settings = [one for one in named_programs(place, environment) if one.section in sections]
@@ -65,7 +70,7 @@ def check_programs(place: Path, sections: Container[str] = ("filter",), outcome:
 
 
 def check_checkout(top: Path, paths: Iterable[bytes], source: str) -> None:
-    """Raise DirectoryError unless git can write `paths` from the branch `source` without running code from it."""
+    """Raise DirectoryError if checking out `paths` from the branch `source` could run code from that branch."""
     check_programs(top, ENABLED_PROGRAMS, "checked out")
     if change := changed_program(top, paths):
         raise DirectoryError(

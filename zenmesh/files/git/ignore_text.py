@@ -40,7 +40,10 @@ def may_name_it(text: str) -> bool:
 
 
 def flaw_in(text: str, directory: Path | None = None) -> str:
-    """Return why a decoded ignore file is ambiguous, as a sentence fragment that follows its name, or ""."""
+    """Return what is wrong with the text of an ignore file, or "" if it is valid.
+
+    The result is a sentence fragment that follows the file's name in a message.
+    """
     if "\0" in text:
         return f"contains NUL bytes, so it may be UTF-16 without a byte order mark: {_SAVE_IT}"
     for number, line in enumerate(text.splitlines(), 1):
@@ -72,7 +75,11 @@ def _spellings(line: str) -> list[str]:
 
 
 def _shell_path(pattern: str, directory: Path, start: Path) -> str:
-    """Detect a path that resolves from `start` to something in `directory`, but would not match it as a pattern."""
+    """Detect a pattern that was written as a shell path, and return a description of the mistake, or "".
+
+    Such a pattern names something in `directory` when resolved from `start`, but does not match it as an ignore
+    pattern.
+    """
     names = pattern.split("/")
     plain = list(takewhile(lambda name: not set(name) & set("*?[\0"), names))
     if not any(plain) or not any(names[1:]) or os.path.lexists(f"{directory}/{'/'.join(plain)}"):

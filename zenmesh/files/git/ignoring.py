@@ -154,6 +154,7 @@ def _respell(token: re.Match[str]) -> str:
         return f"[{token[1]}]" if token[1] in "*?[" else token[1]
     found = _MEMBER.findall(token[3])
     members = [_CLASSES.get(name, "") if name else f"{low}-{high or low}" for name, low, high in found]
-    # A `]` ends a set unless it comes first, where a `!` would negate it. No name has a slash, so that is harmless.
+    # In `fnmatch`, a literal `]` must come first in a set, and a literal `!` must not. A slash is added as padding,
+    # which is harmless because no path component contains one.
     first = max((one for one in members if one.startswith("]")), default="").removesuffix("-]") + "/-/"
     return f"[{'!' * bool(token[2])}{first}{''.join(one for one in members if not one.startswith(']'))}]"

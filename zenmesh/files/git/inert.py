@@ -37,9 +37,11 @@ def quoted(message: str) -> str:
 
 
 def inert(text: str, *, in_code: bool = False) -> str:
-    """Return `text` with each pattern broken. It must have no control characters: a forge may drop them first.
+    """Insert a zero-width space into everything in `text` that could trigger a forge action.
 
-    In code, the URL of an issue stays whole. It is no link there, and a closing word before it is broken.
+    `text` must not contain control characters, because a forge may remove them and so re-create a trigger. With
+    `in_code`, issue URLs are left intact: they are not links inside a code block, and any closing keyword before them
+    is still neutralized.
     """
     broken = rf"\g<0>{BREAK}"
     return _ACTIVE.sub(broken, text if in_code else _LINK.sub(broken, text))

@@ -25,7 +25,10 @@ _BINARY = re.compile(rb"\0|\r(?!\n)")
 
 
 def normalized(edits: Mapping[bytes, Edit], base: Callable[[bytes], Blob | None]) -> dict[bytes, Edit]:
-    """Return the edits whose CRLF must become LF, converted. `base` reads unchanged files. Raises DirectoryError."""
+    """Return the edits that `git add` would convert from CRLF to LF, with that conversion applied.
+
+    `base` reads unchanged files. Raises DirectoryError.
+    """
     found = {path: edit.result for path, edit in edits.items() if edit.result and _has_returns(edit.result)}
     changed = {}
     for path, text, eol in _attributes(list(found), edits, base, "text", "eol"):
@@ -68,7 +71,10 @@ def _pieces(blob: Blob) -> Iterator[bytes]:
 def _attributes(
     paths: list[bytes], edits: Mapping[bytes, Edit], base: Callable[[bytes], Blob | None], one: str, other: str
 ) -> list[tuple[bytes, bytes, bytes]]:
-    """Return each path with two of its attributes, unless there are no rules. No path is created on disk."""
+    """Return each path with the values of the git attributes `one` and `other`.
+
+    The result is empty if no `.gitattributes` file applies. The paths themselves are never created on disk.
+    """
     names = {b".gitattributes", *(parent + b"/.gitattributes" for path in paths for parent in parents(path))}
     rules = {name: blob for name in names if (blob := edits[name].result if name in edits else base(name))}
     if not (paths and rules):

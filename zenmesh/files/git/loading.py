@@ -1,7 +1,8 @@
 """Find the working-tree files that a command in git's config may load, without running anything.
 
-A command loads the files that it mentions. Any script among them also loads the files that it mentions, and the files
-in the same language in or below its directory. Python, for example, looks there first for every module.
+A command is assumed to load every file that it mentions. If such a file is a script, the script is assumed to load
+the files that it mentions, and all files in the same language in or below its directory. Python, for example,
+searches a script's directory first for every import.
 """
 
 from __future__ import annotations
@@ -62,7 +63,10 @@ def loaded_by(
 
 
 def runs_installed_module(command: str, directory: Path) -> bool:
-    """Return True for a command such as `python -m nbstripout`, which would prefer the modules in `directory`."""
+    """Return True if `command` runs an installed Python module, as in `python -m nbstripout`.
+
+    Python would let files in `directory` shadow that module's imports.
+    """
     return bool(_PYTHON_WITHOUT_SCRIPT.search(command)) and not _modules_in(command, directory, directory)
 
 

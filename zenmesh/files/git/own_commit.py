@@ -110,10 +110,11 @@ class OwnGit:
 
 @contextmanager
 def _merging(top: Path, merged: Sequence[str], message: str) -> Iterator[None]:
-    """Set additional parents as `git merge --no-commit` does. After a kill, the user can conclude the merge.
+    """Set up git's merge state for the block, so that a commit gets the additional parents `merged`.
 
-    A failure restores the user's own merge state. A hook that calls `git stash` clears that state, and a retry would
-    then create an ordinary commit.
+    The state is the same as after `git merge --no-commit`, so the user can conclude the merge if this process is
+    killed. If the commit fails, the user's own merge state is restored. This matters because a hook that calls
+    `git stash` clears that state, and a retry would then create an ordinary commit.
     """
     texts = {"MERGE_MSG": message, "MERGE_MODE": "no-ff", "MERGE_HEAD": "\n".join([*merged, ""])}
     own = git.path_in_git(top, "MERGE_HEAD").parent
@@ -133,6 +134,9 @@ def _merging(top: Path, merged: Sequence[str], message: str) -> Iterator[None]:
 
 
 def _was_made(top: Path, commit: str, variables: Mapping[str, str]) -> bool:
-    """Return True if `commit` matches the temporary index, and so was not made from another terminal."""
+    """Return True if `commit` matches the temporary index.
+
+    A match shows that our git process created the commit, rather than one in another terminal.
+    """
     arguments = "diff-index", "--cached", "--quiet", commit, "--"
     return git.run(top, *arguments, codes=(0, 1, 128), variables=variables).returncode == 0

@@ -31,7 +31,10 @@ def edits_of(sent: SentTree, result: bytes | None, store: Chunks) -> dict[bytes,
 
 
 def may_have_edits(sent: bytes, result: bytes, store: Chunks) -> bool:
-    """Return False if the roots alone show that `edits_of` finds nothing. Raises ManifestError."""
+    """Return False if a result certainly has no edits.
+
+    This reads only the root chunks, so it is much cheaper than `edits_of`. Raises ManifestError.
+    """
     change = root_of(result, store)
     return bool(change.entries or change.extra.entries or root_of(sent, store).local.entries)
 

@@ -1,7 +1,7 @@
 """Decide which files are sent: only those that the user's rules allowed at the first turn and at every scan since.
 
-A conversation stores every version of the rules that it has seen, and only ever adds to them. It therefore does not
-matter what an agent does to an ignore file, or how its change was applied.
+A conversation stores every version of the ignore rules that it has seen, and a file must pass all of them. An agent
+therefore cannot cause a private file to be sent by editing an ignore file, however that edit is applied.
 """
 
 from __future__ import annotations
@@ -46,8 +46,8 @@ class IgnoreFile:
     """A `.zenmeshignore` above or below the sent directory. Both paths are empty or end with a slash."""
 
     text: str
-    above: str = ""  # the path from its directory down to the sent one
-    below: str = ""  # the path from the sent directory down to its own
+    above: str = ""  # the path from the ignore file's directory down to the sent directory
+    below: str = ""  # the path from the sent directory down to the ignore file's directory
 
     def exclusion(self) -> Callable[[bytes], bool]:
         """Return a predicate for whether this file excludes a path, which must start with `below`."""
@@ -64,7 +64,8 @@ class Rules:
     ignore_files: tuple[str, ...] = ()  # each version of the sent directory's `.zenmeshignore`
     git: tuple[GitRules, ...] = ()  # each version of git's rules
     held: tuple[str, ...] = ()  # files and directories that are not sent, although no rule matches them now
-    other_ignore_files: tuple[IgnoreFile, ...] = ()  # each version of the others; no `!` elsewhere overrides one
+    # Each version of the ignore files in other directories; no `!` elsewhere overrides them.
+    other_ignore_files: tuple[IgnoreFile, ...] = ()
     withheld: tuple[str, ...] = ()  # files whose current contents are private; recomputed by each scan
 
     @property
@@ -149,7 +150,7 @@ def under(places: Iterable[bytes], paths: Iterable[bytes]) -> list[bytes]:
 
 
 def outermost(paths: Collection[bytes], others: Iterable[bytes]) -> list[bytes]:
-    """Return `paths`, replacing each file with its outermost directory that contains none of `others`."""
+    """Shorten a list of paths by replacing each with its highest parent directory that contains none of `others`."""
     used = {parent for path in others for parent in parents(path)} if paths else set()
     return sorted({min((one for one in parents(path) if one not in used), default=path) for path in paths})
 

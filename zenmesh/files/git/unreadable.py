@@ -90,7 +90,7 @@ def line_count(blob: Blob) -> int:
 def unreadable(edits: Mapping[bytes, Edit]) -> dict[bytes, str]:
     """Map each file that may hide something from a reviewer to a sentence fragment that gives the reason.
 
-    Lines and files that the change only keeps or moves are ignored.
+    Only new content is considered: lines and files that the change leaves as they are, or merely moves, are ignored.
     """
     found, texts, room = dict[bytes, str](), dict[bytes, Blob](), MAX_SEARCHED
     gone = [edit.base for edit in edits.values() if edit.base and not edit.result]
@@ -177,7 +177,10 @@ def _blocks(blob: Blob | None) -> Iterator[bytes]:
 
 
 def _attributes(blob: Blob | None) -> bytes:
-    """Return a hash of the lines of a `.gitattributes` that may change a diff or a checkout, also through a macro."""
+    """Return a hash of the lines in a `.gitattributes` that can affect a diff or a checkout.
+
+    This includes lines that have such an effect through a macro.
+    """
     digest = sha256()
     for block in _blocks(blob):
         for words in map(bytes.split, io.BytesIO(block)):

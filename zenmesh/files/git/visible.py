@@ -64,7 +64,10 @@ class FileDiff:
 
 
 def visible(line: str) -> str:
-    """Escape a line so that the reader sees all of it, or sees where something was omitted."""
+    """Escape a line so that every character in it is visible.
+
+    Very long lines and runs of blanks are shortened, with a marker.
+    """
     if len(line) > MAX_LINE:
         start = MAX_LINE - _END
         return f"{visible(line[:start])}‹{len(line) - MAX_LINE:,} more characters›{visible(line[-_END:])}"
@@ -74,7 +77,11 @@ def visible(line: str) -> str:
 
 
 def visible_lines(lines: Sequence[str], crlf: bool) -> list[str]:
-    """Escape a file's lines. With `crlf`, a final CR is hidden, unless it changes the meaning of a backslash."""
+    """Escape a file's lines for display.
+
+    With `crlf`, a trailing CR is hidden as part of the line ending. It is still shown after a backslash, where it
+    prevents a line continuation.
+    """
     return [visible(line.removesuffix("\r") if crlf and not line.endswith("\\\r") else line) for line in lines]
 
 

@@ -31,9 +31,10 @@ _SETTINGS = ("HEAD", "config", "info/attributes", _EXCLUDE)
 
 
 def receive_git(sent: bytes, changes: bytes | None, store: Chunks, directory: Path) -> bool:
-    """Write a task's git data, including the commits from its last checkpoint. Raises DirectoryError.
+    """Write a task's git data, including the commits from its last checkpoint, to `.git/zenmesh`.
 
-    Return whether there is anything to restore from it.
+    Return True if the data contains history, commits or other state that must be restored into the repository. Raises
+    DirectoryError.
     """
     with as_directory_error("the repository's history"):
         data = GitData(sent, store)
@@ -48,12 +49,13 @@ def receive_git(sent: bytes, changes: bytes | None, store: Chunks, directory: Pa
 
 
 class LentRepository:
-    """Records the initial state of a task's `.git`, so that the `update` step can advance it to a later turn in
-    place.
+    """The initial state of a task's `.git`, recorded so that the repository can be reused for a later turn.
 
-    That step resets `.git` to what it would be in a fresh tree, but keeps the objects and the index, so no setting
-    that the agent made there survives. Create this before any program has run in `directory`. `made` is as in
-    `Baseline`. Methods raise DirectoryError.
+    The `update` step of the git program resets `.git` to what it would be in a fresh tree, but keeps the objects and
+    the index. Any git settings that the agent changed are therefore discarded.
+
+    Create this object before any program has run in `directory`. `made` is as in `Baseline`. Methods raise
+    DirectoryError.
     """
 
     def __init__(self, directory: Path, sent: bytes, store: Chunks, made: Iterable[bytes]) -> None:
@@ -67,9 +69,9 @@ class LentRepository:
         self._settings[_EXCLUDE] = b"".join(rule for rule in rules if rule not in added)
 
     def receive(self, sent: bytes, made: Iterable[bytes]) -> None:
-        """Replace the git data with that of `sent`, skipping packs that git has.
+        """Replace the git data with that of `sent`, and write the instructions for the `update` step.
 
-        Write the instructions for `update`.
+        Packs that git already has are not written again.
         """
         with as_directory_error("the repository's history"), opened(self._directory) as top:
             data = GitData(sent, self._store)
@@ -146,9 +148,9 @@ def stamp_of_refs(directory: Path) -> int | None:
 
 
 def pack_work(top: int, store: Chunks, tell: Tell, caps: Caps) -> tuple[Listing, set[bytes]]:
-    """Store the agent's commits. Also return the new files that it committed even though they are ignored.
+    """Store the agent's commits. Return their listing, and the ignored new files that the agent committed.
 
-    Failures are reported but not raised, because the changed files matter more.
+    Errors are reported but not raised, so that the changed files can still be returned.
     """
     try:
         with parent_of(top, _DATA + WORK.encode()) as (parent, name):

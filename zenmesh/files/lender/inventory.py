@@ -1,9 +1,11 @@
 """Record the files written for a repository task, and find those that the agent left untouched.
 
-The agent is not trusted. A file is untouched only if its inode, ctime and contents are unchanged. An agent cannot set
-a ctime, and changing the mode, owner, extended attributes or hard links updates it. Contents can change without
-updating it in two ways: through `mmap` on some file systems, such as tmpfs, and through the ioctls that exchange
-blocks between two files. Unless the caller rules out both, the contents are read again.
+The agent is not trusted, so a file counts as untouched only if its inode, ctime and contents are unchanged. An agent
+cannot set a ctime, and changing the mode, owner, extended attributes or hard links updates it.
+
+Contents can change without a ctime update in two ways: through `mmap` on some file systems, such as tmpfs, and
+through the ioctls that exchange blocks between two files. Unless the caller rules out both, the contents are read
+again.
 """
 
 from __future__ import annotations
@@ -62,7 +64,10 @@ class Inventory(msgspec.Struct):
         return [item for group in (*self.pages.values(), *self.packs.values()) for item in group if item.index_stamp]
 
     def save(self, file: Path) -> None:
-        """Write the inventory to a file, since it uses about 450 bytes of memory per item. Raises OSError."""
+        """Write the inventory to a file, because keeping it in memory costs about 450 bytes per item.
+
+        Raises OSError.
+        """
         file.write_bytes(msgspec.msgpack.encode(self))
 
     @staticmethod
@@ -77,9 +82,9 @@ def size_on_disk(entries: int, size: int) -> int:
 
 
 def await_tick(directory: Path) -> bool:
-    """Wait until any new change would have a later ctime than all earlier writes.
+    """Wait until the file system's clock advances, so that later changes get a newer ctime than earlier ones.
 
-    Return False if that takes too long.
+    Return False if the clock does not advance in time.
     """
     with opened(directory) as top:
         os.utime(top)
@@ -93,7 +98,10 @@ def await_tick(directory: Path) -> bool:
 
 
 def notes_mapped_writes(directory: Path) -> bool:
-    """Return True if writing through `mmap` updates a file's ctime in `directory`, which agents must not reach."""
+    """Return True if writing through `mmap` updates a file's ctime on the file system of `directory`.
+
+    This creates a probe file in `directory`, which must not be accessible to agents.
+    """
     with (
         suppress(OSError),
         opened(directory) as top,

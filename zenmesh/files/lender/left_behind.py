@@ -36,7 +36,10 @@ def summary(paths: Sequence[bytes]) -> str:
 
 
 def without_caches(sentence: str) -> str:
-    """Remove from a `summary` the caches that older lenders list in every turn. Return "" if nothing else remains."""
+    """Remove cache directories from a `summary` message, and return "" if it lists nothing else.
+
+    Older lenders list caches in every turn.
+    """
     gaps = gaps_in("log", Code.IGNORED_FILES, sentence)
     if not gaps or (found := MORE_NAMES.fullmatch(gaps[0])) is None:
         return sentence
@@ -52,8 +55,9 @@ def _sentence(names: str) -> str:
 
 
 def whole_directories(paths: Sequence[bytes]) -> list[bytes]:
-    """Return the ignored paths, collapsing a directory's entries into it if its own `.gitignore` ignores
-    everything.
+    """Return the ignored paths, replacing a directory's entries with the directory itself if all are ignored.
+
+    This is the case when a directory's own `.gitignore` ignores everything in it.
     """
     whole = {os.path.dirname(path) for path in paths if path.endswith(b"/.gitignore")}
     return list(dict.fromkeys(above if (above := os.path.dirname(path)) in whole else path for path in paths))

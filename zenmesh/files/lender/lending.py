@@ -43,14 +43,20 @@ class Baseline(msgspec.Struct):
     made: set[bytes] = set()  # paths that count as ignored, regardless of the rules
 
     def dump(self, directory: Path) -> bytes:
-        """Serialize the baseline for a checkpoint. The agent must have stopped. Raises DirectoryError."""
+        """Serialize the baseline for a checkpoint.
+
+        Call this only after the agent has stopped. Raises DirectoryError.
+        """
         now = self._stamps_in(directory)
         stamps = {path: int(now.get(path) == old) for path, old in self.stamps.items()}
         return msgspec.msgpack.encode(Baseline(stamps, self.checkout, self.root, self.made))
 
     @staticmethod
     def load(data: bytes, directory: Path) -> Baseline:
-        """Return the baseline for the restored copy of a checkpoint. Raises DirectoryError."""
+        """Deserialize a baseline from `dump`, adapting it to the checkpoint's files as restored in `directory`.
+
+        Raises DirectoryError.
+        """
         try:
             saved = msgspec.msgpack.decode(data, type=Baseline)
         except (msgspec.DecodeError, RecursionError, UnicodeError) as error:
@@ -119,13 +125,16 @@ def pack_changes(
     expected: Container[bytes] = (),
     untouched: Untouched | None = None,
 ) -> bytes:
-    """Store everything that was added, modified or deleted since `baseline`, and return the root. Raises
-    DirectoryError.
+    """Store everything that was added, modified or deleted since `baseline`, and return the root hash.
 
     For a repository, the change includes the agent's commits. It omits `.git`, worktrees, and new files that the
-    repository ignores, unless the agent committed them. `ignored` is called with each outermost ignored path. These
-    paths are also reported, except for caches and the `expected` ones, which are not the agent's work. Paths that
-    were just found to be `untouched` are not walked again.
+    repository ignores, unless the agent committed them.
+
+    `ignored` is called with each outermost ignored path. These paths are also reported through `tell`, except for
+    caches and the paths in `expected`, which are not the agent's work. Paths in `untouched` were just found to be
+    unchanged, and are not walked again.
+
+    Raises DirectoryError.
     """
     packer, unreadable = Packer(store, caps), set[bytes]()
     unseen = dict(untouched.others if untouched else baseline.stamps)
@@ -166,7 +175,10 @@ def pack_changes(
 def paths_in(
     directory: Path, baseline: Baseline, ignored: Callable[[bytes], object] = lambda path: None
 ) -> dict[bytes, bool]:
-    """Map each path that may be sent to the borrower to True, or to False for a directory. Raises DirectoryError."""
+    """Return the paths that may be sent to the borrower, each mapped to True for a file or False for a directory.
+
+    Raises DirectoryError.
+    """
     paths: dict[bytes, bool] = {}
 
     def was_sent(path: bytes, _status: os.stat_result) -> bool:

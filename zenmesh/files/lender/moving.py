@@ -1,6 +1,7 @@
-"""Move files between two directories on a lender. Agents have written to both, but are not running in them now.
+"""Move files between two directories on a lender.
 
-Symlinks are never followed.
+Agents have written to both directories, so symlinks are never followed. No agent may be running in either directory
+during a move.
 """
 
 from __future__ import annotations
@@ -62,9 +63,10 @@ def _unlocked(name: bytes, parent: int) -> AbstractContextManager[int]:
 
 
 def _rename(name: bytes, old: int, new: int) -> None:
-    """Move `name` from `old` to `new`.
+    """Move `name` from the directory `old` to the directory `new`.
 
-    A read-only directory, as Go creates, is briefly unlocked to update its `..`.
+    Moving a directory updates its `..` entry, which requires write permission. A read-only directory, such as those
+    that Go creates, is therefore made writable during the move.
     """
     mode = os.lstat(name, dir_fd=old).st_mode
     if locked := stat.S_ISDIR(mode) and not mode & stat.S_IWUSR:

@@ -42,7 +42,10 @@ PackJob = Callable[[dict[bytes, list[Entry]]], Packs]
 
 
 class UsedTree(NamedTuple):
-    """The tree of an earlier task, after `prune`. It can be used once."""
+    """The directory of an earlier task, after `prune`.
+
+    It can be reused only once, because its files are moved out.
+    """
 
     directory: Path
     inventory: Inventory
@@ -112,7 +115,7 @@ class RepositoryWriter:
         write_tree(self._top, self._outermost(), contents_in_order(self._store), written=self._note, moved=self._move)
 
     def _place_packs(self, written: Packs) -> None:
-        """Record the packs that were written, and move the others here."""
+        """Record the newly written packs, and move the reusable ones from the used tree into the new repository."""
         for page, items in self._new.pages.items():
             if page in written:
                 files, digests = written[page]
@@ -128,7 +131,7 @@ class RepositoryWriter:
             self._new.packs[page] = files
 
     def _compare(self) -> None:
-        """Keep `untouched` set only on items that the used tree has exactly as the new manifest lists them."""
+        """Clear `untouched` on every item that differs between the used tree and the new manifest."""
         before, changed = _only_in(self._old, self._new), []
         for path, item in _only_in(self._new, self._old).items():
             old = before.pop(path, None)

@@ -1,4 +1,7 @@
-"""Use the walk that measures an agent's disk usage to find its untouched files, so that packing can skip them."""
+"""Find the files that an agent has not changed, so that packing its result can skip them.
+
+This reuses the directory walk that measures the agent's disk usage.
+"""
 
 from __future__ import annotations
 
@@ -9,10 +12,11 @@ from zenmesh.files.trees.disk import stamp
 
 
 class Untouched:
-    """The sent paths whose `stamps` are unchanged. A directory counts only if nothing in it is new or changed.
+    """The set of sent paths whose `stamps` are unchanged.
 
-    A path counts only after it was passed to `see`, so a walk that ends early cannot hide a change. `prefix` is the
-    path from the top of that walk to the task's directory.
+    A directory is included only if nothing in it is new or changed. A path is included only after it has been passed
+    to `see`, so a walk that ends early cannot hide a change. `prefix` is the path from the top of that walk to the
+    task's directory.
     """
 
     def __init__(self, stamps: Mapping[bytes, int], prefix: bytes = b"") -> None:

@@ -98,7 +98,10 @@ def update(
 
 
 def changed_files(old: Collection[bytes], new: Collection[bytes], store: Chunks) -> Iterator[bytes]:
-    """Yield the files in the pages `new` that may differ from those in `old`, which the store may have dropped."""
+    """Yield the files in the manifest pages `new` that may differ from those in the pages `old`.
+
+    If the store no longer has an old page, its files count as changed.
+    """
     before, shared = dict[bytes, Entry](), set(old).intersection(new)
     for page in set(old) - shared:
         with suppress(ZenmeshError, OSError):
@@ -120,7 +123,7 @@ def _root(name: bytes | None, store: Chunks) -> Root:
 
 
 def _only_in(one: Root, other: Root, store: Chunks) -> Iterator[Entry]:
-    """Yield the entries of those pages of `one` that `other` does not have, in order, page by page."""
+    """Yield, in sorted order, the entries in the pages that `one` has and `other` lacks. Pages are read lazily."""
     shared = set(hashes_of(other.pages + other.extra.pages))
 
     def entries(listing: Listing) -> Iterator[Entry]:
@@ -165,7 +168,10 @@ def _blob(entry: Entry, contents: Contents) -> Blob:
 def _with_repository(
     difference: Difference, directory: Path, store: Chunks, old: bytes, changes: bytes, new: bytes
 ) -> Difference:
-    """Add how the repository of `new` differs from the agent's. Raises ManifestError if it must be recreated."""
+    """Return `difference`, with flags for whether the git repository and its HEAD must be updated too.
+
+    Raises ManifestError if the repository cannot be updated in place and must be recreated.
+    """
     before, after = BaseTree(old, store), BaseTree(new, store)
     if before.record is None or after.record is None or not has_in_git(directory, b"zenmesh"):
         raise ManifestError("its git data is missing")

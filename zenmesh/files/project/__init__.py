@@ -1,1 +1,4 @@
-"""A lender's own project, to which other swarms request changes. Its owner takes the role of a borrower."""
+"""Changes that other swarms request to a lender's own project.
+
+The project's owner reviews and applies such a change, so it reuses much of the borrower's code.
+"""

@@ -63,7 +63,10 @@ class Row(NamedTuple):
 
 
 class CommitPacker:
-    """Packs commits of the repository at `top`, one at a time. No file in or below `hidden` is packed."""
+    """Packs commits of the repository at `top`, one at a time.
+
+    Files at or below the paths in `hidden` are never packed.
+    """
 
     def __init__(self, top: Path, store: LocalChunks, hidden: Iterable[Path] = ()) -> None:
         self._top, self._store, self._hidden = top, store, tuple(hidden)
@@ -113,7 +116,10 @@ class CommitPacker:
 
 
 def rows_of(repository: OwnRepository, commit: str, hidden: Iterable[Path] = ()) -> tuple[list[Row], list[bytes]]:
-    """Return the sorted rows for an agent, and the withheld submodules and hidden files. Raises DirectoryError."""
+    """Return the sorted entries of `commit` that an agent receives, and the paths that are withheld.
+
+    Submodules and the files in `hidden` are withheld. Raises DirectoryError.
+    """
     return _select(repository, commit, commit, hidden)[:2]
 
 
@@ -219,7 +225,11 @@ def _sections(rows: Iterable[Row]) -> Iterator[list[Row]]:
 
 
 def _add(repository: OwnRepository, section: list[Row], packer: Packer) -> bool:
-    """Pack a section. Return False if it has a link that points outside, because sections omit such links."""
+    """Pack a section.
+
+    Return False if it cannot be cached because it contains a symlink that points outside the directory, since such
+    symlinks are stored separately.
+    """
     is_whole = True
     with tempfile.TemporaryFile() as objects:
         repository.write_objects([row.id for row in section if row.id], objects)

@@ -1,7 +1,7 @@
 """Select the agent's commits for a proposal's branch, so that they cannot introduce anything unreviewed.
 
-Their files must pass the `CommitFilter`. Messages keep their text, but no line in them can act as a trailer or a
-patch.
+The files in each commit must pass the `CommitFilter`. Commit messages are preserved, but any line that git would
+parse as a trailer or a patch is quoted.
 """
 
 from __future__ import annotations
@@ -38,7 +38,10 @@ class KeptCommit:
 def kept_commits(
     data: GitData, edits: Mapping[bytes, Edit], sent: Callable[[bytes], Blob | None], tell: Tell, strict: bool = False
 ) -> list[KeptCommit]:
-    """Return the commits that lead to `edits`, parents first. `sent` reads other files. Raises DirectoryError."""
+    """Return the agent's commits that lead to the proposed `edits`, parents first.
+
+    `sent` reads the files that `edits` does not cover. Raises DirectoryError.
+    """
 
     def final(path: bytes) -> Blob | None:
         return edits[path].result if path in edits else sent(path)

@@ -61,9 +61,10 @@ class OwnRepository:
         raise DirectoryError(f"{self.top} has no branch {shown(os.fsencode(branch))}")
 
     def fetch(self, branch: str, ref: str) -> None:
-        """Fetch the remote's version of `branch` into `ref`, without updating any other ref, not even origin/main.
+        """Fetch the remote's version of `branch` into `ref`, without updating any other ref.
 
-        `git push --force-with-lease` assumes that the owner has seen whatever that ref points to.
+        In particular, remote-tracking refs such as origin/main are left alone. `git push --force-with-lease` assumes
+        that the owner has seen the commits that they point to.
         """
         remote, source = self._upstream(branch)
         only = "--refmap=", "--no-tags", "--no-prune", "--no-write-fetch-head", "--no-recurse-submodules"

@@ -39,11 +39,11 @@ MARK = "Zenmesh-Review"  # the trailer of a branch's last commit
 
 
 class Proposal:
-    """The changes `result` to the packed commit `base`. Raises DirectoryError.
+    """A proposed change: the agent's `result` on top of the packed commit `base`. Raises DirectoryError.
 
     `tell` is called with a warning for any of the agent's work that is omitted. If a check passed, `checked` is the
-    ID of its tree, and `tell` also reports what the check did not cover. Without `with_commits`, the branch has a
-    single commit. `strict` is as for `Gate`.
+    ID of the tree that it ran on, and `tell` also reports what the check did not cover. Without `with_commits`, the
+    branch has a single commit. `strict` is as for `CommitFilter`.
     """
 
     def __init__(
@@ -182,8 +182,9 @@ class Proposal:
         return writer.commit(final, [tip], f"{written(message)}\n\n{trailer}\n{mark}")
 
     def _check_tree(self, repository: OwnRepository, tree: str) -> None:
-        """Raise DirectoryError if the change would replace a file that the agent never received, or an ignore
-        rule.
+        """Raise DirectoryError if the change would replace a file that the agent never received.
+
+        Changing the ignore rules is also an error.
         """
         options = "-r", "-z", "--name-status", "--no-renames", "--ignore-submodules=none"
         rows = git.names(repository.run("diff-tree", *options, self.commit, tree))

@@ -33,7 +33,7 @@ _PATHS = 100  # maximum number of a change's paths used to select those commits
 
 
 class AcceptedChange(NamedTuple):
-    """The commits after `start`, up to `commit`. An empty `start` means the parent of `commit`."""
+    """An accepted change: the commit range `start..commit`. An empty `start` means the parent of `commit`."""
 
     review: str
     branch: str
@@ -50,7 +50,10 @@ class AcceptedChange(NamedTuple):
 
 
 def lacking(repository: OwnRepository, tip: str, changes: Sequence[AcceptedChange]) -> list[AcceptedChange]:
-    """Return the changes that are missing from the base at `tip`. Raises Unusable if the owner has deleted one."""
+    """Return the accepted changes that are not yet in the base branch at `tip`.
+
+    Raises UnusableChange if the owner has deleted the branch of one without merging it.
+    """
     covered, found = [tip], list[AcceptedChange]()
     for change in reversed(changes):  # a squash of the newest change also includes the earlier ones
         exists = repository.commit_of(change.commit)
@@ -69,7 +72,7 @@ def lacking(repository: OwnRepository, tip: str, changes: Sequence[AcceptedChang
 
 
 def merged(repository: OwnRepository, tip: str, changes: Sequence[AcceptedChange]) -> str:
-    """Return a commit that merges `tip` and the `changes`. Raises Unusable on a conflict, or DirectoryError."""
+    """Return a commit that merges `changes` into `tip`. Raises UnusableChange on a conflict, or DirectoryError."""
     current = tip
     for change in changes:
         is_below = repository.commit_of(change.below) == current
@@ -85,7 +88,10 @@ def has_moved(repository: OwnRepository, tip: str, start: str) -> bool:
 
 
 def _is_marked(repository: OwnRepository, change: AcceptedChange, *revisions: str) -> bool:
-    """Return True if a commit has the trailer of the change. A rebase keeps it, and a squash usually does."""
+    """Return True if a commit in `revisions` has the change's review trailer.
+
+    A rebase preserves the trailer, and a squash usually does.
+    """
     older = [f"^{change.below}"] if repository.commit_of(change.below) else []
     pattern = f"--grep=^ *{MARK}: {change.review}[[:space:]]*$"
     return bool(repository.run("rev-list", "-1", "--basic-regexp", pattern, *revisions, *older, "--"))
@@ -134,7 +140,10 @@ def _edits_of(repository: OwnRepository, change: AcceptedChange) -> Edits:
 
 
 def _signature(repository: OwnRepository, *parents: str) -> dict[str, str]:
-    """Return git environment variables for an author and committer that depend only on `parents`."""
+    """Return git environment variables that set the author, committer and date of a merge commit.
+
+    The values depend only on `parents`, so the commit is reproducible.
+    """
     rows = repository.run("rev-list", "--no-walk", "--timestamp", *parents, "--").splitlines()
     parts = {
         "NAME": "zenmesh",

@@ -55,7 +55,10 @@ class Blob:
 
 @dataclass(frozen=True, slots=True)
 class Edit:
-    """The versions of one path. None means that there is no file."""
+    """The versions of one path before and after an agent's work.
+
+    None means that the file does not exist in that version.
+    """
 
     base: Blob | None  # the version in the sender's directory at the time of sending
     sent: Blob | None  # differs from `base` where an earlier turn was not applied

@@ -59,7 +59,10 @@ def opened(path: Path | bytes, parent: int | None = None, flags: int = DIRECTORY
 
 @contextmanager
 def parent_of(top: int, path: bytes, made: list[bytes] | None = None) -> Iterator[tuple[int, bytes]]:
-    """Yield a descriptor of the parent of `path`, and its last name. With `made`, create and list missing parents."""
+    """Yield a descriptor for the parent directory of `path`, and the last component of `path`.
+
+    If `made` is given, missing parent directories are created and appended to it.
+    """
     *above, name = path.split(b"/")
     here = os.dup(top)
     try:
@@ -148,7 +151,7 @@ def kind_of_file(mode: int) -> Kind:
 
 
 def read_pieces(handle: int, size: int) -> Iterator[bytes]:
-    """Yield up to `size` bytes of a file, so that a growing file cannot block us."""
+    """Yield at most `size` bytes of a file, so that reading ends even if the file keeps growing."""
     while size and (piece := os.read(handle, min(size, CHUNK))):
         size -= len(piece)
         yield piece
@@ -201,7 +204,7 @@ def disk_usage(directory: Path, see: See | None = None) -> int:
 def is_small(directories: Iterable[Path]) -> bool:
     """Return True if the directories definitely contain less than 1 MiB.
 
-    This is fast: it examines only a few names.
+    This check is fast, because it gives up and returns False after a few entries.
     """
     with suppress(OSError):
         found = chain.from_iterable(_top_down(None, os.fspath(directory)) for directory in directories)

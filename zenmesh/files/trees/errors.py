@@ -23,7 +23,10 @@ class DirectoryError(ZenmeshError):
 
 
 class UnusableChange(DirectoryError):
-    """No task can start from an accepted change until the owner acts. The message is safe to show the borrower."""
+    """An accepted change cannot be used as a task's starting point until the project's owner merges it.
+
+    This also covers a change whose branch the owner has deleted. The message is safe to show to the borrower.
+    """
 
 
 class Conflict(DirectoryError):
@@ -41,7 +44,10 @@ class Conflict(DirectoryError):
 
 
 class Report:
-    """Reports paths to the user, without flooding a terminal or a log. Use it in a `with` statement."""
+    """Reports a message for each affected path, up to `NAMED` paths per message.
+
+    Use it in a `with` statement. On exit, it reports how many further paths were not listed.
+    """
 
     def __init__(self, tell: Tell) -> None:
         self._tell = tell
@@ -62,9 +68,9 @@ class Report:
 
 
 def left_out(what: str, advice: str = "") -> Coded:
-    """Report that something was not sent or applied.
+    """Return the message that says that something was not sent or applied.
 
-    Borrowers recognize such lines in a lender's log by the suffix.
+    Its fixed suffix lets borrowers recognize such lines in a lender's log.
     """
     return Coded(Code.LEFT_OUT, frozen("log", Code.LEFT_OUT, what) + advice)
 

@@ -18,7 +18,7 @@ Progress = Callable[[int, int], None]  # called with the transferred and total b
 
 
 class NodeChunks:
-    """A chunk store over `call_raw(operation, body)`."""
+    """A node's chunk store, accessed through API calls. `call_raw(operation, body)` sends one request."""
 
     def __init__(self, call_raw: Callable[[str, bytes], bytes], progress: Progress | None = None) -> None:
         self._call = call_raw
@@ -28,7 +28,10 @@ class NodeChunks:
         self._sending: Callable[[], list[int]] = list  # waits for the in-flight chunks and returns their sizes
 
     def expect(self, total: Callable[[], int]) -> None:
-        """Start reporting progress. `total` returns the number of bytes; it is called only if there is a callback."""
+        """Start reporting progress.
+
+        `total` returns the expected number of bytes, and is called only if there is a progress callback.
+        """
         if self._progress is not None:
             self._done, self._total = 0, total()
 
@@ -52,7 +55,10 @@ class NodeChunks:
         return chunk
 
     def missing(self, names: bytes) -> set[bytes]:
-        """Return those of the concatenated hashes that the node lacks. The node renews the lifetime of the others."""
+        """Return the chunks that the node lacks, given their concatenated hashes.
+
+        The query also renews the lifetime of the chunks that the node has.
+        """
         questions = (names[at : at + _QUESTION] for at in range(0, len(names), _QUESTION))
         return {name for question in questions for name in hashes_of(self._call(MISSING, question))}
 

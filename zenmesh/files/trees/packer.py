@@ -80,7 +80,11 @@ class ListingWriter:
         self.end_section()
 
     def _cut(self, path: bytes, pieces: Iterable[bytes]) -> tuple[int, bytes, bytes]:
-        """Return the size of a file, and the hashes of its own chunks or, if it is small, its bytes."""
+        """Split a file into chunks, and return its size, its chunk hashes and its unstored contents.
+
+        A large file is stored immediately, and its returned contents are empty. A small file has no chunks of its
+        own: its contents are returned, to be added to a shared chunk.
+        """
         size, names, rest = 0, [], b""
         for piece in pieces:
             size, rest = size + len(piece), rest + piece

@@ -62,8 +62,9 @@ def links_from(path: bytes, target_of: Callable[[bytes], bytes | None]) -> list[
 
 
 def safe_target(link: Entry, prefix: bytes = b"") -> bytes:
-    """Return a target for `link` that stays inside the directory, preferably the exact one, or b"" if there is
-    none.
+    """Return a target for `link` that stays inside the directory, or b"" if there is none.
+
+    The symlink's exact target is preferred over its normalized form.
     """
     return (
         link.target if link.target and stays_inside(prefix + link.path, plain_target(link.target)) else link.content

@@ -110,7 +110,10 @@ def entries_of(root: bytes, store: Chunks, caps: Caps | None = None) -> Iterator
 
 
 class Entries(Mapping[bytes, Entry]):
-    """The entries of a directory that we sent, by path. A lookup reads only a few pages. Raises ManifestError."""
+    """The entries of a locally packed directory, keyed by path.
+
+    A lookup reads only a few pages. Raises ManifestError.
+    """
 
     def __init__(self, root: bytes, store: Chunks) -> None:
         common, extra, _ = root_of(root, store).listings
@@ -140,7 +143,10 @@ class Entries(Mapping[bytes, Entry]):
         return self._names[after - 1] if self._names else b""
 
     def below(self, directory: bytes) -> Iterator[Entry]:
-        """Yield the files and links below `directory`, or all if it is empty. Pages are read as they are needed."""
+        """Yield the files and symlinks below `directory`, or all of them if `directory` is b"".
+
+        Pages are read on demand.
+        """
         return (entry for entry in self.all_below(directory) if entry.kind is not Kind.DIRECTORY)
 
     def all_below(self, directory: bytes) -> Iterator[Entry]:

@@ -50,7 +50,10 @@ def unpack(root: bytes, store: Chunks, directory: Path, caps: Caps | None = None
 
 
 def check_out(path: Path) -> None:
-    """Raise DirectoryError unless `path` is new or an empty directory. Also call it before a long task starts."""
+    """Raise DirectoryError unless `path` is new or an empty directory.
+
+    Callers also use this before starting a long task, so that an unusable output directory is reported early.
+    """
     with as_directory_error(path):
         if path.exists() and os.listdir(path):
             raise DirectoryError(f"{path} is not empty: specify a new or empty directory")
@@ -74,7 +77,11 @@ def filling(directory: Path) -> Iterator[int]:
 
 
 def contents_in_order(store: Chunks) -> Callable[[Entry], Iterable[bytes]]:
-    """Return a function that reads files. It raises ManifestError if it loads far more chunks than the sizes need."""
+    """Return a function that reads the contents of files in manifest order.
+
+    A malicious manifest could scatter its files over many chunks. The function therefore raises ManifestError if it
+    has to load far more chunks than the file sizes justify.
+    """
     contents, size = Contents(store), 0
 
     def read(entry: Entry) -> Iterable[bytes]:

@@ -1,4 +1,4 @@
-"""Claude Code, behind its ACP server `claude-agent-acp`."""
+"""The preset for Claude Code, which runs through its ACP server, `claude-agent-acp`."""
 
 from __future__ import annotations
 
@@ -37,7 +37,10 @@ def _choose(terms: PoolSettings) -> Environment:
 
 
 def _plain_form(message: str, form: Json) -> tuple[str, Json]:
-    """Drop the free-text field that follows each question, since any answer may be free text."""
+    """Normalize a Claude Code form by dropping the free-text field after each question.
+
+    The field is redundant, because zenmesh accepts free text for any question.
+    """
     fields = form.get("properties", {})
     free = {f"{key}_custom" for key in fields}
     return message, {"properties": {key: field for key, field in fields.items() if key not in free}}

@@ -1,4 +1,4 @@
-"""OpenAI's Codex, behind its ACP server `codex-acp`."""
+"""The preset for OpenAI's Codex, which runs through its ACP server, `codex-acp`."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ def _command_in_javascript(command: str) -> Json:
 def _plain_form(message: str, form: Json) -> tuple[str, Json]:
     """Normalize a Codex form: use each field's title as its question, and drop the free-text choice and field.
 
-    They are redundant because any answer may be free text.
+    zenmesh accepts free text for any question, so those two are redundant.
     """
     fields = {}
     for key, field in form.get("properties", {}).items():
@@ -83,7 +83,7 @@ PRESET = Preset(
         "DEFAULT_AUTH_REQUEST": json.dumps({"methodId": "api-key"}),
         "INITIAL_AGENT_MODE": "agent-full-access",  # its own sandbox cannot start inside ours
     },
-    settings={"/etc/codex/config.toml": "[features]\nplugins = false\n"},  # it would fetch them at each start
+    settings={"/etc/codex/config.toml": "[features]\nplugins = false\n"},  # Codex would fetch plugins at each start
     hides_history=True,
     apis=("openai",),
     choose=_choose,

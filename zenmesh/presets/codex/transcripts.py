@@ -1,8 +1,8 @@
 """Read and write Codex transcripts: `sessions/YEAR/MONTH/DAY/rollout-TIME-ID.jsonl`.
 
-A file contains both the model's input and the events that the user saw. Only the events distinguish prompts from
-injected instructions, so only they are read. A fork or an edited prompt starts a new file, which refers to the
-preceding part of an older file.
+A file contains both the model's input and the events that the user saw. Messages are read from the events, because
+the model's input does not distinguish prompts from injected instructions. A fork or an edited prompt starts a new
+file, which refers to the preceding part of an older file.
 """
 
 from __future__ import annotations

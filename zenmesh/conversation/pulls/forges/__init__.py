@@ -50,9 +50,10 @@ def forge_for(setting: str, programs: Programs, source: Remote, target: Remote, 
 
 
 def setting_for(programs: Programs, remote: Remote) -> str:
-    """Return the setting for an unconfigured host, if it runs Gitea or Forgejo. Raises UsageError.
+    """Detect Gitea or Forgejo on a host that is not in the `forges` table, and return the server's URL.
 
-    `gh` and `glab` are never tried, because they could send another host's token to an untrusted server.
+    `gh` and `glab` are never tried, because they could send another host's token to an untrusted server. Raises
+    UsageError if the forge is not recognized.
     """
     from zenmesh.conversation.pulls.forges.gitea import gitea_of
 

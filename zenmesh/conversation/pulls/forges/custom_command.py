@@ -38,7 +38,11 @@ class CustomCommand(Forge):
 
     @cached_property
     def _details(self) -> Any:
-        """This is not a separate action, because older commands treat any unknown action as `save`."""
+        """The pull request's checks and comments, as reported by the command.
+
+        They are requested as an option of `find` rather than as a new action, because older commands treat any
+        unknown action as `save`.
+        """
         return self._call(action="find", details=True) or {}
 
     def _call(self, **fields: object) -> Any:

@@ -75,7 +75,10 @@ class Comment:
 
 
 class Forge(ABC):
-    """The pull requests from `branch` of `source` into `target`. All methods raise OperationFailed."""
+    """A forge's API for the pull requests from `branch` in `source` into `target`.
+
+    All methods raise OperationFailed.
+    """
 
     def __init__(self, programs: Programs, command: list[str], source: Remote, target: Remote, branch: str) -> None:
         self._programs, self._command = programs, programs.find(command)
@@ -85,7 +88,7 @@ class Forge(ABC):
         self.warnings: list[str] = []  # what `checks` and `comments` could not read
 
     def find(self) -> PullRequestInfo | None:
-        """Return the open pull request, or else the newest."""
+        """Return the branch's open pull request, or its newest one if none is open."""
         with self._parsing():
             return max(self._list(), key=lambda one: (one.state == "open", one.number), default=None)
 
@@ -95,7 +98,10 @@ class Forge(ABC):
             return self._save(old, base, title, body, draft)
 
     def checks(self, found: PullRequestInfo, head: str) -> list[Check]:
-        """Return the checks of the commit `head`. If some cannot be read, an `unknown` check stands for them."""
+        """Return the checks of the commit `head`.
+
+        If some cannot be read, a placeholder check with the state `unknown` is added.
+        """
         checks, earlier = list[Check](), len(self.warnings)
         with self._optional("the checks"):
             checks.extend(self._checks(found, head))
@@ -129,7 +135,10 @@ class Forge(ABC):
         raise OperationFailed(f"{self._name} does not report comments")
 
     def _can_write(self, user: str) -> bool:
-        """Look up each user once. If the forge denies the request, assume that the user has no write access."""
+        """Return True if `user` has write access, caching the result.
+
+        If the lookup fails, assume that the user has no write access.
+        """
         if user not in self._writers:
             try:
                 self._writers[user] = bool(user) and self._has_write_access(user)
@@ -141,7 +150,10 @@ class Forge(ABC):
         return False
 
     def _api(self, method: str, path: str, fields: Mapping[str, object] | None = None, remote: str = "") -> Any:
-        """Call the API of the target's host, or the one that the program finds for the URL `remote`."""
+        """Call the forge's API through its CLI, and return the parsed JSON.
+
+        The request goes to the target's host. If `remote` is given, the CLI derives the host from that URL.
+        """
         command = self._api_command(method, path, remote)
         if fields is None:
             return json.loads(self._programs.run(command, remote=remote))
@@ -154,7 +166,7 @@ class Forge(ABC):
 
     @contextmanager
     def _optional(self, what: str) -> Iterator[None]:
-        """Turn a failure into a warning. A token may be allowed to read some endpoints and not others."""
+        """Turn an error in the block into a warning, because a token may be allowed to read only some endpoints."""
         try:
             with self._parsing():
                 yield
@@ -171,15 +183,18 @@ class Forge(ABC):
 
 
 def unexplained(parent: Check, jobs: Iterable[Check]) -> list[Check]:
-    """Return a workflow run or pipeline as a check of its own, if it did not pass and none of its jobs shows why."""
+    """Return `[parent]` if a workflow run or pipeline did not pass although all of its jobs passed or were skipped.
+
+    This makes a failure visible when no job accounts for it. In all other cases, return an empty list.
+    """
     return [parent] if parent.state not in HARMLESS and all(job.state in HARMLESS for job in jobs) else []
 
 
 def all_pages(page: Callable[[int], Iterable[Any] | None]) -> Iterator[Any]:
-    """Yield the rows of all pages, until a page has no new row.
+    """Yield the rows of a paginated list, stopping at the first page that has no new rows.
 
-    A short page is not necessarily the last, because a server may have a lower limit. Some endpoints ignore the page
-    number.
+    Page length cannot be used to detect the end: a server may return fewer rows than requested, and some endpoints
+    ignore the page number and repeat the same rows.
     """
     seen = set[object]()
     for number in range(1, MAX_PAGES + 1):

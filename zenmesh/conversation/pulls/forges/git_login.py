@@ -36,9 +36,10 @@ class GitLogin:
         self._is_approved = False
 
     def request(self, method: str, path: str, fields: Mapping[str, object] | None = None) -> httpx.Response:
-        """Return a successful response. A redirect to another server receives no credentials.
+        """Send an authenticated request and return the response. Raises OperationFailed unless it succeeds.
 
-        As in git, an `Authorization` header in `http.extraHeader` comes first, then `~/.netrc`, then the helpers.
+        Credentials are looked up in the same order as in git: an `Authorization` header in `http.extraHeader`, then
+        `~/.netrc`, then the credential helpers. They are not forwarded in a redirect to another server.
         """
         answer = None
         if "Authorization" in self._headers:
@@ -115,7 +116,10 @@ class GitLogin:
 
     @cached_property
     def _netrc_login(self) -> tuple[str, str] | None:
-        """The login that git's curl finds in `~/.netrc`. A password or another user name in the URL overrides it."""
+        """The login from `~/.netrc` that git would use, or None.
+
+        It is ignored if the URL contains a password or a different user name.
+        """
         url = urlsplit(self._url)
         with suppress(OSError, ValueError, netrc.NetrcParseError):
             entry = netrc.netrc(os.path.expanduser("~/.netrc")).authenticators(url.hostname or "")
@@ -127,7 +131,8 @@ class GitLogin:
     def _headers(self) -> httpx.Headers:
         """The values of `http.extraHeader` that apply to the repository. An empty value resets the list.
 
-        `--get-urlmatch` prints only the last value that applies. So git is asked again after each further setting.
+        `git config --get-urlmatch` prints only the last matching value. To find all matches, the settings are added
+        to a temporary configuration one at a time, and git is queried after each.
         """
         listed = git.run(self._programs.top, "config", "-z", "--get-regexp", _EXTRA_HEADERS, codes=(0, 1)).stdout
         headers, variables = list[tuple[bytes, bytes]](), dict[str, str]()
@@ -157,7 +162,10 @@ class GitLogin:
 
     @cached_property
     def _proxy(self) -> str | None:
-        """The proxy that git uses, which may see the credentials. An empty setting or NO_PROXY disables it."""
+        """The proxy that git uses for the server, or None if the setting is empty or NO_PROXY matches.
+
+        The proxy may be able to see the credentials, so it must be the same one that git would use.
+        """
         server = urlsplit(self._server)
         if proxy_bypass_environment(server.netloc):
             return None

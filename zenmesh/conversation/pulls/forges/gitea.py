@@ -88,13 +88,21 @@ class Gitea(Forge):
 
     @cached_property
     def _repositories(self) -> tuple[Any, Any]:
-        """The source and target repositories. After a rename, the server redirects only GET requests."""
+        """The source and target repositories, as the API describes them.
+
+        Other requests use the current names found in these rows, because the server redirects only GET requests after
+        a rename.
+        """
         names = _name_of(self._source), _name_of(self._target)
         rows = {name: self._login.request("GET", f"/api/v1/repos/{name}").json() for name in dict.fromkeys(names)}
         return rows[names[0]], rows[names[1]]
 
     def _list(self) -> list[PullRequestInfo]:
-        """Only the list endpoint reports the head at which a pull request was merged; others report the branch's."""
+        """Return the branch's pull request, if there is one.
+
+        This uses the list endpoint, because only that reports the head commit at the time of a merge. Other endpoints
+        report the branch's current head.
+        """
         closed = islice(self._pages("pulls?state=closed&sort=recentupdate"), _SEARCHED)
         ours = self._branch, self._repositories[0]["id"]
         for row in chain(self._pages("pulls?state=open&sort=recentupdate"), closed):
@@ -125,7 +133,10 @@ class Gitea(Forge):
             )
 
     def _log(self, job: str) -> str:
-        """`job` is the path of the job's web page. The API reveals job IDs only to repository administrators."""
+        """Return a job's log.
+
+        `job` is the path of the job's web page, because the API reveals job IDs only to repository administrators.
+        """
         with suppress(OperationFailed):
             for row in islice(self._pages("actions/jobs?status=failure", "jobs"), _SEARCHED):
                 if row["html_url"].endswith(job):
@@ -144,7 +155,11 @@ class Gitea(Forge):
                 yield self._comment("comment", row, row["created_at"])
 
     def _reviews(self, found: PullRequestInfo) -> Iterator[Comment]:
-        """Gitea marks a reviewer's earlier verdicts as dismissed, but they count until that reviewer approves."""
+        """Yield the review summaries and inline comments that are still open.
+
+        Gitea marks a review as dismissed when the same reviewer submits another verdict. Such a review still counts
+        as open until that reviewer approves.
+        """
         reviews = sorted(self._pages(f"pulls/{found.number}/reviews"), key=lambda row: row["id"])
         last_verdicts = {_author_of(row): row for row in reviews if row["state"] in ("APPROVED", "REQUEST_CHANGES")}
         approvals = last_approvals((row["id"], _author_of(row), row["state"]) for row in reviews)
@@ -159,7 +174,11 @@ class Gitea(Forge):
                     yield from self._on_lines(found, review)
 
     def _on_lines(self, found: PullRequestInfo, review: Mapping[str, Any]) -> Iterator[Comment]:
-        """A thread consists of one review's comments on one line. Only its first comment has a `resolver`."""
+        """Yield a review's unresolved inline comments.
+
+        The comments of one review on the same line form a thread. Resolving a thread sets `resolver` only on its
+        first comment, so the rest of the thread is matched by position.
+        """
 
         def thread_of(row: Mapping[str, Any]) -> tuple[str, int, int]:
             return row["path"], row["position"], row["original_position"]
@@ -176,7 +195,10 @@ class Gitea(Forge):
         return Comment(f"{kind} {row['id']}", author, row["body"], self._can_write(author), written=time_of(written))
 
     def _has_write_access(self, user: str) -> bool:
-        """Only administrators can query permissions. Other users can list the possible assignees."""
+        """Return True if `user` has write access.
+
+        Only administrators can query permissions, so for anyone else this checks the list of possible assignees.
+        """
         if not self._repositories[1]["permissions"]["admin"]:
             return user in self._assignees
         row = self._call("GET", f"collaborators/{quote(user)}/permission")

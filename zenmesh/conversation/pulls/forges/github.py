@@ -55,7 +55,10 @@ class GitHub(Forge):
 
     @cached_property
     def _names(self) -> tuple[str, str]:
-        """The current names of the source and target. A remote's old URL still works after a rename or transfer."""
+        """The current names of the source and target repositories.
+
+        After a rename or transfer, these differ from the names in the remote URLs.
+        """
         paths = self._source.path, self._target.path
         names = {path: self._api("GET", f"repos/{quote(path)}")["full_name"] for path in dict.fromkeys(paths)}
         return names[paths[0]], names[paths[1]]
@@ -75,7 +78,8 @@ class GitHub(Forge):
             fields = {"body": body} | ({} if base == old.base else {"base": base})
             return self._read(self._api("PATCH", f"repos/{target}/pulls/{old.number}", fields))
         fields = {"title": title, "body": body, "base": base, "head": self._head}
-        fields |= {} if source == target else {"head_repo": source}  # one owner may have both
+        # Needed if the fork and its upstream have the same owner.
+        fields |= {} if source == target else {"head_repo": source}
         new = {**fields, "draft": draft}
         try:
             return self._read(self._api("POST", f"repos/{target}/pulls", new))
@@ -91,7 +95,11 @@ class GitHub(Forge):
         return PullRequestInfo(row["number"], row["html_url"], state, base, row["title"], row["body"] or "", head)
 
     def _checks(self, found: PullRequestInfo, head: str) -> Iterator[Check]:
-        """Only the newest run of each job counts. GitHub keeps the old one when an event restarts its workflow."""
+        """Yield the checks of the commit `head`.
+
+        Only the newest run of each job is used, because GitHub also lists the old run after an event restarts a
+        workflow.
+        """
         runs, rows = list[Any](), list[Any]()
         with self._optional("the workflow runs"):
             runs = sorted(self._pages("actions/runs", "workflow_runs", head_sha=head), key=lambda run: run["id"])
@@ -164,7 +172,8 @@ class GitHub(Forge):
 
     def _comment(self, row: Mapping[str, Any], written: str | None) -> Comment:
         author = _author_of(row)
-        can_write = row["author_association"] == "OWNER" or self._can_write(author)  # a MEMBER may only read
+        # A MEMBER may have read-only access.
+        can_write = row["author_association"] == "OWNER" or self._can_write(author)
         return Comment(row["node_id"], author, row.get("body") or "", can_write, written=time_of(written))
 
     def _has_write_access(self, user: str) -> bool:

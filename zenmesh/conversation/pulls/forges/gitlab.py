@@ -42,9 +42,10 @@ class GitLab(Forge):
 
     @cached_property
     def _projects(self) -> tuple[int, int, str]:
-        """The IDs of the source and target projects, and the URL by which glab finds their server.
+        """The IDs of the source and target projects, and the remote URL from which glab identifies their server.
 
-        Only glab knows a login's port, subfolder and SSH host, and `--hostname` accepts none of them.
+        The URL is used in place of `--hostname`, which cannot express the port, subfolder or SSH host that a glab
+        login may have.
         """
         remotes = {one.path: one for one in (self._source, self._target)}
         try:
@@ -58,7 +59,11 @@ class GitLab(Forge):
         return int(rows[self._source.path]["id"]), int(rows[self._target.path]["id"]), url
 
     def _project(self, remote: Remote, name: str, url: str = "") -> Any:
-        """Return a remote's project. With both a port and a subfolder, glab mistakes the subfolder for a group."""
+        """Fetch the GitLab project of a remote.
+
+        If the server's URL has both a port and a subfolder, glab mistakes the subfolder for a group and gets a 404.
+        The lookup is then retried with leading path components removed.
+        """
         try:
             return self._api("GET", f"projects/{name}", remote=url)
         except OperationFailed as error:
@@ -135,7 +140,8 @@ class GitLab(Forge):
                     line=position.get("new_line") or 0,
                     commit=position.get("head_sha") or "",
                     written=time_of(note["created_at"]),
-                    internal=bool(note.get("internal") or note.get("confidential")),  # its name in older versions
+                    # Older versions call this field `confidential`.
+                    internal=bool(note.get("internal") or note.get("confidential")),
                 )
 
     def _has_write_access(self, user: str) -> bool:
@@ -149,7 +155,10 @@ class GitLab(Forge):
 
 
 def _state_of(row: Mapping[str, Any]) -> State:
-    """Return the state of a job or pipeline. An optional job that failed or was not started blocks nothing."""
+    """Return the state of a job or pipeline.
+
+    An optional job that failed or was not started counts as skipped, since it does not block a merge.
+    """
     if row.get("allow_failure") and row["status"] in ("failed", "manual"):
         return "skipped"
     return "timed_out" if row.get("failure_reason") in _TIMEOUTS else _STATES.get(row["status"], "unknown")
