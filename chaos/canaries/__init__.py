@@ -1,7 +1,7 @@
 """Injected bugs ("canaries") that the harness must detect. Each is a `Rules` subclass that breaks one guarantee.
 
-They live entirely outside the product code. `Scenario.canary` selects one, and the simulator uses its rules instead
-of the correct ones. A real bug that breaks the same guarantee would be detected in the same way.
+Injected bugs live entirely outside the product code. `Scenario.canary` selects one, and the simulator uses that bug's
+rules in place of the correct ones. A real bug that breaks the same guarantee would be detected in the same way.
 """
 
 from __future__ import annotations
@@ -193,7 +193,8 @@ class Canary:
     rules: Callable[[Rng], Rules]
     swarms: int = FEWEST
     govern: bool = False
-    plot: tuple[AnyAction, ...] = ()  # actions added to the random ones; s1 then has a backup, unless `plain`
+    # Actions added to the random ones; if there are any, s1 gets a backup unless `plain` is set.
+    plot: tuple[AnyAction, ...] = ()
     core: tuple[str, ...] | None = None  # the hosts to heal; None: drawn by the seed
     agents: bool | None = None  # whether swarms lend agents; None: drawn by the seed
     lenders: tuple[str, ...] = ()  # with `agents=False`: hosts whose agents get only the tasks in `plot`
@@ -206,7 +207,10 @@ class Canary:
     fleet: bool = False  # use the `founding` scenario instead of random faults
 
     def scenario(self, seed: int) -> Scenario | None:
-        """Return the scenario for a seed, or None if the seed puts a hostile host in the core."""
+        """Return the scenario for a seed.
+
+        Returns None if the seed makes a host hostile that this bug's scenario requires to converge (see `core`).
+        """
         if self.fleet:
             return replace(fleet.founding(seed, self.swarms), canary=self.name)
         backups = () if self.plain else ("s1",) if self.plot else None

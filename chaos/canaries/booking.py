@@ -17,7 +17,7 @@ class BookedTwice(Rules):
 
 
 class BookedAgentLent(Rules):
-    """A lender does not reserve agents when a booked window opens."""
+    """A lender does not reserve agents when a booking's time window begins."""
 
     def booted(self, process: Running) -> None:
         plant(process.node.services.find(Lending)._calendar.set_aside, lambda calendar, now: None)

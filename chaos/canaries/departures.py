@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 
 class ReviewOutlivesMembership(Rules):
-    """A lender deletes all of a former member's work except its reviews."""
+    """A lender deletes a former member's other work, but keeps that member's reviews."""
 
     def booted(self, process: Running) -> None:
         def close_all(reviews: Reviews, covers: Covers, now: Instant, out: Outbox) -> list[bytes]:

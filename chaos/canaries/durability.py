@@ -29,7 +29,7 @@ class UnwrittenRecords(Rules):
 
 
 class TornTailAccepted(Rules):
-    """A damaged journal is treated as complete, so peers are not asked for the lost part."""
+    """A damaged journal is treated as complete, so the node does not fetch the lost records from its peers."""
 
     def opened(self, found: Recovered) -> Recovered:
         return replace(found, clean=True, cut=False, doubt=Doubt.NONE)

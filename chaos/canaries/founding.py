@@ -1,4 +1,4 @@
-"""An injected bug in the founding of a fleet: a machine supports two founders."""
+"""An injected bug in fleet startup: one machine supports two competing founders."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def _is_silent(election: Election, heard: Mapping[PeerId, Heard]) -> bool:
 
 
 class PledgeEndsWithTheLink(Rules):
-    """A pledge ends as soon as its candidate becomes unreachable."""
+    """A machine withdraws its support for a candidate founder as soon as that candidate becomes unreachable."""
 
     def booted(self, process: Running) -> None:
         if isinstance(process, FleetProcess) and process.newcomer is not None:

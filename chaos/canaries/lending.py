@@ -40,7 +40,7 @@ class GrantedAgain(Rules):
 
 
 class RetryIgnoresHolder(Rules):
-    """A retry takes over an effect while the earlier attempt may still be performing it."""
+    """A retry is granted a once-only effect while the earlier attempt may still be performing that effect."""
 
     def booted(self, process: Running) -> None:
         plant(process.node.services.find(Reports)._grants._may_take_over, lambda grants, effect, asking, now: True)

@@ -24,7 +24,7 @@ class TurnForgetsLenders(Rules):
 
 
 class NothingReserved(Rules):
-    """A borrower that declares a lender lost assumes that the last usage report covers all of its spending."""
+    """After losing a lender, the borrower assumes that the lender spent nothing since its last usage report."""
 
     def booted(self, process: Running) -> None:
         def give_up(tasks: Tasks, task: Task, why: str, now: Instant, out: Outbox) -> None:

@@ -45,7 +45,7 @@ class StartedBeforeHandoff(Rules):
 
 
 class _Stale(SimulatedChunks):
-    """Does not fetch the last missing file, and uses the previous version of that file instead."""
+    """A chunk store that skips fetching the last missing file, and reuses the previous version of that file."""
 
     _before: Mapping[bytes, Entry] = {}
 
@@ -79,7 +79,7 @@ class StaleChunk(Rules):
 
 
 class OldEpochAccepted(Rules):
-    """After a restart, a node forgets its handoffs, and resumes moved agents without asking who owns them."""
+    """After a restart, a node forgets its handoffs, and resumes agents that have already moved to another node."""
 
     def opened(self, found: Recovered) -> Recovered:
         return replace(found, records=[record for record in found.records if record.kind != RecordKind.MOVE])

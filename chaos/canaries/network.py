@@ -1,4 +1,4 @@
-"""Injected bugs that only show on realistic networks, with firewalls, slow links and changing addresses."""
+"""Injected bugs that only surface on realistic networks, with firewalls, slow links and changing addresses."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ class KeepsDeadLink(Rules):
 
 
 class ProbesBehindData(Rules):
-    """On a slow link, a probe waits behind all earlier data."""
+    """On a slow link, a liveness probe is queued behind all earlier data instead of being prioritized."""
 
     overtaking = False
 
@@ -52,14 +52,14 @@ class ProbesBehindData(Rules):
 def _add_to_one_area(
     staging: Staging, author: Author, entries: Mapping[bytes, bytes], limits: Limits, stream: object = None
 ) -> None:
-    """Use one staging area per log, for all sessions."""
+    """Stage a log's entries in a single area that all sync sessions share."""
     if stream is not None and min(entries, default=b"\xff") <= (staging.last_path(author) or b""):
         raise ProtocolViolation("streamed entries that do not ascend")
     Staging.add(staging, author, entries, limits, stream)
 
 
 def _unshared(shares: Shares, author: Author, session: object = None) -> bool:
-    """Let every session fetch every log."""
+    """Allow every sync session to fetch every log, even one that another session is already fetching."""
     return True
 
 

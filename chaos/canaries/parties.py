@@ -1,4 +1,4 @@
-"""Injected bugs that skip checking who may send a message about a task, or the borrower's constraints."""
+"""Injected bugs that skip authorization checks on task messages, or ignore the borrower's constraints."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from wire.types import MessageType
 
 
 class AnySender(Rules):
-    """A borrower treats every member as the lender of a run."""
+    """A borrower accepts messages about a run from any member, not only from the run's lender."""
 
     def booted(self, process: Running) -> None:
         reports: Any = process.node.services.find(Reports)
@@ -41,7 +41,7 @@ class AnySteerer(Rules):
 
 
 class NoPermit(Rules):
-    """A destination does not ask for the borrower's permit."""
+    """The destination of a move accepts the task without requiring the borrower's permit."""
 
     def booted(self, process: Running) -> None:
         services: Any = process.node.services

@@ -1,4 +1,4 @@
-"""An injected bug that pays twice for a question to another project."""
+"""An injected bug that makes a borrower pay twice for the same question to another project."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from wire.time import Instant
 
 
 class RetryAsksAgain(Rules):
-    """A new attempt of a turn does not find the questions of the earlier attempts."""
+    """A retried turn does not find the questions that earlier attempts asked, so it asks them again."""
 
     def booted(self, process: Running) -> None:
         def known(asking: Asking, earlier: Sequence[Task], words: ResolvedProjectCall, now: Instant) -> Task | None:

@@ -1,4 +1,4 @@
-"""Injected bugs in the relay: a former member keeps its slot, or obtains a new one."""
+"""Injected bugs in the relay: a former member keeps its relay slot, or obtains a new slot."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ class PlaceOutlivesMembership(Rules):
 
 
 class RelayForgetsMembers(Rules):
-    """A restarted relay has no saved membership, and accepts an outdated one from a former member."""
+    """A restarted relay forgets the membership, and accepts an outdated member list from a former member."""
 
     def relay_started(self, places: Places) -> None:
         places.federations.clear()

@@ -1,4 +1,7 @@
-"""Injected bugs that trust one member too much, so that it can block a queen or make queens blame each other."""
+"""Injected bugs that trust a single member too much.
+
+That member can then block a queen from signing, or make honest queens blame each other.
+"""
 
 from __future__ import annotations
 
@@ -15,11 +18,11 @@ from wire.time import Instant
 
 
 def _never_forget(check: OwnLogCheck, now: Instant) -> None:
-    """Never forget an unproven claim."""
+    """Never expire a peer's unproven claim about the length of this queen's log."""
 
 
 class ClaimsBindForever(Rules):
-    """An unproven claim about a queen's log keeps that queen from signing until it restarts."""
+    """A peer's unproven claim about a queen's log prevents the queen from signing until the queen restarts."""
 
     def booted(self, process: Running) -> None:
         plant(process.node.services.find(OwnLogCheck)._forget_claims, _never_forget)

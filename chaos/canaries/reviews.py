@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 
 class SentBackCounts(Rules):
-    """A step that waits for a change starts at the owner's first decision, even if the change is sent back."""
+    """A step that depends on a change starts after the owner's first decision, even if that is a send-back."""
 
     def booted(self, process: Running) -> None:
         def outcomes(dependencies: Dependencies, task: Task) -> list[Task]:

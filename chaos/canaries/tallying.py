@@ -1,4 +1,4 @@
-"""Injected bugs in counting ballots: late ballots count, or ballots choose their own weight."""
+"""Injected bugs in counting ballots: late ballots are counted, or a ballot's self-declared weight is trusted."""
 
 from __future__ import annotations
 
@@ -93,7 +93,7 @@ _CLAIMS: dict[tuple[bytes, SwarmId], int] = {}  # claimed weights, shared by all
 
 
 class WeightFromMessage(Rules):
-    """Ballots count with the weight that they claim, and one queen claims far too much."""
+    """Each ballot is counted with the weight that it claims, and one queen claims an inflated weight."""
 
     def booted(self, process: Running) -> None:
         _step_by(process.node.context.chain, _ClaimedWeightStep)

@@ -28,7 +28,7 @@ class SignatureNotChecked(Rules):
 
 
 class ClockFromTheFuture(Rules):
-    """A node's clock follows the timestamp of every batch, however far ahead it is."""
+    """A node advances its clock to the timestamp of every batch, however far in the future that timestamp is."""
 
     def booted(self, process: Running) -> None:
         replica, clock = process.node.context.replica, process.node.services.find(Writer)._clock

@@ -43,7 +43,7 @@ class VoteBeforeFsync(Rules):
 
 
 def _plan_without_lock(elections: ViewChangeRules, changes: Iterable[Change]) -> NewViewPlan:
-    """Plan a view without its forced block."""
+    """Plan a new view without re-proposing the block that was prepared in an earlier view."""
     return replace(ViewChangeRules.plan(elections, changes), forced=None)
 
 
@@ -54,7 +54,7 @@ def _begin_epoch(views: Views) -> None:
 
 
 class NewViewIgnoresPrepared(Rules):
-    """The leader and the voters of a new view ignore the block that may have been decided before."""
+    """The leader and voters of a new view ignore a prepared block that an earlier view may have decided."""
 
     def booted(self, process: Running) -> None:
         views = process.node.services.find(ReplicaDriver).replica._views
@@ -63,12 +63,12 @@ class NewViewIgnoresPrepared(Rules):
 
 
 def _allow_left_views(rules: SafetyRules, phase: Phase, core: Core) -> bool:
-    """Allow votes in views that the replica has left."""
+    """Allow votes in views that the replica has already abandoned."""
     return core.epoch == rules.epoch and rules.voted(phase, core.view, core.height) in (None, core.block_hash)
 
 
 def _commit_in_left_views(normal_case: NormalCase, now: Instant) -> None:
-    """Send COMMIT for a prepare quorum in a view that the replica has left."""
+    """Send COMMIT for a prepare quorum in a view that the replica has already abandoned."""
     state = normal_case._state
     for view in state.votes.views(Phase.PREPARE, state.height):
         agreed = state.agreed(Phase.PREPARE, view)
@@ -89,7 +89,7 @@ class CommitAfterLeaving(Rules):
 
 
 def _keep_failed_count(pacemaker: Pacemaker, took: int | None) -> None:
-    """Keep the count of failed views after a decision."""
+    """Fail to reset the count of failed views after a decision."""
     failed = pacemaker.failed
     Pacemaker.decided(pacemaker, took)
     pacemaker.failed = failed

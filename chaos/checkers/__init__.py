@@ -1,29 +1,32 @@
-"""The checkers of a run's invariants, one module each. New features add theirs to `ALL`.
+"""The checkers that verify a run's invariants, one per module. A new checker must be added to `ALL`.
 
-A checker inspects the nodes' state and output, never their status reports. `base` defines its hooks, and `panel`
-calls them. The first line of each module names the properties that it checks. Safety properties (`S`) always hold,
-and liveness properties (`L`) hold in the end:
+A checker inspects the nodes' state and output, never their status reports. `base` defines the hooks of a checker, and
+`panel` calls them. The first line of each module names the properties that it checks. Safety properties (`S`) must
+always hold, and liveness properties (`L`) must hold eventually:
 
     S1   honest nodes decide the same blocks
     S2   a decided block is valid and signed by a quorum
     S3   an honest queen never equivocates, not even after a restart
-    S4   a message leaves after the data that it depends on is durable
-    S5   a COMMIT leaves after its block is durable
-    S6   views, epochs, terms, sequence numbers and timestamps only grow
-    S7   weights are those of the epoch
-    S8   one height has one state; outcomes follow from the chain
+    S4   a message is sent only after the data that it depends on is durable
+    S5   a COMMIT is sent only after its block is durable
+    S6   views, epochs, terms, sequence numbers and timestamps never decrease
+    S7   votes are weighted according to their epoch
+    S8   each height has one state, and outcomes are determined by the chain
     S9   no honest node is blamed or convicted
-    S10  one log leads to one state
+    S10  the same log always produces the same state
     S11  every record is signed by its owner
-    S12  a term that has ended accepts nothing more
-    S15  a node that reaches no quorum makes no commitment to others
+    S12  no records are accepted for a term that has ended
+    S15  a node that cannot reach a quorum makes no commitment to other nodes
     S16  buffers stay within their limits
-    L1   what was submitted is decided
-    L2   a proposal is closed
-    L3   replicas become equal
+    L1   every submitted transaction is decided
+    L2   every proposal is closed
+    L3   replicas converge
     L4   a backup replaces a lost queen
     L6   a node that is behind, or lost its disk, catches up
     L7   a queen that equivocated is convicted
+
+The "core" is the set of hosts that are healed when the faults end, and that must then converge. The "ledger" is the
+simulator's reference chain (`chaos.simulator.reference_chain`).
 """
 
 from __future__ import annotations

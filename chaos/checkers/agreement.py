@@ -1,7 +1,8 @@
-"""S10: nodes with the same log of an owner have the same state, and an honest owner has only one log.
+"""S10: nodes with identical copies of a log have the same state, and an honest owner has only one log.
 
-An honest owner has one batch hash for each (term, seq), on all nodes and at all times. An owner is honest if it did
-not lie and its disk was not rolled back. Each hash has one state root. An honest log is never marked as forked.
+An honest owner has one batch hash for each (term, seq), on all nodes and at all times. An owner counts as honest if
+it is not Byzantine and its disk was not rolled back. Each hash has one state root. An honest log is never marked as
+forked.
 """
 
 from __future__ import annotations

@@ -19,7 +19,7 @@ from wire.errors import RemoteError
 
 
 class Authentic(Checker):
-    """Verifies each head once per run, and each root when it changes."""
+    """Verifies the signature of each log head once per run, and each state root whenever it changes."""
 
     name = "authentic"
 

@@ -1,7 +1,7 @@
 """The base class of checkers. A checker observes every step of a run and reports invariant violations.
 
 A checker inspects the nodes' state and output, never their status reports. It yields a message for each problem. The
-panel (`chaos.checkers.panel`) turns the first one into a `Violation` and ends the run.
+panel (`chaos.checkers.panel`) turns the first message into a `Violation` and ends the run.
 """
 
 from __future__ import annotations
@@ -62,7 +62,7 @@ class Checker:
         return iter(())
 
     def grew(self, world: World, process: Running) -> Iterator[str]:
-        """Called when the chain of `process` has a new head, or is seen for the first time."""
+        """Called when the chain of `process` has a new head block, and when the process is first observed."""
         return iter(())
 
     def asking(self, world: World, process: Running, request: int, operation: Operation) -> Iterator[str]:

@@ -1,6 +1,7 @@
-"""A lender honours its bookings: each is durable before it is confirmed, and no agent is booked or lent twice.
+"""A lender honours its bookings.
 
-A lender that is Byzantine, or has a lost or corrupted disk, is exempt.
+Each booking is durable before it is confirmed, and no agent is booked or lent twice. A lender is exempt if it is
+Byzantine, or if its disk was lost or corrupted.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ from wire.frame import code_of, unpack_message
 from wire.time import SECOND
 from wire.types import MessageType
 
-_LATE_MS = 100  # after the start of a window; a booking can follow a lease in the same instant
+_LATE_MS = 100  # grace period after a window starts, because a booking can be made in the same instant as a lease
 
 
 class Booked(Checker):
@@ -56,7 +57,7 @@ class Booked(Checker):
                 yield "the lender confirmed a booking before persisting it"
 
     def stepped(self, world: World, process: Running, event: InEvent) -> Iterator[str]:
-        """Check that a lease without a booking leaves enough agents for the open bookings."""
+        """Check that granting a lease to a borrower without a booking leaves enough agents for current bookings."""
         if not (isinstance(event, MessageReceived) and code_of(event.message) == MessageType.LEASE_REQUEST):
             return
         context, lending = process.node.context, process.node.services.find(Lending)

@@ -45,9 +45,10 @@ CAPS: dict[str, tuple[Callable[[Running], int], Callable[[NodeConfig], int]]] = 
 
 
 class Bounds(Checker):
-    """Measures all buffers after the first step of a process, then once in `every` steps.
+    """Measures all buffers after the first step of a process, and then once every `every` steps.
 
-    Sampling is enough: limits are enforced on insertion, and an excess entry is still there a few steps later.
+    Sampling is sufficient: limits are enforced on insertion, so a buffer that exceeds its limit still does so a few
+    steps later.
     """
 
     name = "bounds"

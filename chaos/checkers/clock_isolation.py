@@ -1,8 +1,8 @@
-"""S6: a wrong clock affects only its own node. Other nodes' timestamps do not follow it into the future.
+"""S6: a wrong clock affects only its own node, and does not pull other nodes' timestamps into the future.
 
-Timestamps only grow, so a log stays ahead after its clock is corrected. But it must not jump ahead while its clock is
-right. A node reads the wall clock once a second, and the check uses that reading. A node whose clock is behind most
-others may follow them.
+Timestamps never decrease, so a log's timestamps stay in the future after its owner's clock is corrected. However,
+they must not jump ahead while the owner's clock is correct. A node reads the wall clock once a second, and the check
+uses that reading. A node whose clock is behind those of most other nodes may advance its timestamps to match theirs.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from mesh.protocol.core.context import FUTURE_MS
 from mesh.protocol.effects import Persist, RecordKind
 from wire.time import hlc_wall_ms
 
-MOST_MS = FUTURE_MS + 1_000  # the most by which a node may misjudge the clocks of others
+MOST_MS = FUTURE_MS + 1_000  # the maximum error in a node's estimate of its peers' clocks
 
 
 class ClockIsolation(Checker):

@@ -1,7 +1,8 @@
-"""L3, L6: after the faults end, the core converges: all OPERATIONAL and linked, one chain, one state root.
+"""L3, L6: after the faults end, the healed hosts (the core) converge.
 
-Two kinds of host are exempt: those that left or were expelled, and those that are banned for a forked log. A log
-forks if its owner has a twin or forgot what it signed.
+They must all be OPERATIONAL and connected, with the same chain and the same state root. Two kinds of host are exempt:
+those that left or were expelled, and those that are banned for a forked log. A log forks if its owner has a twin or
+has forgotten what it signed.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from mesh.protocol.replication.signing import Signing
 
 
 def forked(hosts: Iterable[Host]) -> set[bytes]:
-    """Return the swarms whose log any host has seen fork. Other nodes ban them temporarily."""
+    """Return the swarms in whose logs any of `hosts` has detected a fork. Nodes temporarily ban such swarms."""
     rows = (row for host in hosts if host.process for row in host.process.node.context.replica.rows())
     return {row.swarm for row in rows if row.flag is Flag.FORKED}
 
@@ -30,7 +31,7 @@ def expected(world: World, core: Sequence[Host]) -> list[Host]:
 
 
 def converged(world: World, core: Sequence[Host]) -> bool:
-    """Return True if all expected hosts run, are OPERATIONAL, are linked, and hold the same state."""
+    """Return True if all expected hosts are running, OPERATIONAL and connected, and have the same state."""
     hosts = expected(world, core)
     return (
         all(host.process is not None and in_service(world, host) for host in hosts)
@@ -74,7 +75,9 @@ class Convergence(Checker):
 
 def in_service(world: World, host: Host) -> bool:
     """Return True if `host` is OPERATIONAL or has a valid reason not to be.
-    A host that may have forgotten what it signed is read-only until a new term. A replaced queen stays RECOVERING.
+
+    There are two valid reasons. A host that may have forgotten what it signed is read-only until it starts a new
+    term. A queen that was replaced by its backup stays in RECOVERING.
     """
     assert host.process is not None
     member = world.ledger.chain.member(host.home.swarm)

@@ -84,6 +84,9 @@ def _parts(world: World, checkpoint: Checkpoint | None) -> dict[str, Lines]:
 
 
 def _is_older(new: dict[str, Lines], old: dict[str, Lines]) -> bool:
-    """Return True if `new` lacks work that `old` has. A missing history is allowed: it may stay at its lender."""
+    """Return True if the checkpoint `new` is missing work that `old` contains.
+
+    `new` may omit the history entirely, because a lender is allowed to keep the history private.
+    """
     new = {EDITS: (), **new}
     return any(new[part][: len(lines)] != lines for part, lines in old.items() if part in new)

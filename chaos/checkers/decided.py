@@ -1,7 +1,7 @@
-"""S1, S2, S8: only one block is ever decided at each height. It is valid and leads to one state.
+"""S1, S2, S8: only one block is ever decided at each height. It is valid and produces the same state everywhere.
 
-Each new block of an honest node is compared with the other nodes' blocks at that height. It is also appended to a
-reference chain, which has no injected bugs.
+Each new block of an honest node is compared with the other nodes' blocks at that height. The block is also appended
+to a reference chain, which has no injected bugs.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""A8: a task runs only at the swarms and within the budget that its borrower named, also after retries and moves."""
+"""A8: a task runs only on the swarms and within the budget that its borrower specified.
+
+This also applies after retries and moves.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +21,10 @@ _ACTION: msgspec.json.Decoder[Task] = msgspec.json.Decoder(Task | Batch | Pay | 
 
 
 def allowed(world: World, task_input: bytes, borrower: Host, lender: Host) -> bool:
-    """Return True if `lender` may run a task. The input of a task in a scenario is the action that submitted it."""
+    """Return True if the task's lender list and budget allow `lender` to run it.
+
+    In a scenario, `task_input` is the encoded action that submitted the task, so the constraints are read from it.
+    """
     action = _ACTION.decode(task_input)
     cost = 0 if lender.home.swarm == borrower.home.swarm else world.scenario.cost_of(lender.name)
     named = not action.targets or (lender.home.owner or lender.name) in action.targets
@@ -26,7 +32,7 @@ def allowed(world: World, task_input: bytes, borrower: Host, lender: Host) -> bo
 
 
 def honest_borrower(world: World, run: str) -> Host | None:
-    """Return the borrower of a run, by the run's name at its lender, unless that borrower is hostile."""
+    """Return the borrower of a run, or None if the borrower is hostile. `run` is the lender's name for the run."""
     borrower = world.host_of(PeerId(run.partition("@")[2]))
     return borrower if borrower is not None and borrower.honest else None
 

@@ -1,7 +1,7 @@
-"""A node retains nothing for a swarm that has left or was expelled, once its chain records the departure.
+"""Once its chain records that a swarm has left or was expelled, a node retains no data for that swarm.
 
 Leases end in the same step. Other data may remain only while the node is deleting it, and all deletions must finish
-by the end of the run. The departed swarm keeps the changes that await its own review.
+by the end of the run. The departed swarm keeps the changes that are waiting for its own review.
 
 Hosts that are Byzantine, or have a lost or corrupted disk, are exempt.
 """
@@ -78,7 +78,7 @@ def kept_for_former_members(node: Node) -> Iterator[str]:
 
 
 def undeleted(core: Sequence[Host]) -> list[str]:
-    """Describe the core's nodes that are still deleting a former member's work."""
+    """Return a message for each node in `core` that is still deleting a former member's data."""
     running = (host.process for host in core if host.process is not None and honest(host))
     return [
         f"{one.host.name} never finished deleting a former member's data" for one in running if _deletions(one.node)
@@ -90,7 +90,7 @@ def _is_own_to_review(node: Node, kind: RecordKind, body: bytes) -> bool:
 
 
 def _asker(review: Review) -> str:
-    """Return the borrower of a review, unless only its outcome is left."""
+    """Return the borrower of a review, or "" if the review's contents are deleted and only its outcome remains."""
     texts = review.draft.requests, review.change.diff, review.answer, review.result and review.result.value
     return review.draft.borrower if review.is_open or review.draft.changes or any(texts) else ""
 
@@ -101,7 +101,7 @@ def _deletions(node: Node) -> list[Deletion]:
 
 
 def _former(node: Node) -> dict[PeerId, str]:
-    """Return the names of the swarms that no longer share a federation with this node, by their queens."""
+    """Return a map from queen peer ID to swarm name, for each swarm that is no longer in this node's federation."""
     context = node.context
     others = (one for one in context.chain.state.membership.everyone.values() if one.swarm != context.me.swarm)
     gone = (one for one in others if context.is_out() or context.chain.member(one.swarm) is None)

@@ -1,7 +1,7 @@
 """S4: a node persists before it sends, and an acknowledged write is never lost.
 
-A host may send its own batch, or announce it as its log head, only once the batch is durable. In the end, every host
-in the core reads every write that was acknowledged.
+A host may send its own batch, or announce it as its log head, only once the batch is durable. At the end of the run,
+every acknowledged write must be readable on every healed host.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ def _snapshot(raw: bytes) -> list[Header]:
 
 
 def _vector(raw: bytes) -> Iterator[VectorRow]:
-    """Decode the rows without validation, for speed: most claims about logs are in these messages."""
+    """Decode the rows of a version vector. Validation is skipped for speed, because these messages are frequent."""
     return itertools.starmap(VectorRow, cbor2.loads(raw)[Hello.__struct_fields__.index("rows")])
 
 
@@ -62,9 +62,10 @@ _Place = tuple[str, str]  # a host and a key
 
 
 class DurableFirst(Checker):
-    """Records each author's last own batch that is durable: either persisted, or found on disk at startup.
+    """Tracks the last durable batch of each author's own log.
 
-    A crash may come between a write and its confirmation. The store syncs what it finds at startup.
+    A batch counts as durable once it is persisted, or if it is found on disk at startup. The second case arises when
+    a crash occurs between a write and its confirmation, and is safe because the store syncs its files at startup.
     """
 
     name = "durable-first"
@@ -109,7 +110,7 @@ class DurableFirst(Checker):
 
 
 class Acknowledged(Checker):
-    """Records every acknowledged write, and checks at the end that the core's hosts read the last one of each key."""
+    """Records every acknowledged write, and checks at the end that all healed hosts have each key's last value."""
 
     name = "acknowledged"
     judges = (Reply,)
@@ -144,7 +145,7 @@ class Acknowledged(Checker):
             self._last[place] = request, operation
 
     def _cut_off(self, world: World, owner: Host, key: str) -> bool:
-        """Return True if the write lies beyond the close of its term: the queen was replaced before it spread."""
+        """Return True if the write was discarded because the queen was replaced before the write had replicated."""
         term, seq = self._written.get((owner.name, key), (0, 0))
         close = world.ledger.chain.close_of(owner.home.swarm, term)
         return close is not None and seq > close[0]

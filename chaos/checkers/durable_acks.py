@@ -1,8 +1,8 @@
 """S4: a node acknowledges another node's batches only once they are durable on its own disk.
 
-An owner relies on these acknowledgements (HELD, and `yours` in HELLO). They tell it that a write is replicated, that
-startup is safe, and that old batches may be pruned. So they must survive a power cut. Anti-entropy vectors are
-exempt: nobody relies on them, and a later round corrects a claim that was too high.
+A log's owner relies on these acknowledgements (HELD, and `yours` in HELLO) to decide that a write is replicated, that
+startup is safe, and that old batches may be pruned. The acknowledged data must therefore survive a power cut.
+Anti-entropy vectors are exempt: no node relies on them, and a later round corrects a claim that was too high.
 """
 
 from __future__ import annotations
@@ -49,7 +49,10 @@ _WORDS: dict[int, Callable[[bytes], Iterable[HeldRow]]] = {
 
 
 class DurableAcks(Checker):
-    """Tracks how much of each log is durable on each host: read at startup, or written as batches or a snapshot."""
+    """Tracks how much of each log is durable on each host.
+
+    This includes what the host read at startup, and the batches and snapshots that it has written since.
+    """
 
     name = "holding"
     judges = (Subscribe, SaveFile, Send)  # Subscribe marks the start of a process

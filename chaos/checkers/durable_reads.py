@@ -22,9 +22,9 @@ _NEEDED = (".log", ".snap")  # the suffixes of the files that a node's state dep
 
 
 class DurableReads(Checker):
-    """Records each author's signed batches, and the new batches signed while the log may be incomplete.
+    """Records each author's signed batches, and reports batches signed while the author's log may be incomplete.
 
-    The node may confirm its log and sign the first new batch in one step, so the check runs after the step.
+    The check runs after each step, because a node may confirm its log and sign the first new batch in the same step.
     """
 
     name = "footing"
@@ -62,7 +62,7 @@ class DurableReads(Checker):
                 )
 
     def _sees(self, author: Author, seq: int, digest: bytes) -> bool:
-        """Record a batch. Return True if it is not known to have been signed before."""
+        """Record a batch. Return True if it is newly signed: it extends the log, or conflicts with a known batch."""
         signed = self._signed.setdefault(author, {})
         known = signed.get(seq, b"")
         is_news = seq > max(signed, default=0) or (known != b"" and known != digest)

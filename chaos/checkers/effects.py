@@ -1,7 +1,7 @@
-"""A slow once-only action takes effect at most once, and no attempt may start it while another is running it.
+"""A slow once-only action takes effect at most once, and two attempts never perform it concurrently.
 
-A task is exempt if its borrower's swarm has a Byzantine host or a damaged disk, or if a backup took over, since a
-backup may lack the newest grants. An action at a Byzantine lender does not count.
+A task is exempt if its borrower's swarm has a Byzantine host or a damaged disk. It is also exempt after a takeover,
+because the backup may be missing the latest effect grants. Actions performed by a Byzantine lender are ignored.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """S12: a closed term is fenced.
 
-A node that has the block that closes a log holds no batch beyond the close. Two queens of a swarm never acknowledge
-writes at the same time: after the first acknowledgement in a term, none follows in an earlier term. This holds in
-true time, whatever their clocks say.
+A node that has the block that closes a term stores no batches past that term's last sequence number. Two queens of a
+swarm never acknowledge writes at the same time: once a write is acknowledged in one term, no write is acknowledged in
+an earlier term. This is checked in true time, regardless of the nodes' clocks.
 """
 
 from __future__ import annotations
@@ -49,7 +49,9 @@ class Fenced(Checker):
 
     @staticmethod
     def _beyond(world: World, process: Running, rows: Sequence[Row]) -> Iterator[str]:
-        """Report logs that go beyond the end of their term, using the ledger's state at the height of `process`."""
+        """Report logs that extend past the end of their term, according to the reference chain at this node's
+        height.
+        """
         height = min(process.node.context.chain.height, world.ledger.height)
         everyone = world.ledger.state(height).membership.everyone
         for row in rows:

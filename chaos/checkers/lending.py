@@ -1,6 +1,6 @@
-"""A1 to A3: an agent does one run at a time, each effect is granted once, and accepted tasks end.
+"""A1 to A3: an agent executes one run at a time, each effect is granted once, and accepted tasks finish.
 
-A task belongs to the node that accepted it. It is exempt if that node is Byzantine or has a lost or corrupted disk.
+A task is exempt if the node that accepted it is Byzantine, or has a lost or corrupted disk.
 """
 
 from __future__ import annotations
@@ -67,14 +67,18 @@ def honest(host: Host) -> bool:
 
 
 def is_sound(world: World, host: Host) -> bool:
-    """Return True if all hosts of the swarm are honest. A backup trusts whatever its queen sends."""
+    """Return True if every host in the swarm of `host` is honest and has an intact disk.
+
+    The whole swarm matters because a backup trusts whatever its queen sends.
+    """
     return all(honest(one) for one in world.hosts.values() if one.home.swarm == host.home.swarm)
 
 
 def lenders_of(world: World, host: Host, core: Sequence[Host], task: Task | None = None) -> list[Host]:
-    """Return the hosts of the core whose agents `host` may use for a task. A policy may forbid its type, or all.
+    """Return the hosts in `core` whose agents `host` may borrow for a task.
 
-    A conversation is tied to its lender if the history stays there, or if the lender is hostile and may keep it.
+    A federation policy may forbid borrowing the task's agent type, or borrowing at all. A conversation can only
+    continue on its current lender if that lender keeps the history private, or is hostile and may withhold it.
     """
     assert host.process is not None, "the host must be running"
     scenario, type_ = world.scenario, POOL.type if task is None else task.type
@@ -96,7 +100,10 @@ def lenders_of(world: World, host: Host, core: Sequence[Host], task: Task | None
 
 
 def _waits_for_absent(lender: Host, core: Sequence[Host], agents: int) -> bool:
-    """Return True if every agent of `lender` waits for a borrower outside the core. That may last until a timeout."""
+    """Return True if every agent of `lender` is waiting for a reply from a borrower that is not in `core`.
+
+    Such a lender may stay busy until a timeout expires.
+    """
     if lender.process is None:
         return False
     peers, heir_of = {host.peer for host in core}, lender.process.node.context.successor_of
@@ -104,7 +111,7 @@ def _waits_for_absent(lender: Host, core: Sequence[Host], agents: int) -> bool:
 
 
 def unfinished(world: World, core: Sequence[Host]) -> list[tuple[Host, str]]:
-    """Return the core's unfinished tasks that some host in the core may run."""
+    """Return the unfinished tasks of the hosts in `core` that could be run by a lender in `core`."""
     return [
         (host, task.id)
         for host in core
@@ -125,17 +132,23 @@ def _awaits_others(store: TaskStore, task: Task) -> bool:
 
 
 def _awaits_lost_files(world: World, store: TaskStore, task: Task) -> bool:
-    """Return True if the result's files must come from a corrupted disk. The node retries for longer than a run."""
+    """Return True if the task's result files are being fetched from a lender with a corrupted disk.
+
+    The node keeps retrying such a fetch for longer than a simulated run lasts.
+    """
     return bool(store.live(task).fetching) and any(host.rotten for host in world.instances(PeerId(task.lender)))
 
 
 def _may_run(world: World, task: Task, borrower: Host, lender: Host) -> bool:
-    """Return True if `lender` may run the task. A turn made from steering inherits the previous turn's swarms."""
+    """Return True if `lender` may run the task.
+
+    A turn that the node created from a steering message inherits the allowed swarms of the previous turn.
+    """
     return task.admits(lender.home.swarm) if task.raw else allowed(world, task.input, borrower, lender)
 
 
 def _trusted(world: World, task: Task) -> bool:
-    """Return True if no hostile lender had the task. Such a lender can return any result, or spoil a checkpoint."""
+    """Return True if no attempt ran on a hostile lender, which could forge the result or corrupt a checkpoint."""
     return not any(host.byzantine for attempt in task.attempts for host in world.instances(PeerId(attempt.lender)))
 
 

@@ -21,9 +21,10 @@ from zenmesh.codes import Code
 
 
 class Confined(Checker):
-    """Checks each run against the swarms that the user allowed for its task, or for the task that it derives from.
+    """Checks that each run is on a swarm that the user allowed for the task, or for the task it derives from.
 
-    The allowed swarms come from the user's requests. Only the links between tasks come from the node's records.
+    The allowed swarms are taken from the user's requests. The node's records are only used to find out which task
+    derives from which.
     """
 
     name = "confined"
@@ -58,9 +59,10 @@ class Confined(Checker):
 
 
 class Budgeted(Checker):
-    """Sums what the agents of all hosts actually spent on a task. Each start of a run may add one step.
+    """Checks that the tokens that all agents actually spent on a task stay within its budget.
 
-    A task is exempt if a new queen resumed it without the old queen's latest usage or reservation.
+    Each start of a run may exceed the budget by one step. A task is exempt if a new queen resumed it without the old
+    queen's latest usage or reservation.
     """
 
     name = "budgeted"

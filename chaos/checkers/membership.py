@@ -1,4 +1,4 @@
-"""S1, S8: there is one chain. At every height all honest nodes hold the same block, and so the same members."""
+"""S1, S8: at every height, all honest nodes have the same block and therefore the same membership."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""Each subscriber receives a publisher's acknowledged messages once and in order, or is told about the gap.
+"""Each subscriber receives a publisher's acknowledged messages once and in order, or is notified of a gap.
 
-A gap is allowed only if the publisher has written enough later messages to exceed the documented retention, or if
-its queen was replaced. Swarms that are hostile or have lost a disk promise nothing.
+A gap is allowed only if the publisher has written enough later messages to exceed the documented retention, or if the
+publisher's queen was replaced. There is no guarantee for swarms that are hostile or have lost a disk.
 """
 
 from __future__ import annotations
@@ -97,7 +97,7 @@ class Delivered(Checker):
     def _explain(
         self, world: World, publisher: Host, subscriber: Subscriber, skipped: list[_Sent], gaps: list[Gap]
     ) -> Iterator[str]:
-        """Check the messages that a subscriber did not receive against the gaps reported in their place."""
+        """Check that the gaps reported to a subscriber account for the messages that it did not receive."""
         swarm, name, chain = publisher.home.swarm, publisher.name, world.ledger.chain
         closes = {term: chain.close_of(swarm, term) for term in chain.state.membership.everyone[swarm].terms}
         lost = [

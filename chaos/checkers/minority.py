@@ -1,9 +1,9 @@
 """S15: a node in a minority refuses to propose, vote or leave.
 
-These requests succeed only if the node reached a quorum of the epoch's weight, its own included, at some time since
-the request. The time of the reply alone is not enough: a fetched block may have started a new epoch by then. A peer
-is unreachable after it has been silent for the profile's contact window. `certified` checks that no block is decided
-without a quorum.
+Such a request may succeed only if, at some point between the request and the reply, the node could reach a quorum of
+the epoch's voting weight, including its own. Checking only at the time of the reply would be wrong, because a fetched
+block may have started a new epoch by then. A peer counts as unreachable once it has been silent for the profile's
+contact window. The `certified` checker verifies that no block is decided without a quorum.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ _PROMISES = (Propose, Vote, Leave, Resign)
 
 
 class MinorityRefuses(Checker):
-    """Records the requests of each process, and when it last heard from each peer by its own clock."""
+    """Records each process's requests, and when it last heard from each peer according to its own clock."""
 
     name = "alone"
     judges = (Reply,)
@@ -58,7 +58,7 @@ class MinorityRefuses(Checker):
             yield f"the node accepted {what} without a quorum: only {lacks} is reachable"
 
     def _lacks(self, world: World, process: Running) -> str:
-        """Describe the weight that `process` can reach, or return "" if it is a quorum."""
+        """Describe the voting weight that `process` can reach, or return "" if that weight is a quorum."""
         context = process.node.context
         heard, now = self._heard.of(process), process.host.clocks.monotonic(world.now)
         voters = context.chain.validators()

@@ -1,7 +1,7 @@
 """S6: the chain's height, log heads and a node's own timestamps never decrease.
 
-The chain's height and the heads of unforked logs only grow within a process. A host's own log also only grows across
-restarts, unless its disk was lost or rolled back.
+For the chain's height and the heads of unforked logs, this holds during the lifetime of a process. For a host's own
+log, it also holds across restarts, unless the host's disk was lost or rolled back.
 """
 
 from __future__ import annotations

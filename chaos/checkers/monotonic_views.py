@@ -1,7 +1,7 @@
 """S6: a voter's epoch, view and height only advance. A queen signs nothing in a view that it has left.
 
-After a VIEW_CHANGE, a queen casts no new vote in a lower view of that epoch. After a vote in one epoch, it casts none
-in an earlier epoch. No vote is for a height beyond the one after its last decided block.
+After a VIEW_CHANGE, a queen casts no new vote in a lower view of that epoch. After voting in an epoch, it never votes
+in an earlier epoch. It never votes on a height greater than that of its last decided block plus one.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from wire.types import MessageType
 
 @dataclass(slots=True)
 class _Place:
-    """A queen's current epoch and view. It has left all earlier ones."""
+    """The latest epoch and view that a queen has entered."""
 
     epoch: int = 0
     view: int = 0

@@ -1,7 +1,7 @@
-"""A4 to A6: a run executes on at most one node, its owner chooses the next node, and every move ends.
+"""A4 to A6: a run executes on at most one node, its owner chooses the next node, and every move finishes.
 
-The source persists a handoff once all processes of the run have stopped, and before it sends the handoff. The run
-then belongs to the destination, which resumes from exactly the checkpoint that the handoff names.
+The source node stops all processes of the run, persists the handoff, and only then sends it. The run then belongs to
+the destination, which resumes from exactly the checkpoint that the handoff specifies.
 """
 
 from __future__ import annotations

@@ -1,10 +1,13 @@
 """S9: no honest node penalizes an honest peer or disconnects it without a valid reason, under any faults.
 
-Byzantine hosts alter only what they send, and honest relays forward only what they have verified. The exceptions are
-these. A key that twins share does not count as honest. A wrong clock makes honest timestamps look future-dated, which
-costs a point but convicts nobody. A link may be closed after a network fault, or for lack of room. A node with a
-corrupted disk may have forgotten the members. If the queens govern, a peer may not be a member at the node's own
-height.
+This can be guaranteed because Byzantine hosts alter only the messages that they send, and honest nodes forward only
+messages that they have verified. The exceptions are:
+
+- A key that twins share does not count as honest.
+- A wrong clock makes honest timestamps look future-dated, which incurs a penalty but never a conviction.
+- A connection may be closed after a network fault, or because of the connection limit.
+- A node with a corrupted disk may have forgotten the members.
+- Under queen governance, a peer may not be a member at the node's own chain height.
 """
 
 from __future__ import annotations
@@ -24,7 +27,7 @@ _SLACK = SECOND  # clocks drift, and a node handles an event after it has happen
 
 
 class NoFalseBlame(Checker):
-    """Checks every penalty and every disconnect. A refusal also disconnects."""
+    """Checks every penalty and every disconnect, including refused connections."""
 
     name = "honour"
     judges = (Penalize, Disconnect)
@@ -44,16 +47,20 @@ class NoFalseBlame(Checker):
 
 
 def _excused(world: World, process: Running, effect: Disconnect) -> bool:
-    """Return True if the node has no room, or if a network fault, a pause or its own departure explains a timeout."""
+    """Return True if a disconnect has a valid reason.
+
+    The valid reasons are the connection limit, or a timeout caused by a network fault, a pause, or the node's own
+    departure from the federation.
+    """
     if effect.excuse is Excuse.SILENCE:
         return _disturbed(world, process, effect.peer) or bool(process.inbox) or _was_out(world, process, effect.peer)
     return effect.excuse is Excuse.NO_ROOM
 
 
 def _was_out(world: World, process: Running, peer: PeerId) -> bool:
-    """Return True if the node was a non-member at any time since `peer`'s handshake.
+    """Return True if this node was a non-member at any time since its handshake with `peer`.
 
-    `peer` may learn only later that the node has been readmitted.
+    `peer` may not have learned yet that the node has been readmitted.
     """
     link, ledger = process.node.context.links.get(peer), world.ledger
     since = ledger.height if link is None or link.hello is None else min(link.hello.height, ledger.height)
@@ -62,9 +69,9 @@ def _was_out(world: World, process: Running, peer: PeerId) -> bool:
 
 
 def _disturbed(world: World, process: Running, peer: PeerId) -> bool:
-    """Return True if a fault hit the link while the node waited for HELLO, or for the answer to a ping.
+    """Return True if a fault affected the link while the node was waiting for HELLO or for a ping response.
 
-    No fixed time after the fault would do, because a node's timeouts grow and shrink while it waits.
+    A fixed grace period after the fault would not work, because a node's timeouts change while it waits.
     """
     link, disturbed = process.node.context.links.get(peer), world.links.disturbed(process.host, peer)
     if link is None or disturbed is None:

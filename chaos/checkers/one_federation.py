@@ -16,7 +16,11 @@ from mesh.protocol.lifecycle import Lifecycle
 
 
 class OneFederation(Checker):
-    """The only checker used for a fleet. The others require a federation to exist from the start."""
+    """Checks that a fleet creates exactly one federation.
+
+    This is the only checker used for a fleet, because the other checkers require a federation to exist from the
+    start.
+    """
 
     name = "one-federation"
     judges = (Joined,)
@@ -41,7 +45,10 @@ class FleetPanel(Panel):
 
 
 def unfinished_founding(world: FleetWorld) -> Iterator[str]:
-    """Yield the fleet's unfinished founding steps. Nothing is guaranteed once wiped disks have destroyed a quorum."""
+    """Yield a message for each reason why the fleet has not finished forming its federation.
+
+    Yields nothing if wiped disks have destroyed the quorum, because no progress is guaranteed in that case.
+    """
     hosts = list(world.hosts.values())
     nodes = {host.name: node for host in hosts if (node := member_node(host)) is not None}
     if has_lost_its_quorum(world):
@@ -67,9 +74,7 @@ def unfinished_founding(world: FleetWorld) -> Iterator[str]:
 
 
 def has_lost_its_quorum(world: FleetWorld) -> bool:
-    """Return True if, in any running host's federation, the voters that still have their keys do not form a
-    quorum.
-    """
+    """Return True if so many voters have lost their keys that some federation can no longer reach a quorum."""
     chains = [node.context.chain for host in world.hosts.values() if (node := member_node(host)) is not None]
     longest = {chain.federation_id: chain for chain in sorted(chains, key=lambda chain: chain.height)}
     living = {host.home.swarm for host in world.hosts.values()}

@@ -28,7 +28,7 @@ def ballot_in(message: bytes) -> BallotBody | None:
 
 
 class OneVote(Checker):
-    """Records what each queen sent in each slot."""
+    """Records the message that each queen sent for each consensus slot, and reports conflicting messages."""
 
     name = "one-vote"
     judges = (Send,)

@@ -38,7 +38,10 @@ class _LastSeen:
     rows: list[Row] = field(default_factory=list)
 
     def news(self, rows: list[Row]) -> list[Row]:
-        """Return the rows that changed since the last call. An unchanged row stays the same object."""
+        """Return the rows that changed since the last call.
+
+        Unchanged rows are detected quickly by object identity.
+        """
         before, self.rows = self.rows, rows
         if len(before) != len(rows):
             known = set(before)
@@ -108,7 +111,7 @@ class Panel:
             self._judge(world, "", checker, checker.ended(world, core))
 
     def _overriding(self, method: str) -> tuple[Checker, ...]:
-        """Return the checkers that override `method`. Skipping the others saves time on every step."""
+        """Return the checkers that override `method`, so that each step can skip those that do not."""
         return tuple(c for c in self.checkers if getattr(type(c), method) is not getattr(Checker, method))
 
     def _judge(self, world: World, host: str, checker: Checker, found: Iterator[str]) -> None:

@@ -1,7 +1,7 @@
-"""A7: only the parties of a task can report its result, get its effects granted, use its lease, or move it.
+"""A7: only a node that is involved in a task can report its result, request its effects, use its lease or move it.
 
-A node is a party once the borrower or another party has sent it the task. A hostile party may pass the task to
-anybody. For such a task, the only check is that a forged result is attributed to its author.
+A node is involved once the borrower, or another involved node, has sent it the task. A hostile node that is involved
+may pass the task to anybody. For such a task, the only check is that a forged result is attributed to its author.
 """
 
 from __future__ import annotations

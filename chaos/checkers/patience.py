@@ -21,7 +21,7 @@ _MORE = 2
 
 
 class Patience:
-    """Counts failed views by host. Call `kept` for every durable record."""
+    """Counts the failed consensus views of each host. Call `kept` for every record that becomes durable."""
 
     def __init__(self) -> None:
         self._failed: dict[str, int] = {}
@@ -40,14 +40,17 @@ class Patience:
         return self._failed.get(host.name, 0)
 
     def longest(self, world: World, core: Sequence[Host]) -> int:
-        """Return the longest time from now that views may take until `core` decides a block."""
+        """Return an upper bound on the time that view changes may take before the hosts in `core` decide a block."""
         failed = max((self.failed(host) for host in core if host.process is not None), default=0)
         able = [h.home.swarm for h in core if h.process and h.honest and not h.rotten and world.speaks(h)]
         voters = world.ledger.chain.validators().validators
         return _views(core, failed, sum(voter.swarm not in able for voter in voters))
 
     def more(self, world: World, core: Sequence[Host], gone: int) -> int:
-        """Return the extra time that earlier failed views may cost, beyond the views of `gone` stopped voters."""
+        """Return the extra time to allow for views that have already failed.
+
+        This is in addition to the time for the views that `gone` stopped voters would have led.
+        """
         return max(0, self.longest(world, core) - _views(core, 0, gone))
 
 

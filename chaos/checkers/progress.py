@@ -1,8 +1,9 @@
 """L1, L2: after the faults end, submitted transactions are decided, and proposals close soon after their deadline.
 
-The check applies if the core is a quorum by the manual (`chaos.simulator.reference_chain.may_decide`), whatever the
-nodes say. Decisions must come within the scenario's `settle_s`, and within the time that views may take (`patience`).
-After a failed view, the next timeout must not exceed that backoff.
+The check applies if the healed hosts form a quorum under the documented rules
+(`chaos.simulator.reference_chain.may_decide`), regardless of what the nodes report. Decisions must be made within the
+scenario's `settle_s`, and within the upper bound on view changes that `patience` computes. The timeout that follows a
+failed view must also stay within the backoff that `patience` assumes.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ _SLACK = 20 * SECOND  # allows for reconnecting, and for clocks that were wrong 
 
 
 def calm(world: World, core: Sequence[Host]) -> bool:
-    """Return True if no host in the core waits for a decision, or if the core has no quorum."""
+    """Return True if no host in `core` is waiting for a decision, or if those hosts do not form a quorum."""
     return not world.quorate(core) or not any(_awaited_by(world, host) for host in expected(world, core))
 
 
@@ -46,7 +47,7 @@ def _awaited_by(world: World, host: Host) -> list[str]:
 
 
 class Progress(Checker):
-    """Counts failed views, and records the last time that a host in the core waited for a decision."""
+    """Counts failed views, and records the last time that a healed host was waiting for a decision."""
 
     name = "prompt"
     councils = True

@@ -1,6 +1,7 @@
-"""A question to another project is paid once: one task answers it, however often its turn is retried or moved.
+"""A question to another project is paid for only once, however often the asking turn is retried or moved.
 
-A borrower is exempt if its swarm is Byzantine, has a lost or corrupted disk, or has had a takeover.
+Only one task may answer each question. A borrower is exempt if its swarm is Byzantine, has a lost or corrupted disk,
+or has had a takeover.
 """
 
 from __future__ import annotations

@@ -14,7 +14,7 @@ from mesh.protocol.events import InEvent
 
 
 class RelayPlaces(Checker):
-    """Compares the relay's slots with the reference chain's members, in the latest epoch offered to the relay."""
+    """Checks that every node with a relay slot is a member in the latest epoch that was presented to the relay."""
 
     name = "relay-places"
 

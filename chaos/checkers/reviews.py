@@ -1,7 +1,12 @@
-"""A11: a step starts only after its dependencies, and has one result. A12: only the owner decides on a change, the
-borrower learns the decision, each accepted change has one branch, and later steps at its project start from it.
+"""A11, A12: the guarantees of dependent steps and of reviews.
 
-Hosts that are Byzantine, or have a lost or corrupted disk, are exempt. A departure of either party ends a review.
+A11: a step starts only after its dependencies, and has one result.
+
+A12: only the project's owner decides on a change, and the borrower learns the decision. Each accepted change has one
+branch, and later steps on the same project start from that change.
+
+Hosts that are Byzantine, or have a lost or corrupted disk, are exempt. A review ends if the owner or the borrower
+leaves the federation.
 """
 
 from __future__ import annotations
@@ -40,7 +45,7 @@ _COMMANDS = {
 
 
 class Reviewed(Checker):
-    """Compares the review records of owners and borrowers with the owners' commands, and with their branches."""
+    """Checks the review records of owners and borrowers against the owners' commands and git branches."""
 
     name = "reviewed"
 
@@ -155,7 +160,10 @@ class Reviewed(Checker):
 
 
 def undecided(world: World, core: Sequence[Host]) -> list[str]:
-    """Describe the core's reviews that still lack their branch, or whose decision has not reached the borrower."""
+    """Return a message for each unfinished review among the hosts in `core`.
+
+    A review is unfinished if it was accepted but has no branch yet, or if its decision has not reached the borrower.
+    """
     hosts = {host.peer: host for host in core if world.scenario.owners and host.process and honest(host)}
     banned, found = forked(core) if hosts else set(), []
     for owner in hosts.values():
@@ -174,7 +182,10 @@ def undecided(world: World, core: Sequence[Host]) -> list[str]:
 
 
 def _has_lapsed(task: Task) -> bool:
-    """Return True if the borrower has ended the review at a departure, which the owner may have missed."""
+    """Return True if the borrower expired the review because one side left the federation.
+
+    The owner may not have seen that departure.
+    """
     return task.review is not None and task.review.state is ReviewState.EXPIRED and bool(task.review.note)
 
 

@@ -44,11 +44,11 @@ class Statement(NamedTuple):
 
     @property
     def slot(self) -> tuple[MessageType, int, int, int]:
-        """The slot, in which a queen may sign only one statement."""
+        """The key (kind, epoch, view, height). An honest queen signs at most one statement for each such key."""
         return self.kind, self.epoch, self.view, self.height
 
     def is_of(self, process: Running) -> bool:
-        """Return True if this process's queen signed the statement. A PRE_PREPARE always counts as its sender's."""
+        """Return True if this process's queen signed the statement. A PRE_PREPARE is attributed to its sender."""
         me = process.node.context.me
         return self.voter in (None, me.swarm) and self.key in (None, me.queen_key.public)
 
@@ -62,7 +62,7 @@ def sent_statement(effect: Effect) -> Statement | None:
 
 
 def persisted_statement(record: Persist) -> tuple[VoteRecord, Statement] | None:
-    """Return the vote journal's record and its statement, or None for a record of another kind."""
+    """Decode a persisted vote, and return its record and statement. Return None for other kinds of record."""
     if record.kind is not RecordKind.VOTE:
         return None
     found = cbor.decode_as(record.body, VoteRecord, MAX_RECORD)

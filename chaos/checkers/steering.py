@@ -25,7 +25,7 @@ from wire import cbor
 
 
 class Heard(Continued):
-    """Follows each steering message from its request into a history."""
+    """Tracks each steering message from the user's request until it appears in the conversation's history."""
 
     name = "heard"
     judges = (Reply, Instruct)

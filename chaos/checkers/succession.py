@@ -1,9 +1,9 @@
-"""L4: a lost queen is fenced, and its successor is ACTIVE, within the time that the profile states.
+"""L4: a lost queen is fenced, and its successor becomes ACTIVE, within the time that the profile specifies.
 
-The check applies after the faults end, if the core has a quorum of the weight. It covers each swarm with a backup in
-the core whose queen is down and outside the core. The time starts once all hosts of the core run, are in service and
-linked, and see no block from the future. Extra time is allowed for views that failed earlier and for views whose
-leader is outside the core (`patience`).
+The check applies after the faults end, if the healed hosts form a quorum. It covers each swarm whose queen is still
+down and that has a backup among the healed hosts. The clock starts once all healed hosts are running, in service and
+connected, and the latest block is not in the future for any of them. Extra time is allowed for views that failed
+earlier and for views whose leader was not healed (see `patience`).
 """
 
 from __future__ import annotations
@@ -42,7 +42,10 @@ WITHIN: dict[ProfileName, Within] = {
 
 
 class Vacancy(NamedTuple):
-    """A swarm without a queen that may acknowledge writes. If `fenced`, a successor exists and is still waiting."""
+    """A swarm that currently has no queen able to acknowledge writes.
+
+    `fenced` is true if a successor has been chosen but is not active yet.
+    """
 
     swarm: SwarmId
     name: str
@@ -50,7 +53,10 @@ class Vacancy(NamedTuple):
 
 
 def awaited(world: World, core: Sequence[Host]) -> list[Vacancy]:
-    """Return the swarms with a takeover due or under way in the core. There are none without a quorum."""
+    """Return the swarms in which a host in `core` should take over as queen, or is already doing so.
+
+    Returns an empty list if `core` is not a quorum.
+    """
     found: dict[SwarmId, Vacancy] = {}
     for host in core if world.scenario.backups and world.quorate(core) else ():
         member = world.ledger.chain.member(host.home.swarm)
@@ -67,20 +73,29 @@ def awaited(world: World, core: Sequence[Host]) -> list[Vacancy]:
 
 
 class Origins:
-    """Records which queen each piece of work began under. A takeover may lose only work that began before it."""
+    """Records the queen under which each piece of work began.
+
+    A takeover is only allowed to lose work that began under an earlier queen.
+    """
 
     def __init__(self) -> None:
         self._first: dict[str, tuple[str, int]] = {}
 
     def spans_takeover(self, world: World, process: Running, key: str) -> bool:
-        """Return False if the queen at `process` has had the work with this key since it began."""
+        """Return True if the swarm has had a takeover that may have affected the work identified by `key`.
+
+        The work is unaffected if it began under the current queen.
+        """
         queen = process.host.name, process.node.context.me.term
         is_hers = self._first.setdefault(key, queen) == queen and process.node.context.queen
         return was_replaced(world, process.host) and not (is_hers and world.speaks(process.host))
 
 
 def was_replaced(world: World, host: Host) -> bool:
-    """Return True if the swarm of `host` has had a takeover. Its own chain may be ahead of the ledger."""
+    """Return True if the swarm of `host` has had a takeover.
+
+    The host's own chain is checked too, because it may be ahead of the reference chain.
+    """
     chains = world.ledger.chain, *([] if host.process is None else [host.process.node.context.chain])
     members = (chain.state.membership.everyone.get(host.home.swarm) for chain in chains)
     return bool(world.scenario.backups) and any(member is not None and member.term > 1 for member in members)
@@ -129,7 +144,10 @@ class Succession(Checker):
 
 
 def _connected(world: World, core: Sequence[Host]) -> bool:
-    """Return True if all expected hosts run, are in service and linked, and see no block from the future."""
+    """Return True if all expected hosts are running, in service and connected.
+
+    In addition, the latest block must not be in the future according to any of their clocks.
+    """
     hosts = expected(world, core)
     serve = all(host.process is not None and in_service(world, host) for host in hosts)
     head_ms = world.ledger.chain.time_ms

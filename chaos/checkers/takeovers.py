@@ -1,8 +1,8 @@
 """A13: backups receive their queen's tasks, the new queen keeps them, and the old queen assigns no more work.
 
-A takeover may lose whatever the backup had not stored. Checkers of a single borrower's records therefore skip work
-that spans a takeover (`chaos.checkers.succession.Origins`), and this checker compares the new queen only with what
-was on its own disk.
+A takeover may lose whatever the backup had not stored. Checkers that follow a single borrower's records therefore
+skip work that spans a takeover (`chaos.checkers.succession.Origins`). This checker requires the new queen to keep
+only the tasks that were already on its own disk.
 
 A swarm is exempt if one of its hosts is Byzantine, or has a lost or corrupted disk.
 """
@@ -54,7 +54,7 @@ class Inherited(Checker):
                 yield f"the node granted {effect.key!r} to {effect.run}, although it had recorded a grant to {before}"
 
     def releasing(self, world: World, process: Running, effect: AnyEffect) -> Iterator[str]:
-        self._read_copy(process)  # a crash may have left a part of a parcel
+        self._read_copy(process)  # a crash may have left a partially stored copy
         return iter(())
 
     def _read_copy(self, process: Running) -> None:
@@ -79,7 +79,7 @@ class Inherited(Checker):
 
 
 def unsettled(world: World, core: Sequence[Host]) -> list[str]:
-    """Describe the core's backups that lack a task, and its agents that still work for a queen that is gone."""
+    """Return a message for each backup in `core` that is missing a task, and each agent working for an old queen."""
     found: list[str] = []
     running = [host.process for host in core if host.process is not None] if world.scenario.backups else []
     banned = forked(core) if running else set()

@@ -1,10 +1,11 @@
-"""S1: after a view change, a block that may have been decided is proposed again, and no other.
+"""S1: if a block may have been decided before a view change, the new view proposes that same block.
 
-A view starts with a quorum of VIEW_CHANGE messages. The checker recomputes two values from them. The base is the
-highest committed height. The forced block is the one prepared in the highest view, among the messages at the base.
-In that view, no honest queen proposes or prepares another block at height base + 1. No honest queen votes in a view
-above 0 without a NEW_VIEW. A Byzantine leader may send a different NEW_VIEW to each queen, so the checker also counts
-the one that the voter received, even if no honest node has sent it.
+A view starts with a quorum of VIEW_CHANGE messages, from which the checker recomputes two values. The base is the
+highest committed height. The forced block is the block prepared in the highest view, among the messages at the base.
+In the new view, no honest queen proposes or prepares a different block at height base + 1.
+
+No honest queen votes in a view above 0 without a NEW_VIEW. A Byzantine leader may send a different NEW_VIEW to each
+queen, so the checker also accepts the NEW_VIEW that the voter received, even if no honest node has sent it.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """S4, S5: a vote is sent only after the vote and the data it depends on are durable.
 
-A queen persists each PRE_PREPARE, PREPARE, COMMIT, VIEW_CHANGE, NEW_VIEW and ballot, byte for byte, before it sends
-it. A COMMIT is stored with its block and its prepare certificate. The blocks that a node serves, and those below the
-height that it votes on, are durable or covered by a durable state sync.
+A queen persists the exact bytes of each PRE_PREPARE, PREPARE, COMMIT, VIEW_CHANGE, NEW_VIEW and ballot before sending
+them. A COMMIT is stored with its block and its prepare certificate. Every block that a node serves, and every block
+below the height that it votes on, is either durable or covered by a durable state sync.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ class _Kept:
 
 
 class VoteFirst(Checker):
-    """Records what each process read at startup and persisted since, and checks its messages against that."""
+    """Checks each process's outgoing messages against the records that it read at startup or has persisted since."""
 
     name = "vote-first"
     judges = (Subscribe, Send)  # Subscribe marks the start of a process

@@ -2,11 +2,11 @@
 
     liar = ByzantineQueen(swarm, key, federation, chain, wall_ms)
     liar.lies[ByzantineFault.TWO_BLOCKS] = 0.5        # applies to half of the affected messages
-    list(liar.told(message, chance))                # the messages sent instead: none, one or several
+    list(liar.told(message, chance))                # the messages actually sent: none, one or several
 
-The queen's node runs the real, honest code. Its messages are altered on the way out, separately for each recipient,
-so two recipients may get different messages. `LIES` maps each fault to the message types that it affects and the
-function that alters them. Several active faults apply in turn, each to the output of the one before.
+The queen's node runs the real, honest code. Its outgoing messages are altered separately for each recipient, so two
+recipients may get different messages. `LIES` maps each fault to the message types that it affects and the function
+that alters them. If several faults are active, each is applied to the output of the previous one.
 """
 
 from __future__ import annotations
@@ -80,7 +80,10 @@ class ByzantineQueen:
     late: deque[bytes] = field(default_factory=lambda: deque(maxlen=_KEPT))  # messages that it delays
 
     def told(self, message: bytes, chance: Callable[[str], Rng]) -> Iterator[bytes]:
-        """Yield what one recipient gets instead of `message`. `chance` returns the random generator for a fault."""
+        """Apply the active faults to `message`, and yield the messages that one recipient actually receives.
+
+        `chance` returns the random generator for a fault.
+        """
         said = [message]
         for lie, rate in self.lies.items():
             said = [word for one in said for word in self._altered(lie, rate, one, chance(lie))]
@@ -154,7 +157,7 @@ def opposite(body: BallotBody) -> BallotBody:
 
 
 def heavy(body: BallotBody) -> BallotBody:
-    """Return the ballot with a false weight that exceeds all others."""
+    """Return the ballot with a forged weight that is larger than any real voter's."""
     return replace(body, weight=BOAST)
 
 
@@ -201,7 +204,7 @@ def _block_at(liar: ByzantineQueen, height: int | None = None) -> tuple[bytes, b
 
 
 def _false_lock(liar: ByzantineQueen, kind: MessageType, message: bytes, rng: Rng) -> Iterator[bytes]:
-    """Claim a lock on a block that nobody prepared, with an unrelated certificate or with none."""
+    """Claim to have prepared a block that nobody prepared, with an unrelated certificate or no certificate."""
     change, header = _open_change(message)
     block, certificate = _block_at(liar) or (None, None)
     digest = sha256(header.committed_hash) if block is None or rng.random() < 0.5 else block_hash(block)
@@ -211,7 +214,7 @@ def _false_lock(liar: ByzantineQueen, kind: MessageType, message: bytes, rng: Rn
 
 
 def _denied_lock(liar: ByzantineQueen, kind: MessageType, message: bytes, rng: Rng) -> Iterator[bytes]:
-    """Claim to hold no lock."""
+    """Send a VIEW_CHANGE that falsely claims to have no prepared block."""
     yield liar.change(_without_lock(_open_change(message)[1]), None, None)
 
 
@@ -297,7 +300,7 @@ def _accuses(liar: ByzantineQueen, kind: MessageType, message: bytes, rng: Rng) 
 
 
 def _long_chain(liar: ByzantineQueen, kind: MessageType, message: bytes, rng: Rng) -> Iterator[bytes]:
-    """Claim a longer chain than the node has, by a few blocks or by a huge number."""
+    """Overstate the height of the node's chain, by a few blocks or by a huge number."""
     said = cbor.decode_as(unpack_message(message)[1], _SHOWS[kind])
     yield _packed(kind, replace(said, height=said.height + rng.choice((1, _FAR, 1 << 40))))
 
@@ -310,7 +313,7 @@ def _long_log(liar: ByzantineQueen, kind: MessageType, message: bytes, rng: Rng)
 
 
 def _large_blocks(liar: ByzantineQueen, kind: MessageType, message: bytes, rng: Rng) -> Iterator[bytes]:
-    """Propose a block with as many proposals as allowed, each as large as allowed."""
+    """Propose a block with the maximum number of proposals, each of the maximum size."""
     said = cbor.decode_as(unpack_message(message)[1], PrePrepare, _LIMIT)
     block = cbor.decode_as(said.block, Block, _LIMIT)
     details = {"allowed_types": [f"{number:02}" + "\U0001f41d" * 62 for number in range(64)]}

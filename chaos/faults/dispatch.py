@@ -1,7 +1,8 @@
 """Performs the actions of a scenario, and heals hosts for the liveness phase.
 
-`DEEDS` has one function per action. An action with a duration undoes itself at its end. An action that does not
-apply, such as starting a running host, does nothing, and the summary says why.
+`DEEDS` maps each action type to the function that performs it. An action with a duration is undone when the duration
+ends. An action that does not apply, such as starting a running host, has no effect, and the run's summary reports the
+reason.
 """
 
 from __future__ import annotations
@@ -81,7 +82,7 @@ def perform(world: World, action: AnyAction) -> None:
 
 
 def _aim(world: World, action: AnyAction, until: int) -> None:
-    """Perform an action as soon as its roles can be resolved to hosts, or give up at the time `until`."""
+    """Perform an action as soon as its roles, such as "leader", can be resolved to hosts. Give up at `until`."""
     try:
         aimed = aim(action, list(world.hosts), lambda role: leader(world) if role == LEADER else lender(world))
     except Vacant as vacant:
@@ -201,7 +202,7 @@ def _disk(world: World, action: Disk) -> None:
 
 
 def _end_disk_fault(world: World, host: Host, fault: DiskFault) -> None:
-    """End a disk fault, on whichever disk the host has now."""
+    """End a disk fault on the host's current disk, which a crash may have replaced since the fault began."""
     if fault is DiskFault.FULL:
         host.disk.capacity = None
     else:
@@ -225,7 +226,7 @@ def _clock(world: World, action: Clock) -> None:
 
 
 def _set_clock(world: World, host: Host, action: Clock) -> None:
-    """Correct the clock, unless a later action has changed it."""
+    """End a clock fault, unless a later action has changed the host's clock again."""
     if (host.clocks.wall_offset_ms, host.clocks.drift_ppm) == (action.skew_ms, action.drift_ppm):
         host.clocks.correct(world.now)
         if host.process is not None:

@@ -1,7 +1,8 @@
-"""Members that forge messages about tasks: as lender, as borrower, or as a member with no part in the task.
+"""Members that forge messages about tasks, posing as the lender or the borrower, or as an uninvolved member.
 
-A cheating member knows every recent task with its run and lease, because IDs are not secret. It has a task's permit
-only if the task was sent to it. Its node runs the real code, and the forged messages are sent in addition.
+A cheating member knows the IDs of every recent task, run and lease, because IDs are not secret. It has a task's
+permit only if it received that task. Its node runs the real code, and sends the forged messages in addition to the
+honest ones.
 """
 
 from __future__ import annotations
@@ -34,7 +35,7 @@ _EVERY_MS = 400
 
 
 class _Victim(NamedTuple):
-    """A run, its parties, and a third node chosen at random."""
+    """The run that a forged message targets: its borrower, its lender, and a third node chosen at random."""
 
     order: work.TaskOrder
     borrower: PeerId
@@ -80,7 +81,7 @@ def _stolen_effects(host: Host, victim: _Victim, rng: Rng) -> _Forged:
 
 
 def _foreign_leases(host: Host, victim: _Victim, rng: Rng) -> _Forged:
-    """Send messages to the lender as if the cheat held the lease."""
+    """Send messages to the lender as if the cheating host held the lease."""
     order = victim.order
     yield victim.lender, MessageType.EFFECT_ANSWER, work.EffectAnswer(order.run, ONCE, 1, granted=True)
     yield victim.lender, MessageType.TASK_CANCEL, work.TaskCancel(order.run)
@@ -90,7 +91,7 @@ def _foreign_leases(host: Host, victim: _Victim, rng: Rng) -> _Forged:
 
 
 def _false_moves(host: Host, victim: _Victim, rng: Rng) -> _Forged:
-    """Tell the borrower that its run has moved."""
+    """Falsely tell the borrower that its run has moved to another lender."""
     to = rng.choice([host.peer, victim.third])
     yield victim.borrower, MessageType.LEASE_STATE, work.LeaseState(victim.order.lease, alive=False, moved_to=to)
     yield victim.borrower, MessageType.TASK_MOVED, work.TaskMoved(victim.order.permit, 2, POOL.agents()[0])
@@ -119,7 +120,10 @@ def _false_checkpoints(host: Host, victim: _Victim, rng: Rng) -> _Forged:
 
 
 def _false_words(host: Host, victim: _Victim, rng: Rng) -> _Forged:
-    """Send forged steering and a plan approval to the run's lender, and to a third node that it may have moved to."""
+    """Send a forged steering message and plan approval to the run's lender.
+
+    The same messages go to a third node, in case the run has moved there.
+    """
     id_ = question_of(victim.order.run)
     remarks = work.Remark(rng.bytes(4).hex(), FORGED), work.Remark(id_, FORGED, reply=Reply(id_, (), FORGED, True))
     for lender in (victim.lender, victim.third):

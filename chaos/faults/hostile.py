@@ -1,6 +1,6 @@
-"""Performs the hostile actions: a copied home, selective silence, garbage, and Byzantine queens.
+"""Performs the hostile actions: copying a home, ignoring selected peers, sending garbage, and Byzantine voting.
 
-A host that does any of these is marked `byzantine` permanently, even after the action ends.
+A host that performs any of these actions stays marked as `byzantine`, even after the action ends.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""Performs the network actions: cuts, full queues, bad links, broken connections and new addresses.
+"""Performs the network actions: cuts, stalled links (clogs), degraded links, disconnects and address changes.
 
-Cuts and clogs on a link are counted, and each is lifted after its own duration. No new fault applies to a link that
-`restore` has healed.
+Cuts and clogs on a link are reference-counted, and each is lifted after its own duration. Once `restore` has healed a
+link, new faults no longer apply to it.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ def _clog(world: World, action: Clog) -> None:
 
 
 def _close(world: World, directions: Sequence[_Direction], what: Literal["cuts", "clogs"], for_ms: int) -> None:
-    """Add a cut or clog to each link for `for_ms`. A link opens again when its last cut and clog have ended."""
+    """Block each link with a cut or clog for `for_ms`. A link reopens once all its cuts and clogs have ended."""
     for _, _, link in directions:
         setattr(link, what, getattr(link, what) + 1)
 
@@ -75,7 +75,7 @@ def _link(world: World, action: Link) -> None:
 
 
 def _set(link: Conditions, to: Conditions) -> None:
-    """Copy the delay, bandwidth and error rates of `to` into `link`. Its cuts and clogs are unchanged."""
+    """Copy the delay, bandwidth and error rates from `to` to `link`, leaving the link's cuts and clogs unchanged."""
     link.delay, link.jitter, link.bytes_per_s = to.delay, to.jitter, to.bytes_per_s
     link.loss, link.corrupt, link.duplicate, link.reorder = to.loss, to.corrupt, to.duplicate, to.reorder
 
@@ -93,7 +93,10 @@ def _roam(world: World, action: Roam) -> None:
 
 
 def _breakable(world: World, sources: Sequence[str], targets: Sequence[str], both: bool) -> list[_Direction]:
-    """Return the links from the sources to the targets (and back, with `both`) that are not permanently healed."""
+    """Return the links from `sources` to `targets` that faults can still affect.
+
+    Permanently healed links are excluded. If `both` is set, the reverse links are included too.
+    """
     pairs = [
         (world.hosts[source], world.hosts[target])
         for source in sources

@@ -24,7 +24,7 @@ class Catch:
 
 
 def hunt(canary: Canary) -> Catch | None:
-    """Run seeds until a checker reports a violation. Return None if none does."""
+    """Run one seed after another until a checker detects the injected bug. Return None if no seed exposes it."""
     for seed in range(1, MOST_SEEDS + 1):
         scenario = canary.scenario(seed)
         if scenario is None:
@@ -38,7 +38,8 @@ def hunt(canary: Canary) -> Catch | None:
 def noticed(canary: Canary, scenario: Scenario) -> Violation | None:
     """Run `scenario` with the injected bug, and return the violation that a checker reports.
 
-    An unexpected exception does not count: the injected bug may no longer match the node's code.
+    An unexpected exception does not count as detection, because it may only mean that the injected bug no longer
+    matches the node's code.
     """
     violation = run(scenario, rules=canary.rules).violation
     return violation if violation is not None and violation.checker in _WITNESSES else None

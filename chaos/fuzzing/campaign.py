@@ -1,11 +1,11 @@
-"""Fuzzing: runs the scenarios of many seeds in parallel processes, until one breaks an invariant.
+"""Fuzzing: runs the scenarios of many seeds in parallel processes, until one violates an invariant.
 
     for verdict in campaign(Plan(swarms=7), range(1, 501), jobs=2):
         ...
 
-Seeds start in order. After the first violation no new seed starts, but running seeds finish. So the lowest failing
-seed is always reported. Each worker is a fresh interpreter with its own hash seed, and still produces the same
-digest.
+Seeds start in order. After the first violation no new seed starts, but running seeds finish, so the lowest failing
+seed is always reported. Each worker is a fresh interpreter with its own `PYTHONHASHSEED`, which does not affect the
+trace digests.
 """
 
 from __future__ import annotations
@@ -98,7 +98,7 @@ def _in_parallel(plan: Plan, seeds: Iterator[int], jobs: int, enough: Callable[[
 
 
 def _init_worker() -> None:
-    """Make a worker end silently on Ctrl-C, which the parent process reports, and when the parent is killed."""
+    """Make a worker exit when the parent process is killed, and exit silently on Ctrl-C."""
     signal.signal(signal.SIGINT, signal.SIG_DFL)
     threading.Thread(target=_end_with_parent, daemon=True).start()
 

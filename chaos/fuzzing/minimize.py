@@ -1,12 +1,12 @@
-"""Shrinks a failing scenario to a minimal one that breaks the same invariant.
+"""Shrinks a failing scenario to a minimal one that violates the same invariant.
 
 `ddmin` is delta debugging (Zeller and Hildebrandt, "Simplifying and Isolating Failure-Inducing Input", 2002) over the
 list of actions. Its result is 1-minimal: removing any one action removes the failure. The search then removes swarms,
-hosts from the groups of an action, and time, and repeats until nothing shrinks. Two failures count as the same if the
-same checker reports them.
+removes hosts from actions, and shortens the run, and repeats until nothing shrinks. Two failures count as the same if
+the same checker reports them.
 
-The seed draws the healed core from the hosts that are not hostile, so the core depends on the actions. The search
-therefore first writes the failing run's core into the scenario.
+The hosts to heal (the core) are chosen at random from the hosts that are not hostile, so removing an action could
+change them. The search therefore begins by pinning the failing run's core in the scenario.
 """
 
 from __future__ import annotations
@@ -48,9 +48,10 @@ def ddmin(items: Sequence[T], fails: Callable[[Sequence[T]], bool]) -> list[T]:
 
 @dataclass(slots=True)
 class Minimizer:
-    """Searches for a minimal scenario. `best` is the smallest so far that fails as `scenario` does.
+    """Searches for a minimal failing scenario.
 
-    `told` is called after each run of a candidate. `best` is valid at any time.
+    `best` is the smallest scenario found so far that fails in the same way as `scenario`, and can be read at any
+    time. `told` is called after each candidate has been run.
     """
 
     scenario: Scenario
@@ -108,13 +109,13 @@ class Minimizer:
         ddmin(self.best.actions, lambda actions: self._breaks(actions=tuple(actions)))
 
     def _fewer_swarms(self) -> None:
-        """Try to remove each swarm, the last first. Later swarms are renumbered."""
+        """Try removing each swarm, starting with the last. The swarms after a removed one are renumbered."""
         for number in range(self.best.swarms, 0, -1):
             if self.best.swarms > 1:
                 self._breaks(**without(self.best, number))
 
     def _fewer_hosts(self) -> None:
-        """Try to remove hosts from the groups that actions refer to."""
+        """Try removing hosts from each action's host lists, such as `sources` and `targets`."""
         for place in range(len(self.best.actions)):
             for group in GROUPS:
                 for host in getattr(self.best.actions[place], group, ()):
@@ -131,7 +132,9 @@ class Minimizer:
             self._breaks(closed=tuple(one for one in self.best.closed if one != host))
 
     def _sooner(self) -> None:
-        """Try to start with the first action, and to end the faults after the last action or the violation."""
+        """Try shortening the run by removing idle time before the first action, and after the last action or
+        violation.
+        """
         first = min((action.at_ms for action in self.best.actions), default=0)
         for lead in (lead for lead in LEADS_MS if lead < first):
             moved = tuple(replace(action, at_ms=action.at_ms - first + lead) for action in self.best.actions)
@@ -149,7 +152,10 @@ def _checker(violation: Violation | None) -> str:
 
 
 def without(scenario: Scenario, number: int) -> dict[str, object]:
-    """Return the changes that remove swarm `number` and renumber the rest. A core without a majority is redrawn."""
+    """Return the scenario changes that remove swarm `number` and renumber the remaining swarms.
+
+    If the remaining core is no longer a majority, it is unset so that the seed chooses a new one.
+    """
     gone = {f"s{number}{what}" for what in ("", "'", *SPARES)}  # the swarm, its twin and its backups
 
     def renamed(host: str) -> str:

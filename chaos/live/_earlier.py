@@ -1,4 +1,4 @@
-"""The legacy API for scripting a live run, reached through `zenmesh._renamed`. zenmesh itself uses scenarios."""
+"""The legacy API for scripting a live run, which `zenmesh._renamed` exposes for backward compatibility."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from chaos.scenarios.summary import Summary
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Story:
-    """A named run as a function of a cluster."""
+    """A named live run, scripted as a function that acts on a cluster."""
 
     swarms: int
     least: int = MIN_SWARMS

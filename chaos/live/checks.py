@@ -1,6 +1,7 @@
 """The invariants of a live run, as pure functions of the evidence.
 
-A check yields each violation as a swarm ("" for all) and a sentence. To add a check, add a row to `CHECKS`.
+A check yields a (swarm, message) pair for each violation. The swarm is "" if the violation concerns the whole
+federation. To add a check, add an entry to `CHECKS`.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ class Write:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Task:
-    """An accepted task, as it was last seen. `number` is the expected answer."""
+    """An accepted task and its last observed state. `number` is the expected result."""
 
     swarm: str
     number: int
@@ -55,7 +56,7 @@ class Broken:
 
 @dataclass(slots=True, kw_only=True)
 class Evidence:
-    """Everything observed in a run. `read` has the final values, by reader, key and owner."""
+    """Everything observed in a live run. `read` contains the final memory values, by reader, key and owner."""
 
     swarms: Sequence[str]
     sightings: list[Sighting] = field(default_factory=list)  # in order of time
@@ -86,12 +87,12 @@ def caught(status: Status) -> set[str]:
 
 
 def told(evidence: Evidence) -> Iterator[Finding]:
-    """Check that no wait of the run timed out."""
+    """Check that the run never timed out while waiting for a condition."""
     yield from evidence.stuck
 
 
 def alive(evidence: Evidence) -> Iterator[Finding]:
-    """Check that no node exits by itself, and that all honest nodes answer at the end."""
+    """Check that no node exited unexpectedly, and that all honest nodes respond at the end."""
     yield from evidence.ended
     yield from ((swarm, "is not responding") for swarm in evidence.honest if swarm not in evidence.final)
 
@@ -137,7 +138,10 @@ def worked(evidence: Evidence) -> Iterator[Finding]:
 
 
 def finished(evidence: Evidence) -> Iterator[Finding]:
-    """Check that each of the scenario's own tasks is done. If it has a check command, that evaluates failed tasks."""
+    """Check that each of the scenario's user-defined tasks completed.
+
+    If the scenario has a check command, failed tasks are allowed too, because the command evaluates them.
+    """
     allowed = ("DONE",) if evidence.verdict is None else ("DONE", "FAILED")
     if wrong := [task for task in evidence.own_tasks if task["state"] not in allowed]:
         task = wrong[0]
@@ -146,7 +150,7 @@ def finished(evidence: Evidence) -> Iterator[Finding]:
 
 
 def approved(evidence: Evidence) -> Iterator[Finding]:
-    """Check that the scenario's own command accepts the results."""
+    """Check that the scenario's check command accepted the results."""
     yield from evidence.verdict or ()
 
 
@@ -192,14 +196,14 @@ def unblamed(evidence: Evidence) -> Iterator[Finding]:
 
 
 def exposed(evidence: Evidence) -> Iterator[Finding]:
-    """Check that every honest node that answers has penalized each Byzantine swarm."""
+    """Check that every responsive honest node has penalized each Byzantine swarm."""
     for swarm in evidence.honest:
         unknown = set(evidence.hostile) - caught(evidence.final[swarm]) if swarm in evidence.final else ()
         yield from ((swarm, f"never detected that {liar} is Byzantine") for liar in sorted(unknown))
 
 
 def lean(evidence: Evidence) -> Iterator[Finding]:
-    """Check that every honest node uses less memory than `MAX_RSS`, unless it runs user-defined tasks."""
+    """Check that every honest node uses less memory than `MAX_RSS`. Skipped if the run has user-defined tasks."""
     for swarm in () if evidence.own_tasks else evidence.honest:
         most = max((seen.status["rss_bytes"] for seen in evidence.sightings if seen.swarm == swarm), default=0)
         if most >= MAX_RSS:

@@ -1,7 +1,7 @@
 """Controls the swarms, writers and network of a live run, and collects the evidence.
 
-A player calls its steps, such as `form`, `end`, `set_links` and `agree`. A step that times out raises `Stuck`. That
-ends the run, but the checks still run.
+A `Player` drives the cluster through methods such as `form`, `end`, `set_links` and `agree`. A method that times out
+raises `Stuck`, which ends the run. The checks are still evaluated in that case.
 """
 
 from __future__ import annotations
@@ -66,10 +66,11 @@ class LiveCluster:
         name: str = "chaos",
         observed: bool = True,
     ) -> None:
-        """Start the federation `name`, and wait until all swarms agree and vote, and their agents are ready.
+        """Start the federation `name`, and wait until all swarms are converged voters whose agents are ready.
 
-        Existing homes are reused. Each swarm lends `agents` built-in agents, unless its `settings`, the fields of its
-        config.toml, name pools. An `observed` run writes traces, and has a shared directory for its check.
+        Existing homes are reused. `settings` contains the config.toml fields of each swarm. A swarm lends `agents`
+        built-in agents, unless its settings define other pools. If `observed` is true, the nodes write traces, and a
+        shared directory is created for the scenario's check command.
         """
         self.say(f"setting up {len(self.swarms)} swarms on {self._network.name}")
         if observed:
@@ -137,7 +138,7 @@ class LiveCluster:
     # faults
 
     def start(self, swarm: Swarm) -> None:
-        """Start a node again, with the state on its disk."""
+        """Restart a stopped node from the state on its disk."""
         self.say(f"{swarm.name} restarts", started=(swarm.name,))
         swarm.start()
 
@@ -160,12 +161,12 @@ class LiveCluster:
         swarm.send(signal.SIGCONT)
 
     def set_links(self, links: Mapping[tuple[str, str], LinkConditions]) -> None:
-        """Set the conditions from each source to each target. All other links become clear."""
+        """Set the conditions of these (source, target) links, and remove the faults from all other links."""
         number = self.evidence.swarms.index
         self._network.set_links({(number(one), number(other)): way for (one, other), way in links.items()})
 
     def heal(self) -> None:
-        """Make all links clear."""
+        """Remove the faults from all links."""
         self.say("all links are repaired", healed=True)
         self._network.heal()
 
@@ -180,7 +181,10 @@ class LiveCluster:
             self.say(f"skipped on {self._network.name}: {text}")
 
     def find_neighbours(self, lans: Sequence[Sequence[int]]) -> None:
-        """Wait until mDNS on each LAN shows exactly that LAN's swarms. A swarm of another LAN is an error."""
+        """Wait until mDNS on each LAN finds exactly that LAN's swarms.
+
+        Raises Stuck if it finds one from another LAN.
+        """
         for number, lan in enumerate(lans, 1):
             names = {self.swarms[member].name for member in lan}
             self.say(f"LAN {number}: {' '.join(sorted(names))}")
@@ -236,7 +240,7 @@ class LiveCluster:
     # observing
 
     def say(self, text: str, **deed: Any) -> None:
-        """Record and print one step. `deed` holds fields of `StoryStep`."""
+        """Record and print one step of the run. `deed` contains additional `StoryStep` fields."""
         self._did(text, **deed)
         self._tell(text)
 
@@ -264,7 +268,10 @@ class LiveCluster:
         *,
         poll_s: float = POLL_S,
     ) -> None:
-        """Wait until all `swarms` answer and `holds` is true of their statuses. Raises Stuck."""
+        """Wait until all `swarms` respond and the predicate `holds` accepts their statuses.
+
+        Raises Stuck on timeout.
+        """
         asked = swarms or self.swarms
         end = time.monotonic() + PATIENCE_S
         while len(looks := self.look(asked)) < len(asked) or not holds(looks):
@@ -333,7 +340,7 @@ def _operational(look: Status) -> bool:
 def _has_learner(look: Status) -> bool:
     """Return True while a new member is waiting to become a voter.
 
-    The block that promotes it can change the leader.
+    The leader is not stable yet in that state, because the block that promotes the member can change it.
     """
     return any(row["state"] == "LEARNER" for row in look["members"])
 

@@ -1,18 +1,18 @@
-"""Link conditions, and the time at which a relay delivers data under them. This module is pure.
+"""Link conditions, and the time at which a relay delivers data under those conditions. This module is pure.
 
-A TCP relay cannot drop data, because it has already acknowledged it. So it imitates what the ends see on a lossy
-link. A lost segment arrives one retransmission timeout later, the timeout doubles with each further loss, and later
-data waits behind it. After too many losses the connection is reset.
+A TCP relay cannot drop data, because it has already acknowledged it. The relay therefore imitates what the endpoints
+would see on a lossy link. A lost segment arrives one retransmission timeout later, the timeout doubles with each
+further loss, and later data waits behind the lost segment. After too many losses the connection is reset.
 
     line = Line(random)
     due = line.due(len(segment), arrived, LinkConditions(delay_ms=300, loss=0.1))  # None: a reset
 
 | condition | on a relay | on namespaces |
 |---|---|---|
-| `is_open` = False | bytes wait | nft drops |
-| `delay_ms`, `jitter_ms` | bytes come later | not supported: many kernels lack netem |
+| `is_open` = False | bytes are held back | nft drops all frames |
+| `delay_ms`, `jitter_ms` | bytes are delayed | not supported: many kernels lack netem |
 | `bytes_per_s` | bytes are paced, per connection | nft drops the excess, per link |
-| `loss` | segments come a retransmission later, or the connection is reset | nft drops, at random |
+| `loss` | segments are delayed by a retransmission, or the connection is reset | nft drops frames at random |
 """
 
 from __future__ import annotations
@@ -75,7 +75,7 @@ class Line:
 
 
 def segments(data: bytes, way: LinkConditions) -> list[bytes]:
-    """Split data into segments. On a clear link it stays in one piece."""
+    """Split data into TCP-sized segments. On a link without faults, the data is not split."""
     if way == CLEAR:
         return [data]
     return [data[start : start + SEGMENT] for start in range(0, len(data), SEGMENT)] or [data]
@@ -85,9 +85,9 @@ def segments(data: bytes, way: LinkConditions) -> list[bytes]:
 class Network:
     """The conditions of all links.
 
-    Links between different `sides` are cut. Links of the nodes in `worse` have the conditions `way`.
-
-    A node that is in none of the `sides` reaches all nodes. `links` overrides this for single directions.
+    Links between nodes in different `sides` are cut. A node that is not in any of the `sides` can reach all nodes.
+    Links to and from the nodes in `worse` have the conditions `way`. An entry in `links` overrides these rules for
+    one direction of one link.
     """
 
     sides: tuple[frozenset[int], ...] = ()

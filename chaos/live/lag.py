@@ -1,9 +1,11 @@
 """Computes the replication lag of writes from the nodes' traces.
 
-A batch's lag is the time from its write until the last other node has applied it. A batch that arrives in a snapshot
-counts as applied with the snapshot. All nodes share one machine's wall clock. A batch that some node never got has no
-lag; the `durability` check reports it. Nodes also write by themselves, even before the others exist, so `only`
-names the batches of the run's own writes.
+A batch's lag is the time from its write until the last of the other nodes has applied it. A batch that arrives in a
+snapshot counts as applied when the snapshot is installed. All nodes share one machine's wall clock. A batch that
+never reached some node has no lag value, and is reported by the `durability` check.
+
+Nodes also write batches of their own, even before the other nodes exist. The `only` argument restricts the result to
+the batches that the run's workload wrote.
 """
 
 from __future__ import annotations
@@ -26,7 +28,7 @@ class Lag:
 
 
 def lags(traced: Mapping[str, Sequence[Line]], swarms: Sequence[str], only: Batches | None = None) -> dict[str, Lag]:
-    """Return the median and longest lag by writer. Omit writers of which no batch reached all other swarms."""
+    """Return each writer's median and longest lag. A writer is omitted if none of its batches fully replicated."""
     found = waits(traced, swarms, only)
     return {writer: Lag(median=round(median(took)), longest=max(took)) for writer, took in found.items() if took}
 
@@ -53,7 +55,7 @@ def waits(
 
 
 def _first_had(lines: Iterable[Line]) -> dict[str, dict[tuple[int, int], int]]:
-    """Return the time at which a node first had each batch, by owner and then by (term, seq)."""
+    """Return the time at which a node first stored each batch, keyed by the log's owner and then by (term, seq)."""
     had: dict[str, dict[tuple[int, int], int]] = {}
     for line in lines:
         if line["kind"] in ("batch_applied", "snapshot_installed"):

@@ -79,7 +79,10 @@ class Lans:
         return self._lans[site].exec(index, argv, **options)
 
     def partition(self, *groups: Sequence[int]) -> None:
-        """Cut the nodes into groups, replacing any earlier partition. A node in no group still reaches all."""
+        """Partition the nodes into groups, replacing any earlier partition.
+
+        A node in no group can reach all nodes.
+        """
         for site, lan in enumerate(self._lans):
             lan.partition(*([self._places[node][1] for node in group if self._at(node, site)] for group in groups))
         self._route(rules.table("inet", "cut", rules.cut(groups, self._hops)))
@@ -96,7 +99,7 @@ class Lans:
         self._route(rules.table("inet", "worse", rules.links(links, self._hops)))
 
     def heal(self) -> None:
-        """End the partition and all degradation."""
+        """Remove the partition and all other link faults."""
         for lan in self._lans:
             lan.heal()
         self._route(rules.no_table("inet", "cut") + rules.no_table("inet", "worse"))
@@ -105,7 +108,7 @@ class Lans:
         return self._places[node][0] == site
 
     def _hops(self, one: int, other: int) -> list[str]:
-        """Return the router's nftables matches for packets from one node to another, or [] within one LAN."""
+        """Return the router's nftables matches for packets from one node to another, or [] if they share a LAN."""
         if self._places[one][0] == self._places[other][0]:
             return []
         ends = zip(_FAMILIES, self.addresses(one), self.addresses(other), strict=True)

@@ -2,9 +2,9 @@
 
     python -m chaos.live.liar --home HOME [--listen ADDRESS] [--trace FILE] [--mdns | --no-mdns]
 
-It has a member's keys, so its connections and signatures are valid. A share of its messages is altered, truncated,
-replayed or replaced by garbage, on links and in gossip, as in the simulator. Only `zenmesh chaos live byzantine`
-starts it.
+The process has a member's keys, so its connections and signatures are valid. As in the simulator, a fraction of its
+direct and gossip messages is altered, truncated, replayed or replaced by garbage. Only `zenmesh chaos live byzantine`
+starts this module.
 """
 
 from __future__ import annotations

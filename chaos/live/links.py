@@ -47,7 +47,7 @@ class Board:
         return self._network
 
     def close(self) -> None:
-        """End all current and future waits."""
+        """Release all waiting threads, and make future waits return immediately."""
         with self._changed:
             self._is_closed = True
             self._changed.notify_all()
@@ -67,7 +67,7 @@ class Board:
 
 
 class Link:
-    """Joins a dialer's connection to a connection to its target."""
+    """Forwards data between an incoming connection and the connection to its target node."""
 
     def __init__(self, board: Board, dialer: tuple[int, socket.socket], target: tuple[int, socket.socket]) -> None:
         self._board = board
@@ -76,7 +76,7 @@ class Link:
         self._directions = ((dialer, target), (target, dialer))
 
     def carry(self) -> None:
-        """Forward bytes both ways until an end closes or the link resets. Both ends are then shut down."""
+        """Forward bytes in both directions until either socket closes or the link resets, then shut down both."""
         threads = []
         for (one, source), (other, sink) in self._directions:
             under_way: Queue = queue.Queue(MOST_CHUNKS)
@@ -134,7 +134,7 @@ class Link:
             self._shut(socket.SHUT_RDWR)
 
     def _reset(self) -> None:
-        """Break the connection. The threads read EOF and end, and closing the sockets then sends a reset."""
+        """Reset the connection. The forwarding threads read EOF and exit, and closing the sockets sends a TCP RST."""
         self._was_reset = True
         for end in self._ends:
             with contextlib.suppress(OSError):

@@ -28,9 +28,9 @@ OFFER_S = 5.0  # how long `lend` waits for the other nodes to learn of a pool
 def local_cluster(
     names: Sequence[str], directory: Path | None, config: Mapping[str, Any], launch: Launch
 ) -> Iterator[LiveCluster]:
-    """Start a federation in `directory`, or resume the one that is there, and stop it afterwards.
+    """Start a federation in `directory`, or resume an existing one, and stop it when the block exits.
 
-    Without a `directory`, a temporary one is used. Raises UsageError, Busy and Stuck.
+    If `directory` is None, a temporary directory is used. Raises UsageError, Busy or Stuck.
     """
     if not 1 <= len(names) <= MAX_SWARMS:
         raise UsageError(f'specify 1 to {MAX_SWARMS} swarm names, for example LocalFederation("search", "shop")')
@@ -69,7 +69,10 @@ def wait_for_pool(cluster: LiveCluster, lender: str, pool: Pool) -> None:
 
 @contextmanager
 def _claimed(directory: Path, names: Sequence[str]) -> Iterator[None]:
-    """Lock a directory that is empty or was created for these swarms. Other homes must never be reconfigured."""
+    """Lock `directory`, which must be empty or have been created for the same swarms.
+
+    This prevents a local federation from reconfiguring unrelated homes.
+    """
     directory.mkdir(mode=0o700, parents=True, exist_ok=True)
     if (found := os.listdir(directory)) and MARKER not in found:
         raise UsageError(f"{directory} is not empty and does not contain a local federation: use a new directory")

@@ -1,6 +1,7 @@
-"""The named scenarios of live runs. Each is an ordinary scenario, which the simulator can run too.
+"""The named scenarios for live runs. Each is an ordinary scenario, which the simulator can also run.
 
-The seed chooses which swarms are cut off or Byzantine (`plans`). It does not determine the timing of real processes.
+The seed chooses which swarms are partitioned or Byzantine (see `plans`). It does not determine the timing of real
+processes.
 """
 
 from __future__ import annotations
@@ -80,7 +81,7 @@ def _recovery(plan: Plan, length: int) -> list[AnyAction]:
 
 
 def _leader(plan: Plan, length: int) -> list[AnyAction]:
-    """Isolate the leader, and submit proposals at two swarms, so that at least one is in the majority."""
+    """Isolate the leader, and submit proposals on two swarms, so that at least one of them is in the majority."""
     cut = Cut(at_ms=0, sources=(LEADER,), targets=(OTHERS,), for_ms=length)
     return [cut, *(Decide(at_ms=length // 4, host=host, for_ms=length + 60_000) for host in plan.names[:2])]
 
@@ -215,6 +216,6 @@ def make_plan(name: str, *, seed: int, swarms: int | None, seconds: float) -> Pl
 
 
 def _uplink(lans: tuple[tuple[int, ...], ...]) -> tuple[tuple[int, ...], tuple[int, ...]]:
-    """Return the sides of the partition when the last LAN loses its uplink. Its swarms were drawn at random."""
+    """Return the two sides of the partition that results when the last LAN loses its uplink."""
     *others, lost = lans
     return tuple(sorted(number for lan in others for number in lan)), lost

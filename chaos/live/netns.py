@@ -1,15 +1,15 @@
-"""A LAN of network namespaces on one machine: real kernel networking, real partitions, no traffic on the host.
+"""A LAN of network namespaces on one machine, with real kernel networking and real partitions.
 
-Each node is a namespace whose `eth0` is one end of a veth pair. The other ends are ports of a bridge in its own
-namespace, so the host's network is untouched and many LANs can run at once. The bridge floods multicast like a plain
-switch. Partitions and loss are nftables rules on the bridge. They drop frames silently while links stay up, as with a
-failed switch.
+Each node is a namespace whose `eth0` is one end of a veth pair. The other ends are ports of a bridge in a separate
+namespace, so the host's network is untouched and many LANs can run concurrently. The bridge floods multicast like a
+plain switch. Partitions and loss are nftables rules on the bridge. These rules drop frames silently while the
+interfaces stay up, as a failed switch would.
 
     with Lan(3) as lan:
         process = lan.exec(0, ["python3", "-m", "http.server"])
         lan.partition([0], [1, 2]); lan.heal(); lan.readdress(1)
 
-This needs root and the `ip` and `nft` tools. `missing()` reports what is lacking.
+This requires root and the `ip` and `nft` tools. `missing()` reports any requirement that is not met.
 """
 
 from __future__ import annotations
@@ -66,7 +66,9 @@ def missing() -> str | None:
 
 
 def sweep(run: int | None = None) -> None:
-    """Remove the namespaces that dead processes or the process `run` created, and kill every process in them."""
+    """Remove the namespaces left by dead processes or by the process with PID `run`, and kill all processes in
+    them.
+    """
     for file in _NAMESPACES.glob("zm*"):
         maker = re.fullmatch(_NAME, file.name)
         if maker is None or (int(maker[1]) != run and Path("/proc", maker[1]).exists()):
@@ -147,7 +149,10 @@ class Lan:
         return f"fd{self._subnet}::{self._generation[index]:x}:{index + 1:x}"
 
     def argv(self, index: int, argv: Sequence[str]) -> list[str]:
-        """Wrap `argv` so that it runs in the namespace of node `index`. The pid stays the same: `ip` execs it."""
+        """Wrap `argv` so that it runs in the namespace of node `index`.
+
+        `ip` execs the command, so the PID is the same.
+        """
         return ["ip", "netns", "exec", self.names[index], *argv]
 
     def exec(self, index: int, argv: Sequence[str], **options: Any) -> subprocess.Popen[Any]:
@@ -161,7 +166,10 @@ class Lan:
         return subprocess.run(self.argv(index, argv), capture_output=True, text=True, timeout=timeout_s)
 
     def partition(self, *groups: Sequence[int]) -> None:
-        """Cut the LAN into `groups`, replacing any earlier partition. A node in no group still reaches all."""
+        """Partition the LAN into `groups`, replacing any earlier partition.
+
+        A node in no group can reach all nodes.
+        """
         self._nft(rules.table("bridge", "cut", rules.cut(groups, rules.ports)))
 
     def worsen(self, pairs: Iterable[tuple[int, int]], way: LinkConditions) -> None:
@@ -173,11 +181,11 @@ class Lan:
         self._nft(rules.table("bridge", "worse", rules.links(links, rules.ports)))
 
     def isolate(self, index: int) -> None:
-        """Cut node `index` off from all others."""
+        """Disconnect node `index` from all other nodes."""
         self.partition([index], [other for other in range(self.count) if other != index])
 
     def heal(self) -> None:
-        """End the partition and all degradation."""
+        """Remove the partition and all other link faults."""
         self._nft(rules.no_table("bridge", "cut") + rules.no_table("bridge", "worse"))
 
     def readdress(self, index: int) -> None:

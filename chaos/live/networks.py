@@ -50,7 +50,7 @@ class FaultyNetwork(Protocol):
         """Set the conditions of these links, replacing any earlier degradation."""
 
     def heal(self) -> None:
-        """End the partition and all degradation."""
+        """Remove the partition and all other link faults."""
 
     def close(self) -> None:
         """Release all resources."""
@@ -93,7 +93,7 @@ class LanNetwork:
         return "delay and jitter are not supported (use --no-root)" if way.delay_ms or way.jitter_ms else ""
 
     def settle(self, number: int, swarm: Swarm) -> None:
-        """Enable mDNS. Each namespace has its own default port."""
+        """Enable mDNS. No port is configured, because each node can use the default port in its own namespace."""
         swarm.arguments += ("--mdns",)
 
     def launch(self, number: int) -> Launch:
@@ -113,7 +113,10 @@ class DirectNetwork:
         return "direct connections cannot be degraded"
 
     def settle(self, number: int, swarm: Swarm) -> None:
-        """Make the node listen on a free port and dial the earlier nodes, whose ports change with each run."""
+        """Configure the node to listen on a free port and to connect to the nodes that were configured before it.
+
+        This is repeated for every run, because the ports change.
+        """
         listen = f"/ip4/127.0.0.1/tcp/{free_port()}"
         swarm.configure({"listen": [listen], "mdns": False, "bootstrap": list(self._addresses)})
         self._addresses.append(f"{listen}/p2p/{peer_id_of(read_key(Home(swarm.path).keys, NODE).public)}")
@@ -127,7 +130,7 @@ class DirectNetwork:
     partition = worsen = set_links = _refuse
 
     def heal(self) -> None:
-        """Do nothing, since all links are clear."""
+        """Do nothing, since this network never has faults."""
 
     def close(self) -> None:
         """Do nothing, since this network owns no resources."""

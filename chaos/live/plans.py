@@ -43,9 +43,10 @@ class Fault:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Plan:
-    """The plan of a run. `sides` are the two groups of a partition, and `liar` is the Byzantine swarm, all by number.
+    """The plan of a live run. Swarms are identified by number.
 
-    `faults` come one after another; `lans` are the LANs, where there are several.
+    `sides` are the two groups of a partition, and `liar` is the Byzantine swarm. `faults` are applied sequentially.
+    `lans` lists the swarms on each LAN, if there is more than one LAN.
     """
 
     name: str
@@ -65,7 +66,7 @@ class Plan:
 
 
 def one_after_another(random: Random, count: int, seconds: float) -> tuple[Fault, ...]:
-    """Draw faults of one swarm at a time, for about `seconds`."""
+    """Generate random sequential faults, each affecting one swarm, that last about `seconds` in total."""
     faults: list[Fault] = []
     while sum(fault.quiet_s + fault.for_s for fault in faults) < seconds:
         trouble = random.choice(list(FaultKind))
@@ -75,7 +76,10 @@ def one_after_another(random: Random, count: int, seconds: float) -> tuple[Fault
 
 
 def all_ways_worse(random: Random, count: int, seconds: float) -> tuple[Fault, ...]:
-    """Return one fault each of delay, loss and low bandwidth on all links, in random order and of equal length."""
+    """Return three faults that affect all links: delay, loss and low bandwidth. They run in random order.
+
+    Each lasts for a third of `seconds`.
+    """
     kinds = random.sample(list(WORSE), len(WORSE))
     for_s = round(seconds / len(kinds), 1)
     return tuple(Fault(trouble=kind, swarms=tuple(range(count)), quiet_s=0.0, for_s=for_s) for kind in kinds)

@@ -1,7 +1,8 @@
-"""Runs a scenario on real processes to its verdict, and leaves no process, namespace, relay or home behind.
+"""Runs a scenario on real processes, checks the result, and cleans up all processes, namespaces, relays and homes.
 
-Cleanup runs after the run's end, Ctrl-C, SIGTERM or an exception, and further signals are ignored meanwhile. After
-`kill -9` the watchdog cleans up. Homes, logs and traces are kept if a check failed or if the user asked for them.
+Cleanup runs when the run ends, and on Ctrl-C, SIGTERM or an exception. Further signals are ignored during cleanup.
+After `kill -9`, the watchdog process cleans up. Homes, logs and traces are kept if a check failed or if the user
+asked to keep them.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""Plays a scenario on a live cluster: its actions at their times, and then the liveness phase.
+"""Plays a scenario on a live cluster: first its scheduled actions, and then the liveness phase.
 
-One thread injects all faults, and asks the nodes for their status in between. A fault with a duration schedules its
-own end. At `faults_s` every fault ends, and all nodes must converge.
+One thread injects all faults, and polls the nodes' status between faults. A fault with a duration schedules its own
+end. After `faults_s` seconds, every fault ends and all nodes must converge.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ Pairs = list[tuple[str, str]]  # the source and the target of each link
 
 
 class Player:
-    """Plays one scenario on a federation that has formed."""
+    """Plays one scenario on a federation that is already running."""
 
     def __init__(self, cluster: LiveCluster, scenario: Scenario, summary: Summary) -> None:
         self._cluster = cluster
@@ -82,13 +82,13 @@ class Player:
         self._agenda.enterabs(self._scenario.faults_s, 2, lambda: None)
 
     def _later(self, seconds: float, step: Callable[..., None], *arguments: object) -> bool:
-        """Schedule a step, unless the faults end before it. Return True if it is scheduled."""
+        """Schedule a step, unless the fault phase ends before it is due. Return True if it was scheduled."""
         if in_time := self._now() + seconds < self._scenario.faults_s:
             self._agenda.enter(seconds, 0, step, arguments)
         return in_time
 
     def _lacks(self, action: AnyAction) -> str:
-        """Return why this run cannot perform an action, or ""."""
+        """Return the reason why this run cannot perform an action, or "" if it can."""
         if type(action) not in (*_FAULTS, *REQUESTS) or not {*hosts_of(action)} <= {*self._scenario.hosts, *ROLES}:
             return "only supported in simulated runs"
         if isinstance(action, Propose) and action.action in ("admit", "expel"):
@@ -150,10 +150,11 @@ class Player:
         return leader
 
     def _running(self) -> Iterator[tuple[tuple[bool, bool], int, str]]:
-        """Yield the rank, age and lender of each running task. The scenario's own tasks come first, then lent ones.
+        """Yield a sort key, the submission time and the lender of each running task.
 
-        A borrower does not immediately notice that a lender has died, so the lender must confirm that its agent is
-        working.
+        The key puts user-defined tasks first, and then tasks that run on another swarm. A task is only included if
+        its lender confirms that the agent is busy, because a borrower does not immediately notice that a lender has
+        died.
         """
         awake = {swarm.name: swarm for swarm in self._cluster.awake}
         agents = (row for swarm in awake.values() for row in swarm.ask("agents").get("agents", ()))
@@ -242,7 +243,10 @@ class Player:
 
 
 def _conditions(action: Link) -> LinkConditions:
-    """Return the conditions of an action. Real links take a millisecond anyway, which is the default."""
+    """Return the link conditions of an action.
+
+    The default delay of 1 ms is treated as no added delay, because real links already take about that long.
+    """
     delay_ms = action.delay_ms if action.delay_ms > 1 else 0
     return LinkConditions(
         delay_ms=delay_ms, jitter_ms=action.jitter_ms, bytes_per_s=action.bytes_per_s, loss=action.loss

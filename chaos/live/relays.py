@@ -3,9 +3,9 @@
     dialer ──► 127.0.0.1:relay of B ──► 127.0.0.2:B
 
 A node announces its relay's port instead of its own. The relay looks up the dialing process in the kernel's tables,
-so it knows both ends and can apply any partition. Across a partition, bytes, new connections and closes wait silently
-until it heals, as behind a dead switch. The relay also applies delay, loss and bandwidth limits (`conditions`). It
-needs no privileges, but needs Linux (`/proc`, all of 127.0.0.0/8).
+so it knows both endpoints and can apply any partition. During a partition, data, new connections and closes are
+silently held until the partition heals, as they would be behind a dead switch. The relay also applies delay, loss and
+bandwidth limits (`conditions`). It needs no privileges, but requires Linux (`/proc`, all of 127.0.0.0/8).
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ class Relays:
         return f"/ip4/{RELAY_HOST}/tcp/{self._listeners[number].getsockname()[1]}"
 
     def partition(self, *groups: Sequence[int]) -> None:
-        """Cut the nodes into `groups`, replacing any earlier partition. A node in no group still reaches all."""
+        """Partition the nodes into `groups`, replacing any earlier partition. Ungrouped nodes can reach all nodes."""
         self._board.show(replace(self._board.network, sides=tuple(map(frozenset, groups))))
 
     def worsen(self, nodes: Collection[int], way: LinkConditions) -> None:
@@ -54,11 +54,11 @@ class Relays:
         self._board.show(replace(self._board.network, worse=frozenset(nodes), way=way))
 
     def set_links(self, links: Links) -> None:
-        """Set the conditions of these links, and make all others clear."""
+        """Set the conditions of these links, and remove the faults from all other links."""
         self._board.show(Network(links=links))
 
     def heal(self) -> None:
-        """End the partition and all degradation."""
+        """Remove the partition and all other link faults."""
         self._board.show(Network())
 
     def close(self) -> None:
@@ -99,7 +99,7 @@ class Relays:
 
 
 def _inode_of(port: int, relay_port: int) -> str | None:
-    """Return the inode of the socket between two ports of the relays' host."""
+    """Return the inode of the TCP socket that connects `port` to `relay_port` on RELAY_HOST."""
     host = f"{int.from_bytes(socket.inet_aton(RELAY_HOST), 'little'):08X}"
     ends = [f"{host}:{port:04X}", f"{host}:{relay_port:04X}"]  # a local port alone may have several sockets
     rows = (line.split() for line in Path("/proc/net/tcp").read_text("ascii").splitlines())
@@ -119,8 +119,9 @@ def _open_files(pid: int) -> list[str]:
 def free_port(host: str = "127.0.0.1") -> int:
     """Return a free TCP port, for a server that sets SO_REUSEADDR.
 
-    It is below the ephemeral range, so that no outgoing connection takes it while a node restarts. It is left in
-    TIME_WAIT, so that no other call returns it while its server starts, in any process.
+    The port is below the ephemeral range, so that no outgoing connection takes it while a node restarts. It is left
+    in TIME_WAIT, so that no other call to this function, in any process, returns the same port before the server has
+    started.
     """
     while True:
         port = SystemRandom().randrange(10_000, 32_000)

@@ -86,7 +86,10 @@ def _fields(scenario: Scenario, host: str, folder: Path) -> dict[str, Any]:
 
 
 def _own_pool(pool: Mapping[str, Any], folder: Path) -> dict[str, Any]:
-    """Return the `[[agents]]` table of one of the scenario's pools. `check_config` reports a malformed field."""
+    """Return the `[[agents]]` table for one of the scenario's pools.
+
+    Malformed fields are passed through unchanged, so that `check_config` reports them.
+    """
     table = {"environment": [], "readable": [], **pool}
     table.pop("hosts", None)
     if isinstance(table.get("command"), list):

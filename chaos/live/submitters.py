@@ -45,7 +45,7 @@ class Submitter:
         self._enough.set()
 
     def finish(self, patience_s: float) -> None:
-        """Wait for the accepted tasks to end. A task that does not end in time is recorded as it was last seen."""
+        """Wait for the accepted tasks to finish. A task that times out is recorded with its last observed state."""
         for thread in self._threads:
             thread.join(patience_s)
         self._over.set()
@@ -74,7 +74,7 @@ class Submitter:
             self.tasks.append(Task(swarm=self.name, number=number, row=row))
 
     def _insist(self, operation: str, **fields: object) -> dict[str, Any]:
-        """Retry a call until the node answers. Return {} once `finish` has given up."""
+        """Retry a call until the node responds. Return {} if `finish` stops waiting first."""
         while not self._over.is_set():
             try:
                 return self._swarm.call(operation, **fields)

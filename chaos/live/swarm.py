@@ -1,4 +1,4 @@
-"""Controls one swarm as an operator does: its home, its commands, and its node's process.
+"""Controls one swarm as an operator would, through its home, CLI commands and node process.
 
 The node is observed only through its control socket. It runs in its own session, so Ctrl-C in the terminal reaches
 only the controlling process, which then stops the node cleanly.
@@ -119,11 +119,14 @@ class Swarm:
         return {}
 
     def worked(self) -> list[str]:
-        """Return a task's key for each time that one of this swarm's agents ran it."""
+        """Return the keys of the tasks that this swarm's agents ran. A task that ran twice is listed twice."""
         return [key for file in sorted(self.path.glob(f"agents/*/work/{DONE}")) for key in file.read_text().split()]
 
     def end(self, how: signal.Signals) -> None:
-        """Send the process the signal `how` and wait for it to exit. Kill it after `STOP_S`."""
+        """Send the signal `how` to the process and wait for it to exit.
+
+        Kill it if it is still running after `STOP_S`.
+        """
         if self.process is not None:
             self.process.send_signal(how)
             self.process.send_signal(signal.SIGCONT)  # or a paused process would not see SIGTERM

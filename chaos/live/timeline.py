@@ -17,9 +17,10 @@ from chaos.timeline.node_traces import MILLISECOND, Line
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StoryStep:
-    """One step that the story applied to the federation.
+    """One step that a live run applied to the federation.
 
-    `cut` has the sides of a partition, and `worse` the swarms whose links `way` degrades. Both last until `healed`.
+    `cut` lists the sides of a partition. `worse` lists the swarms whose links are degraded to the conditions `way`.
+    Both faults last until a later step has `healed` set.
     """
 
     wall_ms: int
@@ -48,9 +49,9 @@ def live_page(
     ground: str,
     began_ms: int = 0,
 ) -> str:
-    """Return the HTML page. `peers` maps peer IDs to swarms. A violation is (check, swarm, message).
+    """Return the HTML page. `peers` maps peer IDs to swarm names. Each violation is (check, swarm, message).
 
-    `began_ms` is the wall time of the scenario's time 0. The setup before it has negative times.
+    `began_ms` is the wall clock time at which the scenario began. Earlier setup steps are shown with negative times.
     """
     begin = min([deed.wall_ms for deed in deeds] + [line["wall_ms"] for lines in traced.values() for line in lines])
     trace = Trace(keep=True)

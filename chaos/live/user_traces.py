@@ -36,9 +36,9 @@ def lines_of(file: Path) -> Iterator[Line]:
 
 
 def read_traces(files: Sequence[Path], last_ms: int) -> tuple[Traces, dict[str, int]]:
-    """Return the last lines of each node on one clock, and how far each node's own clock is ahead of that.
+    """Return the last `last_ms` of each node's trace, shifted to a common clock, and each node's clock offset.
 
-    Several files of one node, as after a rotation, make one lane.
+    If one node has several files, for example after log rotation, they are merged into one timeline lane.
     """
     by_node: dict[tuple[str, str], list[Line]] = {}
     for file in dict.fromkeys(files):
@@ -79,7 +79,7 @@ def _last_lines(file: Path, last_ms: int) -> list[Line]:
 
 
 def own_page(traced: Traces) -> str:
-    """Return the HTML page."""
+    """Return the HTML timeline page for the given traces."""
     begin = min(lines[0]["wall_ms"] for lines in traced.values())
     records = [*node_traces.process_states(traced, begin), *node_traces.records(traced, begin, {})]
     return traces_page(sorted(records, key=lambda record: record.at), list(traced), begin)

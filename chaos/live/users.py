@@ -1,6 +1,7 @@
-"""Performs the users' actions of a scenario on real nodes, through their control sockets.
+"""Performs a scenario's user actions on real nodes, through their control sockets.
 
-Requests run in threads, so that a slow node delays no fault. The writes and tasks of one host keep their order.
+Requests run in threads, so that a slow node does not delay fault injection. The writes and tasks of each host are
+sent in order.
 """
 
 from __future__ import annotations
@@ -48,7 +49,7 @@ class _Submitted:
 
 
 class Users:
-    """The users of all swarms."""
+    """Sends the user requests of a scenario to all swarms, and collects the results."""
 
     def __init__(self, cluster: LiveCluster, scenario: Scenario, summary: Summary) -> None:
         self._cluster = cluster
@@ -68,7 +69,10 @@ class Users:
         self._requests.append(threads.submit(self._perform, action))
 
     def finish(self) -> None:
-        """Wait for all requests, and up to `settle_s` for their tasks. Add the writes and tasks to the evidence."""
+        """Wait for all requests to finish, and up to `settle_s` for the submitted tasks.
+
+        The writes and tasks are then added to the run's evidence.
+        """
         for request in self._requests:
             request.result()
         evidence, end = self._cluster.evidence, time.monotonic() + self._scenario.settle_s
@@ -146,7 +150,7 @@ class Users:
         ]
 
     def _outcome(self, task: _Submitted, end: float) -> dict[str, Any]:
-        """Return the row of a task once it has ended, or as it is at the time `end`."""
+        """Wait for a task to finish and return its status. At the deadline `end`, return its current status."""
         swarm, row = self._cluster.swarm(task.action.host), {"id": task.id}
         for _ in self._polls(end - time.monotonic()):
             row = swarm.ask("task/wait", task=task.id, wait_s=WAIT_S if time.monotonic() < end else 0) or row
@@ -190,7 +194,8 @@ class Users:
 def _input(action: Task, number: int) -> Any:
     """Return a task's input.
 
-    The built-in agent takes a few seconds for a single task, and no time for a batch task.
+    For the built-in agent, the input makes a single task sleep for a few seconds, and a batch task return
+    immediately.
     """
     if not action.type:
         return {"number": number, "nap_s": 0 if isinstance(action, Batch) else Random(number).uniform(*NAP_S)}
@@ -202,7 +207,7 @@ def _item(action: Task, given: Any) -> dict[str, Any]:
 
 
 def _result(task: _Submitted, row: dict[str, Any]) -> dict[str, Any]:
-    """Return the description of one of the scenario's own tasks, for the check command and the run's result."""
+    """Describe a user-defined task and its outcome, for the check command and the run's result."""
     asked = {"id": task.id, "host": task.action.host, "type": task.action.type, "input": task.input}
     outcome = {name: row.get(name) for name in ("state", "result", "error", "reason")}
     return {**asked, **outcome, "attempts": row.get("attempts", [])}

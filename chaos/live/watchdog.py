@@ -1,8 +1,9 @@
 """A watchdog process that cleans up after a live run is killed.
 
-A run cleans up after SIGINT and SIGTERM, but cannot after `kill -9`. The watchdog runs in its own session and reads a
-pipe that only the run holds. When the pipe closes, it kills every process that names the run's directory, and removes
-the namespaces and the directory. A run that ends cleanly says so first, and the watchdog does nothing.
+A run cleans up after itself on SIGINT and SIGTERM, but cannot do so after `kill -9`. The watchdog runs in its own
+session and reads from a pipe whose other end only the run holds. When the pipe closes, the watchdog kills every
+process whose command line contains the run's directory, and removes the namespaces and the directory. A run that
+exits cleanly writes a message to the pipe first, which tells the watchdog to do nothing.
 """
 
 from __future__ import annotations
@@ -35,7 +36,7 @@ def kept_clean(directory: Path, *, keep: bool) -> Iterator[None]:
 
 
 def clean_up(directory: Path, run: int, *, keep: bool) -> None:
-    """Kill the processes and remove the files and namespaces that the process `run` left."""
+    """Kill the processes and remove the files and namespaces left behind by the run whose PID is `run`."""
     while left := _processes_naming(directory):
         for pid in left:
             with contextlib.suppress(ProcessLookupError):
@@ -46,7 +47,7 @@ def clean_up(directory: Path, run: int, *, keep: bool) -> None:
 
 
 def _processes_naming(directory: Path) -> list[int]:
-    """Return this user's other processes whose command lines name the directory."""
+    """Return this user's other processes whose command lines contain the path of `directory`."""
     found = []
     name = str(directory).encode()
     for folder in Path("/proc").glob("[0-9]*"):

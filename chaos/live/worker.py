@@ -1,7 +1,7 @@
-"""The built-in agent of a live run. It sleeps for the given time, as if it waited for a model, and then answers.
+"""The built-in agent of a live run. It simulates waiting for a model by sleeping, and then returns a result.
 
-It asks for an effect grant before each task, and logs each granted task to a file. The file shows whether a task was
-done twice. After a move it sleeps for the whole time again.
+The agent requests an effect grant before each task, and logs each granted task to a file. The file reveals whether a
+task was executed twice. If the task moves to another node, the sleep starts over.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ DONE = "done.txt"  # in its working directory: the key of each task that it did
 
 
 def main() -> None:
-    """Run the node's tasks until it closes stdin, or tells the agent to exit."""
+    """Run tasks until the node closes stdin or tells the agent to exit."""
     _say("ready", type=TYPE, state=True)
     task: dict[str, Any] = {}
     for heard in map(json.loads, sys.stdin):

@@ -1,8 +1,8 @@
-"""The write load of a live run: one thread per swarm writes to its memory until it is stopped.
+"""The write load of a live run: one thread per swarm writes to that swarm's memory until it is stopped.
 
-Writes use the same client as `zenmesh memory put`, without starting a process. They follow a fixed schedule: after a
-slow write, the next ones catch up. Only acknowledged writes are checked. A write in flight when the node is killed
-may or may not survive; its key is never used again, so either is correct.
+Writes use the same client as `zenmesh memory put`, without starting a process. They follow a fixed schedule, so after
+a slow write the following writes catch up. Only acknowledged writes are checked. A write that is in flight when the
+node is killed may or may not survive. Its key is never reused, so both outcomes are correct.
 """
 
 from __future__ import annotations

@@ -1,11 +1,11 @@
 """The actions of a scenario. Each is a small JSON object with `do` and `at_ms`.
 
 Times are virtual milliseconds from the start of the faults. Hosts are named by swarm (`s1`, `s2`, …); a twin of `s2`
-is `s2'`. A role (`chaos.scenarios.roles`) can stand for a host. An action that does not apply, such as a crash of a
-stopped host, does nothing, and the run reports that. So any subset of a scenario's actions is a valid scenario, which
-minimizing requires.
+is `s2'`. A role (`chaos.scenarios.roles`) can be used in place of a host. An action that does not apply, such as
+crashing a stopped host, has no effect and is reported as skipped. Any subset of a scenario's actions is therefore a
+valid scenario, which the minimizer relies on.
 
-A field that is `UNSET` is left out of the JSON, so files and digests that lack it stay the same.
+A field that is `UNSET` is omitted from the JSON, so adding such a field does not change existing files or digests.
 """
 
 from __future__ import annotations
@@ -25,13 +25,13 @@ Detail = str | int | bool | None | list[str]
 
 
 class Action(Struct, frozen=True, kw_only=True, tag_field="do", forbid_unknown_fields=True):
-    """An action at a virtual time."""
+    """The base class of scenario actions. `at_ms` is the virtual time at which the action is performed."""
 
     at_ms: Millis
 
 
 class Left(StrEnum):
-    """The state of unsynced writes after a crash (see `chaos.simulator.disk`)."""
+    """What a crash does to writes that have not been synced (see `chaos.simulator.disk`)."""
 
     KILL = "kill"
     POWER_CUT = "power-cut"
@@ -87,7 +87,7 @@ class Cut(Action, frozen=True, kw_only=True, tag="cut"):
 
 
 class Clog(Action, frozen=True, kw_only=True, tag="clog"):
-    """Hold all traffic from `sources` to `targets`, then deliver it at once and in order."""
+    """Hold back all traffic from `sources` to `targets`, then deliver it in order in a single burst."""
 
     sources: tuple[str, ...]
     targets: tuple[str, ...]
@@ -137,8 +137,10 @@ class DiskFault(StrEnum):
 
 
 class Disk(Action, frozen=True, kw_only=True, tag="disk"):
-    """Inject a disk fault. `full` and `fsync-error` end after `for_ms`; the others are permanent. `rollback` restores
-    the disk as of the host's last start. `lost` and `rollback` apply only to a host that is down.
+    """Inject a disk fault.
+
+    `full` and `fsync-error` end after `for_ms`, and the other faults are permanent. `rollback` restores the disk to
+    its state at the host's last start. `lost` and `rollback` apply only to a host that is down.
     """
 
     host: str
@@ -147,9 +149,10 @@ class Disk(Action, frozen=True, kw_only=True, tag="disk"):
 
 
 class Clock(Action, frozen=True, kw_only=True, tag="clock"):
-    """Make a clock wrong. The wall clock is `skew_ms` off and may be `frozen`; both clocks run `drift_ppm` too fast.
+    """Inject a clock fault.
 
-    The clock is corrected after `for_ms`, or never if that is None.
+    The wall clock is offset by `skew_ms` and may be `frozen`. Both the wall clock and the monotonic clock run
+    `drift_ppm` too fast. The clocks are corrected after `for_ms`, or never if `for_ms` is None.
     """
 
     host: str
@@ -166,7 +169,7 @@ class Twin(Action, frozen=True, kw_only=True, tag="twin"):
 
 
 class Silence(Action, frozen=True, kw_only=True, tag="silence"):
-    """A host deliberately sends nothing to `towards`."""
+    """A host deliberately stops sending messages to the hosts in `towards`."""
 
     host: str
     towards: tuple[str, ...]
@@ -226,7 +229,7 @@ class Trick(StrEnum):
 
 
 class Cheat(Action, frozen=True, kw_only=True, tag="cheat"):
-    """A member forges messages about the tasks of others."""
+    """A member forges messages about other members' tasks."""
 
     host: str
     trick: Trick
@@ -266,9 +269,9 @@ class Subscribe(Action, frozen=True, kw_only=True, tag="subscribe"):
 
 
 class Task(Action, frozen=True, kw_only=True, tag="task"):
-    """A user submits a task. If they are set, `targets` limits its lenders and `budget` limits its cost.
+    """A user submits a task. If set, `targets` restricts the task's lenders and `budget` limits its cost.
 
-    `type` names one of the scenario's `pools`. Its agent gets `input` (JSON) or `text`.
+    `type` selects one of the scenario's `pools`. The agent receives `input` (JSON) or `text`.
     """
 
     host: str
@@ -288,20 +291,23 @@ class Task(Action, frozen=True, kw_only=True, tag="task"):
 
 
 class Batch(Task, frozen=True, kw_only=True, tag="batch"):
-    """A user submits `count` tasks in one call. Most take milliseconds, so they are queued at their lenders."""
+    """A user submits `count` tasks in one call. Most take only milliseconds, so they are queued on the lenders."""
 
     count: Annotated[int, Meta(ge=1, le=1_000)] = 50
 
 
 class Pay(Task, frozen=True, kw_only=True, tag="pay"):
-    """A user submits a task whose agent makes a slow payment with `task.once`, and checks for an earlier one."""
+    """A user submits a task whose agent makes a slow payment with `task.once`.
+
+    When the task is retried, the agent checks whether an earlier attempt has already paid.
+    """
 
     takes_ms: Millis = 10_000  # from the grant until the payment takes effect
     timeout_ms: Millis = 0  # of the action; 0: none
 
 
 class Turn(Task, frozen=True, kw_only=True, tag="turn"):
-    """A user sends the next turn of a conversation to a coding agent, as soon as the last one has ended."""
+    """A user sends the next turn of a conversation to a coding agent, as soon as the previous turn has ended."""
 
     conversation: Name = "talk"
     takes_ms: Millis = 2_000  # the duration of each attempt
@@ -312,7 +318,7 @@ class Turn(Task, frozen=True, kw_only=True, tag="turn"):
 
 
 class Say(Action, frozen=True, kw_only=True, tag="say"):
-    """A user answers the open question of a conversation. If there is none, the user steers its agent."""
+    """A user answers the agent's open question, or sends a steering message if no question is open."""
 
     host: str
     conversation: Name = "talk"
@@ -326,13 +332,16 @@ class Cancel(Action, frozen=True, kw_only=True, tag="cancel"):
 
 
 class MoveConversations(Action, frozen=True, kw_only=True, tag="hand-on"):
-    """An operator moves the conversations of the coding agents at `host`, during a turn or between two."""
+    """An operator moves the conversations of the coding agents on `host`, either during a turn or between turns."""
 
     host: str
 
 
 class Step(Action, frozen=True, kw_only=True, tag="step"):
-    """A user submits a task that waits for the steps in `after`. With `other`, it changes that host's project."""
+    """A user submits a task that depends on the steps in `after`.
+
+    If `other` is set, the task makes a change to that host's project.
+    """
 
     host: str
     name: Name = "step"
@@ -348,7 +357,7 @@ class Amend(Action, frozen=True, kw_only=True, tag="amend"):
 
 
 class Verdict(StrEnum):
-    """An owner's decisions on a change."""
+    """The decisions that a project's owner can make on a change."""
 
     ACCEPT = "accept"
     REJECT = "reject"
@@ -356,14 +365,17 @@ class Verdict(StrEnum):
 
 
 class Judge(Action, frozen=True, kw_only=True, tag="judge"):
-    """An owner decides on its oldest pending review. If there is none, it waits a few seconds for one."""
+    """A project's owner decides on the oldest pending review, waiting a few seconds if none is pending yet."""
 
     host: str
     verdict: Verdict = Verdict.ACCEPT
 
 
 class Book(Action, frozen=True, kw_only=True, tag="book"):
-    """A user books agents for a window that starts in `in_ms`, or up to `within_s` later, at `other` if given."""
+    """A user books agents for a time window that starts in `in_ms`, or up to `within_s` later.
+
+    If `other` is set, the agents must be booked on that host.
+    """
 
     host: str
     other: str | None = None
@@ -374,20 +386,23 @@ class Book(Action, frozen=True, kw_only=True, tag="book"):
 
 
 class Unbook(Action, frozen=True, kw_only=True, tag="unbook"):
-    """A user releases the booking that starts first."""
+    """A user releases the earliest of the host's bookings."""
 
     host: str
 
 
 class Move(Action, frozen=True, kw_only=True, tag="move"):
-    """An operator moves an agent from `host`, to `other` if given. The move waits until an agent is at work."""
+    """An operator moves an agent away from `host`, to `other` if set. The move waits until an agent is busy."""
 
     host: str
     other: str | None = None
 
 
 class Propose(Action, frozen=True, kw_only=True, tag="propose"):
-    """An operator proposes `action`, about the swarm `other` if it needs one. `details` has the other fields."""
+    """An operator proposes the governance action `action`.
+
+    `other` is the swarm that the proposal concerns, if any. `details` contains the proposal's remaining fields.
+    """
 
     host: str
     action: str
@@ -423,8 +438,8 @@ class Leave(Action, frozen=True, kw_only=True, tag="leave"):
 class Decide(Action, frozen=True, kw_only=True, tag="decide"):
     """An operator submits proposals until one is decided.
 
-    This must take less than `for_ms` if the hosts that run throughout form a quorum, so use it only while links and
-    disks are healthy.
+    If the hosts that stay up form a quorum, a decision must be reached within `for_ms`. Use this action only while
+    links and disks are healthy.
     """
 
     host: str

@@ -1,8 +1,8 @@
-"""Draws the faults that need governing queens: Byzantine behaviour, and failover to backups.
+"""Generates the faults that require queen governance: Byzantine behaviour, and failover to backups.
 
-Each seed uses a random subset of the Byzantine faults, so that no kind hides the others. A queen with a backup fails
-for long enough to be replaced. Other faults make the failover harder: views fail, the set of voters changes, or the
-backup also crashes or is cut off.
+Each seed uses a random subset of the Byzantine faults, so that one kind of fault does not mask the others. A queen
+with a backup fails for long enough to be replaced. Additional faults make the failover harder: views fail, the set of
+voters changes, or the backup also crashes or is partitioned.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ WORDS = 6  # writes per backup; they succeed only while it is queen
 
 
 def lies(rng: Rng, liars: list[str], faults_s: int) -> list[AnyAction]:
-    """Draw the Byzantine faults of hostile queens, and their times."""
+    """Generate random Byzantine faults for the hostile queens in `liars`."""
     actions: list[AnyAction] = []
     for liar in liars:
         chance = rng.split(liar)
@@ -54,7 +54,7 @@ def lies(rng: Rng, liars: list[str], faults_s: int) -> list[AnyAction]:
 
 
 def restarts(rng: Rng, hosts: Sequence[str], faults_s: int) -> list[AnyAction]:
-    """Draw mass restarts: all queens, or all but one, are killed at about the same time, at different steps."""
+    """Generate mass restarts, in which all queens, or all but one, crash at about the same time."""
     actions: list[AnyAction] = []
     for number in range(rng.randbelow(3)):
         at, chance = rng.randbelow(faults_s * 1_000), rng.split(f"{number}")
@@ -66,7 +66,7 @@ def restarts(rng: Rng, hosts: Sequence[str], faults_s: int) -> list[AnyAction]:
 
 
 def backed(rng: Rng, hosts: Sequence[str]) -> tuple[str, ...]:
-    """Draw the queens that have a backup. A queen listed twice has two."""
+    """Randomly choose the queens that have a backup. A queen that is listed twice has two backups."""
     if not hosts or rng.random() >= NAMED:
         return ()
     chosen = rng.sample(hosts, 1 + rng.randbelow(MOST_BACKED))
@@ -74,7 +74,7 @@ def backed(rng: Rng, hosts: Sequence[str]) -> tuple[str, ...]:
 
 
 def moments(rng: Rng, backups: Sequence[str], faults_s: int) -> list[tuple[str, int]]:
-    """Draw the failures of queens that have backups, as (host, time) pairs."""
+    """Randomly choose when the queens with backups fail, and return (host, time) pairs."""
     latest = max(1, faults_s * 1_000 - 5_000)
     return [(host, rng.randbelow(latest)) for host in dict.fromkeys(backups) for _ in range(1 + rng.randbelow(2))]
 
@@ -82,7 +82,7 @@ def moments(rng: Rng, backups: Sequence[str], faults_s: int) -> list[tuple[str, 
 def successions(
     rng: Rng, hosts: list[str], backups: Sequence[str], moments: Sequence[tuple[str, int]], faults_s: int
 ) -> list[AnyAction]:
-    """Draw a queen's failure for each of `moments`, and the faults that accompany it."""
+    """Generate a queen failure for each of `moments`, along with faults that complicate the failover."""
     actions: list[AnyAction] = []
     spares = spares_of(backups)
     for number, (host, at) in enumerate(moments):
@@ -99,7 +99,7 @@ def successions(
 def work_in_flight(
     rng: Rng, backups: Sequence[str], moments: Sequence[tuple[str, int]], coders: Sequence[str]
 ) -> list[AnyAction]:
-    """Draw work that is in progress when a queen fails, and a user who continues on its backups."""
+    """Generate work that is in progress when a queen fails, and follow-up work submitted to the queen's backups."""
     actions: list[AnyAction] = []
     for number, (host, at) in enumerate(moments):
         times = (max(0, at - rng.randbelow(_BEFORE_MS)) for _ in range(rng.randbelow(4)))
@@ -116,7 +116,7 @@ def work_in_flight(
 
 
 def _failure(rng: Rng, host: str, hosts: list[str], spares: tuple[str, ...], at: int) -> list[AnyAction]:
-    """Kill, pause or cut off the queen, with or without its backups."""
+    """Kill, pause or partition the queen. A partition may also cut off some of its backups."""
     gone = FAILS_MS[0] + rng.randbelow(FAILS_MS[1])
     others = tuple(other for other in hosts if other != host)
     match rng.randbelow(5):
@@ -140,7 +140,7 @@ def _view_fails(rng: Rng, host: str, hosts: list[str], spares: tuple[str, ...], 
 
 
 def _set_changes(rng: Rng, host: str, hosts: list[str], spares: tuple[str, ...], at: int) -> list[AnyAction]:
-    """Propose new weights, also for the failed queen, so that epochs end."""
+    """Propose new voting weights, including for the failed queen, to force epoch changes during the failover."""
     about = [host, *rng.sample(hosts, 2)]
     return [
         Propose(

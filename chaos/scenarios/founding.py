@@ -1,7 +1,8 @@
-"""Draws the `founding` scenario: machines start in any order on slow links, with crashes and partitions.
+"""Generates the `founding` scenario: machines start in any order on slow links, with crashes and partitions.
 
-The manual guarantees a single federation in two cases, and the seed picks one. Either exactly N machines are started
-with `--expect N`, and disks are also wiped. Or more than N machines are, but fewer than 2N.
+The manual guarantees a single federation in two cases, and the seed picks one of them. In the first, exactly N
+machines are started with `--expect N`, and the scenario also wipes disks. In the second, more than N but fewer than
+2N machines are started with `--expect N`.
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
 """Generates scenarios from seeds by swarm testing (Groce et al., "Swarm Testing", ISSTA 2012).
 
-Many runs that each omit some kinds of fault find more bugs than runs with all kinds at once. So each seed enables a
-random subset of the kinds, gives each a random weight, and draws actions from those. Users write all the time. In
-most seeds the queens govern and swarms lend agents, as they do for most users. Some seeds model home and office
-networks, where some hosts cannot be dialled and addresses change.
+Many runs that each omit some kinds of fault find more bugs than runs that include every kind. Each seed therefore
+enables a random subset of the fault kinds, gives each a random weight, and generates actions from that subset. Users
+write throughout the run. In most seeds the queens govern and swarms lend agents, as in most real federations. Some
+seeds model home and office networks, where some hosts cannot be dialled and addresses change.
 """
 
 from __future__ import annotations
@@ -88,7 +88,7 @@ SCATTERED = 0.4  # the share of seeds with hosts that cannot be dialled, and add
 WITH_RELAY = 0.5  # the share of those seeds that also have a relay
 MOST_ADDRESSES = 4  # the most address changes of one host
 SETTLE_S, GOVERNED_SETTLE_S = 60, 180  # failed views lengthen the later ones
-_HOSTILE_SHARE = 3  # fewer than one host in this many is hostile
+_HOSTILE_SHARE = 3  # less than 1/N of the hosts are hostile
 
 Draw = Callable[[Rng, list[str], int], list[AnyAction]]
 
@@ -104,7 +104,10 @@ def generate(
     agents: bool | None = None,
     scattered: bool | None = None,
 ) -> Scenario:
-    """Return the scenario of a seed. It draws `govern`, `backups`, `agents` and `scattered` if they are None."""
+    """Generate the scenario for a seed.
+
+    `govern`, `backups`, `agents` and `scattered` are chosen at random if they are None.
+    """
     rng = Rng(seed).split("scenario")
     hosts = [f"s{number}" for number in range(1, swarms + 1)]
     kinds = [kind for kind in KINDS if rng.random() < 0.5] or [rng.choice(list(KINDS))]
@@ -203,7 +206,10 @@ def generate(
 
 
 def with_questions(scenario: Scenario) -> Scenario:
-    """Add projects to a drawn scenario that has agents, and conversations whose agents ask them."""
+    """Extend a generated scenario with projects, and with conversations whose agents ask those projects questions.
+
+    The scenario must have agents.
+    """
     rng, hosts = Rng(scenario.seed).split("projects"), list(scenario.hosts)
     coders, projects = scenario.coders or scenario.agents, sorted(rng.sample(hosts, min(2, len(hosts))))
     asking = [
@@ -221,9 +227,11 @@ def with_questions(scenario: Scenario) -> Scenario:
 
 
 def few(rng: Rng, hosts: list[str], members: int) -> dict[str, list[str]]:
-    """Draw the hosts that may be hostile, have corrupted disks (frail), or lose their disks (robbed).
-    They are so few that the other members keep a quorum, and forgotten votes cannot cause conflicting decisions. In a
-    small federation two majorities may share only one queen, so no queen may be hostile or forget its votes.
+    """Randomly choose the hosts that may be hostile, have corrupted disks ("frail") or lose their disks ("robbed").
+
+    The groups are small enough that the other members keep a quorum, and that forgotten votes cannot cause
+    conflicting decisions. In a small federation two majorities may share only one queen, so no queen may be hostile
+    or forget its votes.
     """
     small = members <= SMALL_FEDERATION
     spare = (members - 1) // 2 if small else (members - 1) // _HOSTILE_SHARE
@@ -234,7 +242,7 @@ def few(rng: Rng, hosts: list[str], members: int) -> dict[str, list[str]]:
 
 
 def users(rng: Rng, hosts: list[str], faults_s: int, per_s: int = WRITES_PER_S) -> list[AnyAction]:
-    """Draw the users' writes and occasional removals, on random hosts."""
+    """Generate users' writes and occasional removals on random hosts."""
     actions: list[AnyAction] = []
     for _ in range(faults_s * per_s):
         at, host, key = rng.randbelow(faults_s * 1_000), rng.choice(hosts), f"k{rng.randbelow(KEYS)}"
@@ -257,9 +265,10 @@ def tasks(rng: Rng, hosts: list[str], faults_s: int, per_s: float = TASKS_PER_S)
 
 
 def payments(rng: Rng, hosts: list[str], faults: Sequence[AnyAction]) -> list[AnyAction]:
-    """Draw slow payments that start shortly before faults.
+    """Generate slow payments that start shortly before faults.
 
-    All have a timeout. Without one, a retry may wait for its first lender for longer than the run lasts.
+    Every payment has a timeout. Without a timeout, a retry could wait for the first lender for longer than the run
+    lasts.
     """
     return [
         Pay(
@@ -273,7 +282,7 @@ def payments(rng: Rng, hosts: list[str], faults: Sequence[AnyAction]) -> list[An
 
 
 def demanding_tasks(rng: Rng, hosts: list[str], lenders: Sequence[str], faults_s: int) -> list[AnyAction]:
-    """Draw tasks that are limited to certain lenders or to a budget."""
+    """Generate tasks that are restricted to certain lenders or to a budget."""
     return [
         Task(
             at_ms=rng.randbelow(faults_s * 1_000),
@@ -288,7 +297,7 @@ def demanding_tasks(rng: Rng, hosts: list[str], lenders: Sequence[str], faults_s
 def batches(
     rng: Rng, hosts: list[str], lenders: Sequence[str], faults: Sequence[AnyAction], faults_s: int
 ) -> list[AnyAction]:
-    """Draw batches of tasks. A batch ends quickly, so each begins just before a fault."""
+    """Generate batches of tasks. Each starts just before a fault, so that it is still running when the fault hits."""
     times = [fault.at_ms for fault in faults if fault.at_ms < faults_s * 1_000]
     return [
         Batch(
@@ -302,7 +311,10 @@ def batches(
 
 
 def conversations(rng: Rng, hosts: list[str], coders: Sequence[str], faults_s: int) -> list[AnyAction]:
-    """Draw conversations and their moves. Some turns are cancelled, and the next turn often follows immediately."""
+    """Generate conversations, and moves of those conversations between hosts.
+
+    Some turns are cancelled, often with the next turn following immediately.
+    """
     actions: list[AnyAction] = [
         MoveConversations(at_ms=rng.randbelow(faults_s * 1_000), host=rng.choice(coders))
         for _ in range(rng.randbelow(MOST_HAND_ONS + 1))
@@ -323,7 +335,10 @@ def conversations(rng: Rng, hosts: list[str], coders: Sequence[str], faults_s: i
 
 
 def limited(rng: Rng, actions: list[AnyAction]) -> list[AnyAction]:
-    """Give some turns a token limit close to what they need, and let half of all turns inherit their lenders."""
+    """Give some turns a token limit close to their actual usage.
+
+    Half of all turns are also changed to inherit their allowed lenders from the previous turn.
+    """
 
     def draw(turn: Turn) -> Turn:
         most = 1 + rng.randbelow(3 * STEP_TOKENS * (1 + turn.takes_ms // 1_000)) if rng.random() < LIMITED else None
@@ -333,7 +348,10 @@ def limited(rng: Rng, actions: list[AnyAction]) -> list[AnyAction]:
 
 
 def steered(rng: Rng, actions: list[AnyAction], hostile: list[str], faults_s: int) -> list[AnyAction]:
-    """Add steering messages and answers to some turns, often just as they end. Hostile members forge them too."""
+    """Add steering messages and answers to some turns, often just as the turn ends.
+
+    Hostile members also send forged steering messages.
+    """
     drawn: list[AnyAction] = [
         Cheat(at_ms=rng.randbelow(faults_s * 1_000), host=host, trick=Trick.FALSE_WORDS, for_ms=rng.randbelow(30_000))
         for host in hostile
@@ -352,7 +370,7 @@ def steered(rng: Rng, actions: list[AnyAction], hostile: list[str], faults_s: in
 
 
 def cheats(rng: Rng, hostile: list[str], faults_s: int) -> list[AnyAction]:
-    """Draw some tricks for each hostile member. `steered` draws FALSE_WORDS."""
+    """Generate forged task messages for each hostile member. FALSE_WORDS is left to `steered`."""
     tricks = [trick for trick in Trick if trick is not Trick.FALSE_WORDS]
     return [
         Cheat(at_ms=rng.randbelow(faults_s * 1_000), host=host, trick=trick, for_ms=rng.randbelow(30_000))
@@ -362,7 +380,7 @@ def cheats(rng: Rng, hostile: list[str], faults_s: int) -> list[AnyAction]:
 
 
 def moves(rng: Rng, lenders: Sequence[str], faults_s: int) -> list[AnyAction]:
-    """Draw moves of working agents: many in some seeds, few in others. Some name their destination."""
+    """Generate moves of busy agents. The number of moves varies by seed, and some specify a destination."""
     return [
         Move(
             at_ms=rng.randbelow(faults_s * 1_000),
@@ -374,7 +392,7 @@ def moves(rng: Rng, lenders: Sequence[str], faults_s: int) -> list[AnyAction]:
 
 
 def moved(rng: Rng, hosts: Sequence[str], faults_s: int) -> list[AnyAction]:
-    """Draw one or more address changes for some of the hosts."""
+    """Generate one or more address changes for a random subset of the hosts."""
     return [
         Roam(at_ms=rng.randbelow(faults_s * 1_000), host=host)
         for host in rng.sample(hosts, rng.randbelow(len(hosts) + 1))
@@ -418,7 +436,7 @@ def _partition(rng: Rng, hosts: list[str], at: int) -> list[AnyAction]:
 
 
 def _bridge(rng: Rng, hosts: list[str], at: int) -> list[AnyAction]:
-    """Cut two groups from each other, leaving one host that reaches both."""
+    """Partition the hosts into two groups, leaving one host that can reach both groups."""
     order = rng.shuffled(hosts)
     half = len(order) // 2
     one, other = tuple(order[:half]), tuple(order[half + 1 :])
@@ -431,7 +449,7 @@ def _flapping(rng: Rng, hosts: list[str], at: int) -> list[AnyAction]:
 
 
 def _clog(rng: Rng, hosts: list[str], at: int) -> list[AnyAction]:
-    """Hold one host's messages to some others, then deliver them all at once."""
+    """Hold back one host's messages to a random set of hosts, then deliver them in a single burst."""
     targets = tuple(rng.sample(hosts, 1 + rng.randbelow(len(hosts))))
     return [Clog(at_ms=at, sources=(rng.choice(hosts),), targets=targets, for_ms=200 + rng.randbelow(12_000))]
 

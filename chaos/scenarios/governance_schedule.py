@@ -1,7 +1,7 @@
-"""Draws the operators' actions for governed seeds: proposals, votes, admissions and departures.
+"""Generates operator actions for seeds with queen governance: proposals, votes, admissions and departures.
 
-At most one swarm leaves or is expelled, and none if there are fewer than four, so the federation keeps working. A
-late swarm is proposed for admission repeatedly.
+To keep the federation working, at most one swarm leaves or is expelled, and only if there are at least four. The
+admission of a swarm that joins late is proposed repeatedly.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ class GovernanceFields(TypedDict, total=False):
 
 
 def governance_fields(rng: Rng, hosts: list[str]) -> GovernanceFields:
-    """Draw the governance settings of a seed."""
+    """Randomly choose the governance settings for a seed."""
     late = hosts[-1:] if len(hosts) >= LEAST_TO_SPARE and rng.random() < 0.25 else []
     handover = not late and rng.random() < 0.2
     return {
@@ -66,7 +66,7 @@ def governance_fields(rng: Rng, hosts: list[str]) -> GovernanceFields:
 
 
 def _ends(rng: Rng, hosts: list[str]) -> tuple[tuple[str, int], ...]:
-    """Draw the certificates that expire within a minute. In one seed in four, some or all of them do."""
+    """Randomly choose the certificates that expire within a minute. Three out of four seeds have none."""
     few = rng.sample(hosts, 1 + rng.randbelow(len(hosts))) if rng.random() < 0.25 else []
     return tuple((host, 1 + rng.randbelow(60)) for host in sorted(few))
 
@@ -74,8 +74,10 @@ def _ends(rng: Rng, hosts: list[str]) -> tuple[tuple[str, int], ...]:
 def motions(
     rng: Rng, hosts: list[str], late: tuple[str, ...], faults_s: int, failures: Sequence[int] = ()
 ) -> list[AnyAction]:
-    """Draw all proposals and ballots, unsorted. Late swarms are admitted. One swarm may depart, timed near a queen's
-    failure if there is one.
+    """Generate all proposals and ballots, unsorted.
+
+    These include the admission of swarms that join late. One swarm may also depart, close to the time of a queen's
+    failure if the scenario has one.
     """
     actions = questions(rng, hosts, faults_s)
     for newcomer in late:
@@ -88,7 +90,7 @@ def motions(
 
 
 def questions(rng: Rng, hosts: list[str], faults_s: int) -> list[AnyAction]:
-    """Draw proposals that leave the membership unchanged, and ballots on open proposals."""
+    """Generate proposals that do not change the membership, and ballots on open proposals."""
     actions: list[AnyAction] = []
     kinds = rng.sample(list(MOTIONS), 1 + rng.randbelow(len(MOTIONS)))
     at = 0
@@ -113,7 +115,7 @@ def _motion(rng: Rng, hosts: list[str], name: str, at: int) -> Propose:
 
 
 def _departure(rng: Rng, hosts: list[str], length: int, failures: Sequence[int]) -> list[AnyAction]:
-    """Draw a swarm's departure: it leaves, or others propose to expel it and later to reinstate it."""
+    """Generate a swarm's departure: it either leaves, or is proposed for expulsion and later for reinstatement."""
     gone, at = rng.choice(hosts), rng.randbelow(length)
     if failures:
         at = min(length - 1, failures[at % len(failures)] + at % _MEANWHILE_MS)

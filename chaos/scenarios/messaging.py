@@ -15,7 +15,7 @@ _TOPICS = ("orders/new", "orders/paid", "logs")
 
 
 def burst(host: str, at_ms: int) -> list[AnyAction]:
-    """Return publications that exceed the retention, and so cause a gap for any subscriber that is behind."""
+    """Return actions that publish more than the retention limit, so that a lagging subscriber sees a gap."""
     return [Publish(at_ms=at_ms + 50 * step, host=host, topic=_TOPICS[0], count=15, size=9_000) for step in range(10)]
 
 

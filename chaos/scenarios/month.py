@@ -1,12 +1,12 @@
-"""The script of a team's month: a server that always runs, and laptops that are closed every evening.
+"""Simulates a month in a team with one always-on server, and laptops that are closed every evening.
 
     week 1   a newcomer joins
     week 2   somebody is on holiday
     week 3   a laptop is reinstalled without its keys: the team expels it, and admits its new swarm
-    week 4   somebody goes without `leave`, and is expelled two days later
+    week 4   somebody quits without running `leave`, and is expelled two days later
 
-On every working day, those that have come must decide if they are a quorum. Days are short, since only timeouts
-depend on their length. A night is longer than all of those.
+On every working day, the hosts that are online must decide a proposal if they form a quorum. Simulated days are
+short, because their length only matters for timeouts. A night is longer than every timeout.
 """
 
 from __future__ import annotations

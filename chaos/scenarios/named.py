@@ -1,11 +1,12 @@
 """The named scenarios. Each works for any length and seed, and for a range of federation sizes.
 
     scenario = named("partition", seed=7, swarms=5, faults_s=60)
-    again(scenario)          # the command that runs exactly this again
+    again(scenario)          # the command that reproduces this run
 
-The faults follow a fixed script. The seed decides the writes, proposals, votes and delays. Consensus is off if one of
-only three swarms is hostile, because only the shared memory tolerates that. In the end all hosts that are not
-hostile are healed and must converge. `random` has no script: it is the scenario that fuzzing draws for the seed.
+The faults follow a fixed script. The seed determines the writes, proposals, votes and delays. Consensus is disabled
+if one of only three swarms is hostile, because only the shared memory can tolerate that. At the end, all hosts that
+are not hostile are healed and must converge. The `random` scenario has no script: it is the scenario that fuzzing
+generates for the seed.
 """
 
 from __future__ import annotations
@@ -129,7 +130,7 @@ def _scripted(name: str, seed: int, count: int, faults_s: int) -> Scenario:
 
 
 def _month(name: str, seed: int, count: int, faults_s: int) -> Scenario:
-    """Return the `month` scenario. Its script includes the users' actions, since they work only on open laptops."""
+    """Return the `month` scenario. User actions are part of its script, because they require an open laptop."""
     hosts, length = [f"s{number}" for number in range(1, count + 1)], faults_s * 1_000
     return Scenario(
         name=name,
@@ -152,7 +153,7 @@ def exchange(hosts: Sequence[str], at_ms: int) -> list[AnyAction]:
 
 
 def all_apart(hosts: Sequence[str], at_ms: int, for_ms: int) -> list[AnyAction]:
-    """Return the cuts that isolate every host."""
+    """Return the actions that disconnect every host from every other host."""
     return [
         Cut(at_ms=at_ms, sources=(host,), targets=tuple(hosts[number:]), for_ms=for_ms)
         for number, host in enumerate(hosts[:-1], 1)
@@ -177,7 +178,7 @@ def _partition(rng: Rng, hosts: list[str], length: int) -> list[AnyAction]:
 
 
 def _byzantine(rng: Rng, hosts: list[str], length: int) -> list[AnyAction]:
-    """Make the last swarm corrupt messages throughout, ignore some peers for a while, and finally get a twin."""
+    """Make the last swarm corrupt messages throughout, ignore some peers for a while, and finally start a twin."""
     liar, others = hosts[-1], hosts[:-1]
     deaf = tuple(rng.sample(others, 1 + len(others) // 3))
     return [

@@ -1,4 +1,4 @@
-"""Roles let an action name a host by what it does at that moment. This module is pure.
+"""Roles let an action refer to a host by its current function, such as the leader. This module is pure.
 
 {"do": "cut", "at_ms": 5000, "sources": ["leader"], "targets": ["others"], "for_ms": 10000}
 """
@@ -27,7 +27,10 @@ class Vacant(Exception):
 
 
 def aim(action: AnyAction, hosts: Sequence[str], holder: Callable[[str], str | None]) -> AnyAction:
-    """Replace the roles of an action by hosts. `holder` returns the leader or the lender. Raises Vacant."""
+    """Return `action` with its roles replaced by host names. Raises Vacant if no host has one of the roles.
+
+    `holder` returns the host that currently has a given role.
+    """
     fields = asdict(action)
     singles = {name: fields[name] for name in SINGLE if fields.get(name) is not None}
     groups = {name: fields[name] for name in GROUPS if name in fields}

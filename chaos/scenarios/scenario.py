@@ -1,7 +1,7 @@
 """A scenario: a seed, a configuration and a list of actions. Users write, share and replay it as JSON.
 
-A run has two phases. The actions happen in the safety phase (`faults_s`). In the liveness phase a core of hosts is
-healed permanently and must converge within `settle_s`. The other hosts keep their faults.
+A run has two phases. The actions happen in the safety phase (`faults_s`). In the liveness phase, a subset of the
+hosts (the core) is healed permanently and must converge within `settle_s`. The other hosts keep their faults.
 """
 
 from __future__ import annotations
@@ -74,7 +74,7 @@ class Scenario(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     founders: Annotated[int, Meta(ge=0)] = 0  # with `expect`: how many of the first hosts are started with `--expect`
     agents_each: Annotated[int, Meta(ge=1, le=1_000)] = 2  # at each host of `agents`
     writes_per_minute: Count = 0  # a steady load of all hosts together, beside the actions
-    tasks_per_minute: Count = 0  # the same, from every second host
+    tasks_per_minute: Count = 0  # a steady task load, submitted by every second host
     pools: tuple[dict[str, Any], ...] = ()  # `[[agents]]` tables of config.toml, each with its `hosts`
     check: tuple[str, ...] = ()  # a command that validates the results
     config: dict[str, Any] | None = None  # fields of every node's config.toml
@@ -113,7 +113,7 @@ class Scenario(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
 
     @property
     def hosts(self) -> tuple[str, ...]:
-        """The first host of each swarm."""
+        """The host name of each swarm's original queen: s1, s2, and so on."""
         return tuple(f"s{number}" for number in range(1, self.swarms + 1))
 
     def cost_of(self, host: str) -> int:

@@ -1,4 +1,4 @@
-"""What happened in a run, simulated or live. It is counted from the nodes' trace records. This module is pure."""
+"""Summarizes a simulated or live run from the nodes' trace records. This module is pure."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ class _Task:
 
 @dataclass(slots=True)
 class Summary:
-    """The tasks, moves, decisions and leaders of a run, and the actions that did nothing."""
+    """The tasks, moves, decisions and leaders of a run, and the actions that had no effect."""
 
     _tasks: dict[str, _Task] = field(default_factory=dict)
     _moves: dict[str, str] = field(default_factory=dict)  # the last state of each
@@ -34,7 +34,7 @@ class Summary:
     _skipped: dict[int, tuple[AnyAction, str]] = field(default_factory=dict)  # by identity: actions may be equal
 
     def note(self, swarm: str, kind: str, fields: Mapping[str, Any]) -> None:
-        """Count a trace record of a node of `swarm`. A record may come twice, or from several nodes."""
+        """Add a trace record from one of the nodes of `swarm`. Duplicate records are counted only once."""
         if kind == TraceKind.TASK:
             task = self._tasks.setdefault(fields["id"], _Task())
             task.state = fields["state"]
@@ -51,11 +51,11 @@ class Summary:
             self._leaders.append((at_ms, leader))
 
     def skip(self, action: AnyAction, why: str) -> None:
-        """Note that an action has done nothing so far."""
+        """Record that an action has had no effect so far, and why."""
         self._skipped[id(action)] = action, why
 
     def did(self, action: AnyAction) -> None:
-        """Note that an action has had an effect after all."""
+        """Record that an action has taken effect, undoing any earlier `skip`."""
         self._skipped.pop(id(action), None)
 
     def never_ran(self, task: str) -> bool:

@@ -1,7 +1,7 @@
 """The chunk store of a simulated host. It is the real store, on the same disk as the node's records.
 
-It executes the node's orders (`mesh.protocol.chunk_io`) immediately. Agents store a few small files, one chunk each,
-so that a bug can mix files from different checkpoints.
+The node's orders (`mesh.protocol.chunk_io`) are executed immediately. Simulated agents store several small files of
+one chunk each, so that checkers can detect a bug that mixes files from different checkpoints.
 """
 
 from __future__ import annotations
@@ -104,7 +104,7 @@ class SimulatedChunks:
         return {entry.path.decode(): self.content(entry) for entry in self.entries(root)}
 
     def entries(self, root: bytes) -> list[Entry]:
-        """Return the entries of a directory. Raises as `unpack` does."""
+        """Return the entries of a directory. Raises the same errors as `unpack`."""
         pages = read_root(self._store.get(root)).page_hashes()
         return [entry for page in pages for entry in read_page(self._store.get(page))]
 

@@ -1,7 +1,7 @@
-"""A host's simulated clocks. The monotonic clock may drift; the wall clock may also be off, jump or freeze.
+"""A host's simulated clocks. The monotonic clock may drift; the wall clock may also be offset, jump or freeze.
 
-`World.now` is true time. `monotonic(now)` drives a host's timers, and `wall_ms(now)` is only read. Drift changes the
-speed of both from the moment it is set. The monotonic clock never goes back.
+`World.now` is true time. `monotonic(now)` drives a host's timers, while `wall_ms(now)` only provides timestamps.
+Drift changes the speed of both clocks from the moment it is set. The monotonic clock never goes backwards.
 """
 
 from __future__ import annotations

@@ -1,16 +1,16 @@
 """A simulated disk that can lose writes, fill up, flip bits and fail syncs. The real store runs on it.
 
 It implements `mesh.storage.files.FileSystem` for one flat directory. It tracks the page cache and the platter
-separately, for file contents and for names. A crash leaves anything from the synced data alone to all that was
-written:
+(durable storage) separately, for both file contents and directory entries. How much unsynced data survives depends on
+the kind of crash:
 
-    disk.after_kill()         the process died, the kernel lives: everything written is there, no safer than it was
-    disk.after_power_cut()    nothing but what was synced
-    disk.after_tear(rng)      anything in between: each change of a name, a part of each append, some noise behind it
+    disk.after_kill()         only the process died: all writes are readable, but unsynced ones are still not durable
+    disk.after_power_cut()    only synced data survives
+    disk.after_tear(rng)      a random mix: any rename, and part of any append followed by garbage, may survive
 
 A failed sync behaves as in the worst kernels (Rebello et al., "Can Applications Recover from fsync Failures?", ATC
-2020). Nothing reaches the platter, the error is reported once, and the pages are marked clean. They can still be
-read, the next sync skips them and succeeds, and a power cut loses them.
+2020). Nothing reaches the platter, the error is reported once, and the pages are marked clean. Those pages can still
+be read, the next sync skips them and succeeds, and a power cut loses them.
 
 `crash_at` sets a crash point. The call with that number raises `Crash`; if it is a write, half the data is written.
 """
@@ -35,9 +35,9 @@ class Crash(BaseException):
 
 @dataclass(slots=True)
 class Inode:
-    """One file: `data` as the kernel sees it, `platter` as a power cut leaves it.
+    """One simulated file. `data` is its content in the page cache, and `platter` is what survives a power cut.
 
-    The next sync writes from offset `dirty`. If the file was `emptied`, it first truncates the platter's copy.
+    The next sync writes from offset `dirty`. If the file was `emptied`, the sync first truncates `platter`.
     """
 
     data: bytearray = field(default_factory=bytearray)
@@ -78,7 +78,7 @@ class Inode:
 
 @dataclass(slots=True)
 class SimulatedDisk:
-    """One flat directory with injected faults. `failing` maps names of calls to errno values."""
+    """One flat directory with injected faults. `failing` maps a method name to the errno that it fails with."""
 
     rng: Rng = field(default_factory=lambda: Rng(0))
     entries: dict[str, Inode] = field(default_factory=dict)
@@ -120,7 +120,7 @@ class SimulatedDisk:
         return len(self.read(path)), 0.0
 
     def touch(self, path: Path, when: float) -> None:
-        """Do nothing: this disk keeps no times."""
+        """Do nothing, because this disk does not store timestamps."""
 
     def open_new(self, path: Path) -> int:
         self._step("open_new")
@@ -148,7 +148,7 @@ class SimulatedDisk:
             raise OSError(errno.ENOSPC, "no space left on device")
 
     def start_sync(self, handle: int) -> None:
-        """Do nothing: a crash may keep any part of what was not synced."""
+        """Do nothing. The simulation already allows any part of the unsynced data to survive a crash."""
 
     def sync(self, handle: int) -> None:
         inode = self._handles[handle]
@@ -248,7 +248,10 @@ class SimulatedDisk:
                 return self.after_tear(rng)
 
     def rot(self, rng: Rng) -> str | None:
-        """Flip one bit of one file, on the platter too. Return the file's name, or None if all files are empty."""
+        """Flip one random bit in a random file, both in the cache and on the platter.
+
+        Returns the file's name, or None if all files are empty.
+        """
         names = [name for name, inode in sorted(self.entries.items()) if inode.data]
         if not names:
             return None

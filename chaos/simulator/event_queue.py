@@ -1,8 +1,8 @@
-"""The simulator's event queue, ordered by (time, number).
+"""The simulator's event queue, ordered by (time, sequence number).
 
-Most events are far in the future, such as the next pings and dials of a hundred nodes. One heap of them all would be
-deep and slow. So only the events of the next few milliseconds are in a heap. The rest wait unsorted in time slots,
-and a second, small heap orders the slots.
+Most events are far in the future, such as the next pings and dials of a hundred nodes. A single heap of all events
+would be deep and slow, so only the events of the next few milliseconds are kept in a heap. Later events wait unsorted
+in time slots, and a second, small heap orders the slots.
 """
 
 from __future__ import annotations

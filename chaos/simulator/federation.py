@@ -1,9 +1,9 @@
 """Builds the simulated federation: keys from the seed, a genesis, and the initial chain.
 
-A home holds what `zenmesh init`, `federation create` and `join` produce: keys, a genesis and a certificate. The
-initial chain already admits and promotes every swarm, so a scenario begins by starting the nodes. If the queens
-govern, the creator hands over in the first block. The others are then admitted one by one, and each block is
-certified by the voters at its height.
+A home contains what `zenmesh init`, `federation create` and `join` produce: keys, a genesis and a certificate. The
+initial chain already admits and promotes every swarm, so a scenario begins by starting the nodes. With queen
+governance, the creator transfers governance in the first block. The other swarms are then admitted one by one, and
+each block is certified by the voters at its height.
 """
 
 from __future__ import annotations
@@ -70,7 +70,7 @@ class Home:
 
 @dataclass(frozen=True, slots=True)
 class SimulatedFederation:
-    """A founded federation: what every member holds on its disk when a scenario begins."""
+    """An existing federation: the data that every member has on its disk when a scenario begins."""
 
     genesis: bytes
     federation: FederationId
@@ -79,7 +79,10 @@ class SimulatedFederation:
     verified: Chain  # the chain built from these records; each node extends its own copy
 
     def chain_of(self, found: Recovered) -> Chain | None:
-        """Return the verified chain if the disk has exactly its blocks. Otherwise the node must verify its own."""
+        """Return the pre-verified initial chain if the disk contains exactly its blocks.
+
+        Otherwise return None, and the node must verify the chain on its disk itself.
+        """
         blocks = tuple(record for record in found.records if record.kind == RecordKind.BLOCK)
         return self.verified if blocks == self.chain and CHAIN_FILE not in found.snapshots else None
 
@@ -96,8 +99,9 @@ def found(
     expire_s: Sequence[tuple[str, int]] = (),
 ) -> SimulatedFederation:
     """Create all keys, a genesis signed by the first swarm, and blocks that admit every swarm that is not `late`.
-    A queen has one backup for each time that `backups` lists it. Certificates are valid for a year, or for `expire_s`
-    seconds from the start.
+
+    A queen gets one backup for each time that it appears in `backups`. Certificates are valid for a year, except that
+    `expire_s` can give a swarm a lifetime in seconds from the start of the run.
     """
     spares = spares_of(backups)
     ends = {name: WALL_START_MS + seconds * 1_000 for name, seconds in expire_s}

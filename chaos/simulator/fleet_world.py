@@ -1,7 +1,8 @@
-"""A simulated fleet whose hosts start with only a secret. Each runs the real newcomer, and then the real node.
+"""A simulated fleet whose hosts start with only a shared secret.
 
-The store also holds the files that a real home keeps next to it. A host that loses its disk gets new keys, but keeps
-its name and address. Every second, hosts that can reach each other exchange their mDNS advertisements.
+Each host runs the real `FleetNewcomer` until it has a federation, and then the real node. The genesis, certificate
+and anchor, which are separate files in a real home, are kept in the store. A host that loses its disk gets new keys,
+but keeps its name and address. Every second, hosts that can reach each other exchange their mDNS advertisements.
 """
 
 from __future__ import annotations
@@ -43,7 +44,7 @@ _REMIND_S = 30  # mDNS reports an unchanged advertisement again after this time
 
 
 class FleetProcess(Process):
-    """A process that may begin without a federation. Until it has one, its `node` is the `newcomer`."""
+    """A process that may start without a federation. Until it has joined one, `node` refers to `newcomer`."""
 
     world: FleetWorld
 
@@ -155,7 +156,7 @@ class FleetProcess(Process):
 
 
 class FleetWorld(World):
-    """The hosts of a scenario with `expect`. There is no reference chain, because no federation exists at first."""
+    """The world of a fleet scenario. It has no reference chain, because no federation exists at the start."""
 
     processes = FleetProcess
 
@@ -169,7 +170,7 @@ class FleetWorld(World):
         self.at(SECOND, partial(self._advertise, 1))
 
     def install(self, host: Host) -> None:
-        """Give a host with an empty disk its keys and its store."""
+        """Create the keys and the store of a host whose disk is empty."""
         host.home = self._keys(host.name, host.boots)
         host.peer, host.robbed = host.home.peer, False
         self._peers[host.peer] = host

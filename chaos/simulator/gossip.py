@@ -1,9 +1,10 @@
 """Simulates GossipSub: a sparse mesh per topic, validating relays, and IHAVE and IWANT for missed messages.
 
 Each subscriber keeps about `DEGREE` mesh neighbours among its mutually trusted peers, and sends its messages to them.
-Each neighbour relays a message once, if its node finds it authentic. On every heartbeat a subscriber announces its
-recent messages to a few other peers. Every hop is subject to its link's conditions, including duplication and
-reordering. So Byzantine relays, cuts and lossy links act as they would on a real network.
+Each neighbour forwards a message once, provided that its node verifies the message as authentic. On every heartbeat a
+subscriber announces its recent messages to a few other peers. Every hop is subject to its link's conditions,
+including duplication and reordering, so Byzantine relays, cuts and lossy links behave as they would on a real
+network.
 """
 
 from __future__ import annotations
@@ -134,7 +135,7 @@ class Gossip:
     # the mesh
 
     def _fill(self, subscriber: _Subscriber) -> None:
-        """Drop lost neighbours. If too few are left, graft new ones, in both directions."""
+        """Remove unreachable neighbours from the mesh. If too few remain, graft new neighbours in both directions."""
         host, mesh = subscriber.host, subscriber.mesh
         passes = self._links.gossip_passes
         for name in [n for n, other in mesh.items() if n not in self._subscribers or not passes(host, other)]:

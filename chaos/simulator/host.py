@@ -21,7 +21,10 @@ from wire.ids import PeerId
 
 
 class Running(Protocol):
-    """A process, as the network, faults and checkers see it. `chaos.simulator.process` implements it."""
+    """The interface of a running process that the network, faults and checkers use.
+
+    `chaos.simulator.process` implements it.
+    """
 
     host: Host
     store: Store
@@ -42,7 +45,7 @@ class Running(Protocol):
 
 @dataclass(eq=False, slots=True)
 class Host:
-    """A simulated machine. `process` is None while it is down. `image` is its disk at the last start."""
+    """A simulated machine. `process` is None while it is down. `image` is a copy of its disk at the last start."""
 
     name: str
     home: Home

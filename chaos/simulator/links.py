@@ -1,11 +1,14 @@
 """Simulates the connections between hosts (TCP, Noise and Yamux) and their faults.
 
-A connection carries one ordered stream per channel and direction. A network fault shows as delay, a broken
-connection, or messages dropped from a full queue. It never reorders a stream. Each direction between two hosts has
+A connection carries one ordered stream per channel and direction. A network fault appears as delay, a broken
+connection, or messages dropped from a full queue, but never reorders a stream. Each direction between two hosts has
 its own `Conditions`.
-On a cut direction, messages wait (TCP retransmits) until the cut heals or an end gives up. On a clogged direction,
-gossip waits too. With limited bandwidth, the priority channel overtakes all others.
-An end that does not learn of a close keeps a half-open link until it is notified, its probes time out, or the peer
+
+While a direction is cut, messages wait (as TCP retransmits them) until the cut heals or an endpoint gives up. While a
+direction is clogged, gossip is held back as well. With limited bandwidth, the priority channel overtakes all other
+channels.
+
+An endpoint that misses a close keeps a half-open link until it is notified, its probes time out, or the peer
 reconnects. After an address change, no notification can arrive.
 """
 
@@ -61,11 +64,14 @@ class Conditions:
 
 @dataclass(eq=False, slots=True)
 class Connection:
-    """A secured connection. `standing` names the ends that consider it open; `arrivals` keeps each stream in order.
+    """A simulated encrypted connection between two hosts.
 
-    `beyond` maps a host's name to the other end, and `ways` to the conditions in that direction. A relayed connection
-    depends on the carrier's links to both ends (`below`), and each of these lists it in `above`. A `dead` connection
-    loses everything, because an end has changed its address.
+    `standing` contains the hosts that consider the connection open. `arrivals` keeps each stream in order. `beyond`
+    maps a host's name to the host at the other end, and `ways` maps it to the conditions in that direction.
+
+    A relayed connection depends on the relaying member's links to both hosts, which are listed in `below`. Each of
+    those links lists the relayed connection in `above`. A connection is `dead`, and loses all messages, once one of
+    its hosts has changed its address.
     """
 
     beyond: dict[str, Host]
@@ -80,19 +86,19 @@ class Connection:
 
     @property
     def whole(self) -> bool:
-        """True if the path between the ends exists, whether or not they consider the connection open."""
+        """True if the network path between the two hosts is intact, even if they have closed the connection."""
         if self.below:
             return not self.dead and all(link.whole and len(link.standing) == 2 for link in self.below)
         return not self.dead
 
     def other(self, host: Host) -> Host | None:
-        """Return the other end, or None if it has closed or the path is gone."""
+        """Return the host at the other end, or None if that host has closed the connection or the path is broken."""
         other = self.beyond[host.name]
         return other if other.name in self.standing and self.whole else None
 
 
 class Links:
-    """All connections of a world."""
+    """All connections between the hosts of a simulated world."""
 
     def __init__(self, world: Simulation) -> None:
         self._world = world
@@ -146,12 +152,12 @@ class Links:
         return self._world.now if connection is None or not connection.whole else connection.disturbed
 
     def resumed(self, host: Host) -> None:
-        """Mark the links of `host` as disturbed until now: it handled no events while it was paused."""
+        """Mark the links of `host` as disturbed up to now, because the host could not answer probes while paused."""
         for connection in self.of(host).values():
             connection.disturbed = self._world.now
 
     def delay(self, way: Conditions, size: int, urgent: bool = False) -> int | None:
-        """Return the delay of `size` bytes in this direction, or None if they are lost."""
+        """Return the time that `size` bytes take to arrive under the conditions `way`, or None if they are lost."""
         if not way.open or (way.loss and self._rng.random() < way.loss):
             return None
         delay = way.delay + (self._rng.randbelow(way.jitter) if way.jitter else 0)
@@ -237,9 +243,10 @@ class Links:
     # connections
 
     def dial(self, host: Host, peer: PeerId, addresses: tuple[str, ...]) -> None:
-        """Try the direct addresses in turn and, after a head start, the relaying members too, as the runtime does.
+        """Dial the direct addresses in order and, after a short delay, the relayed addresses, as the real node does.
 
-        Relaying members are not used if every host can be dialled, because they would bypass most cuts.
+        Relayed addresses are not used if every host in the scenario can be dialled, because relaying would bypass
+        most partitions.
         """
         direct = [address for address in addresses if carrier_of(address) is None]
         relayed = [address for address in addresses if address not in direct] if self._world.scattered else []
@@ -328,17 +335,20 @@ class Links:
             target.process.feed(PeerUp(peer=host.peer, address=theirs, inbound=True))
 
     def disconnect(self, host: Host, peer: PeerId, reason: str) -> None:
-        """Close the link to `peer`. It ends immediately for `host`, and later for the peer."""
+        """Close the link to `peer`.
+
+        `host` sees the close immediately, and the peer sees it after the link's delay.
+        """
         connection = self.of(host).get(peer)
         if connection is not None:
             self._broken(host, connection, reason)
 
     def attach(self, host: Host, relay: PeerId) -> None:
-        """Let `relay` forward connections for `host`. The connection to a relay has no messages of its own."""
+        """Let `relay` forward connections for `host`. No messages are simulated between the host and the relay."""
         self._to_relays.setdefault((host.name, relay), Connection(beyond={}, ways={}, standing={host.name, relay}))
 
     def detach(self, host: Host, relay: PeerId) -> None:
-        """End the connection between `host` and `relay`, and both ends of every connection relayed over it."""
+        """Close the connection between `host` and `relay`, along with every connection that is relayed over it."""
         if connection := self._to_relays.pop((host.name, relay), None):
             connection.dead = True
             for carried in connection.above:
@@ -361,7 +371,10 @@ class Links:
         self._trusted[host.name] = {}
 
     def roamed(self, host: Host) -> None:
-        """Kill the connections of a host that changed its address. Only that host notices, a moment later."""
+        """Kill the connections of a host that changed its address.
+
+        The host notices after a short delay. Its peers are not notified.
+        """
         lost = list(self.of(host).values())
         for connection in lost:
             connection.dead = True
@@ -375,7 +388,9 @@ class Links:
         self._world.later(ADDRESS_POLL, notice)
 
     def healed(self, source: Host, target: Host) -> None:
-        """Handle a direction that is open again: deliver the waiting messages, and close half-open links."""
+        """Reopen the link from `source` to `target`: deliver the waiting messages, and close half-open
+        connections.
+        """
         connection = self.of(source).get(target.peer)
         if connection is not None and connection.other(source) is target:
             for channel, message, number in connection.waiting.pop(source.name, ()):
@@ -412,7 +427,9 @@ class Links:
             self._world.later(way.delay, lambda: self._end(target, connection, reason))
 
     def _close_relayed(self, carrier: Host, carried: Connection, end: Host) -> None:
-        """Close a relayed connection towards `end`, after `carrier` has lost the other end."""
+        """Notify the host `end` that a relayed connection has closed, because `carrier` lost its link to the other
+        host.
+        """
         way, link = self.conditions(carrier, end), self.of(carrier).get(end.peer)
         if way.open and link in carried.below and link.other(carrier) is end:
             self._world.later(way.delay, lambda: self._end(end, carried, "its carrier lost the other end"))

@@ -1,4 +1,4 @@
-"""Reads a simulated world for the roles and the summary of a run. Nothing here changes the world."""
+"""Read-only queries on a simulated world, used to resolve roles and to summarize a run."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ _TASKS = 1_000  # the most running tasks that are searched on one host
 
 
 def leader(world: World) -> str | None:
-    """Return the leader that most swarms report. There is none while the creator decides alone."""
+    """Return the leader that most swarms report, or None. There is no leader while the creator governs alone."""
     named = (
         node.context.name_of(node.services.find(ReplicaDriver).replica.leader().swarm)
         for node in _nodes(world)
@@ -49,7 +49,7 @@ def leader(world: World) -> str | None:
 
 
 def lender(world: World) -> str | None:
-    """Return the host that runs the oldest running task. Tasks for other swarms come first."""
+    """Return the host that is running the oldest task, preferring tasks that were borrowed by another swarm."""
     running = [
         (task.at == node.context.me.name, task.submitted_ms, task.at)
         for node in _nodes(world)
@@ -94,7 +94,7 @@ def obstacle(world: World, action: AnyAction) -> str:
 
 
 def refusals(world: World) -> Iterator[tuple[AnyAction, str]]:
-    """Yield each action whose requests were all refused, or whose task found no agent, with the reason."""
+    """Yield (action, reason) for each action whose requests were all refused, or whose task never got an agent."""
     answers = [(action, host.replies.get(request)) for action, host, request in world.requests]
     accepted = {id(action) for action, answer in answers if isinstance(answer, Success)}
     for action, answer in answers:

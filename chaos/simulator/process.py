@@ -1,8 +1,8 @@
 """A simulated process: the real node and the real store, on a simulated disk and clocks.
 
-It works like the daemon's loop: it passes each event to the node, persists records, and releases effects in order. A
-crash can occur at any disk call and before any effect (`fuse`). While the process is paused or lags, events wait in
-an inbox that is bounded like the daemon's.
+The process works like the daemon's event loop: it passes each event to the node, persists records, and releases
+effects in order. A crash can occur at any disk call and before any effect (`fuse`). While the process is paused or
+lagging, events wait in an inbox with the same size limit as the daemon's.
 """
 
 from __future__ import annotations
@@ -128,7 +128,7 @@ def _config(world: Environment, host: Host) -> NodeConfig:
 
 
 class Process:
-    """A running node. `boot` creates it, and it lives as long as it is its host's `process`."""
+    """A running node, created by `boot`. It is alive until its host's `process` attribute stops referring to it."""
 
     def __init__(self, world: Environment, host: Host, store: Store, node: Node) -> None:
         self.world = world
@@ -250,7 +250,7 @@ class Process:
             self._ended_by(end)
 
     def attempt(self, act: Callable[[], None]) -> None:
-        """Call `act` if the process is alive. A crash or disk failure in it ends the process."""
+        """Call `act` if the process is alive. If `act` raises a crash or disk failure, the process ends."""
         if self.alive:
             try:
                 act()
@@ -278,7 +278,7 @@ class Process:
                 self._wake_by(deadline)
 
     def _tell_wall(self) -> None:
-        """Send the node its host's wall clock time if that differs from the node's estimate. Repeat every second."""
+        """Send the node the current wall clock time if its own estimate is wrong. This repeats every second."""
         if self.alive:
             clocks, now = self.host.clocks, self.world.now
             if not self.node.context.wall.holds(clocks.wall_ms(now), clocks.monotonic(now)):
@@ -313,7 +313,7 @@ class Process:
     # effects
 
     def carry_out(self, effects: list[Effect]) -> None:
-        """Release effects in order, each after the records before it are durable."""
+        """Execute effects in order. Each effect is released only after all preceding records are durable."""
         if not effects:
             return
         for commit in self.world.rules.commits(effects):
@@ -370,14 +370,17 @@ class Process:
                 pass  # the node tracks penalties itself
 
     def _archive(self, write: WriteArchive) -> None:
-        """Write to the task archive, and acknowledge it in a later step, so that a crash can come between the two."""
+        """Write to the task archive.
+
+        The acknowledgement comes in a later step, so that a crash can occur before it.
+        """
         disk = self.host.disk
         fails = disk.failing or disk.capacity is not None
         written = ArchiveWritten(error="the disk fails") if fails else self.host.archive.write(write)
         self.world.later(_ARCHIVE_STEP, lambda: self.attempt(lambda: self.feed(Notice(body=written))))
 
     def _execute(self, call: ExecuteCall) -> None:
-        """Pass a task's call to the node, as the control API does."""
+        """Pass an API call made by a task to the node, as the control API does."""
         if isinstance(operation := project_calls.parsed(call), Failure):
             self.feed(Notice(body=project_calls.executed(call, operation)))
         else:

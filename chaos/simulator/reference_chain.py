@@ -1,12 +1,14 @@
-"""The reference chain. It holds every block that an honest node has held, validated by code without injected bugs,
-and the voters of each height.
+"""The reference chain, or ledger, against which the checkers compare the nodes.
+
+It contains every block that an honest node has stored, validated by code without injected bugs, and the voters at
+each height.
 
     ledger.follow(chain)        append a node's new blocks; `fault` describes an invalid one
     ledger.voters(height)       the voters of that height
     ledger.state(height)        the state after that height
 
 Agreement is guaranteed only while any two quorums share an honest voter (`promised`). If a scenario corrupts more
-voters, any decision is possible and the checkers expect nothing.
+voters than that allows, any decision is possible and the agreement checks are skipped.
 """
 
 from __future__ import annotations
@@ -54,7 +56,7 @@ class Ledger:
         return self._states[height]
 
     def voters(self, height: int) -> ValidatorSet:
-        """Return the voters for `height`, which is at most the next height."""
+        """Return the voters for the block at `height`, which must not be beyond the next block."""
         return self._voters[height - 1] if height <= len(self._voters) else self.chain.validators()
 
     def epoch(self, number: int) -> ValidatorSet | None:
@@ -84,7 +86,11 @@ class Ledger:
     # guarantees
 
     def promised(self, liars: Collection[SwarmId]) -> bool:
-        """Return True if, in every epoch since the founding, `liars` weigh less than the overlap of two quorums."""
+        """Return True if agreement is guaranteed despite the Byzantine swarms in `liars`.
+
+        This requires that, in every epoch since the start, their total weight is less than the overlap of two
+        quorums.
+        """
         judged = frozenset(liars), self.chain.epoch
         if self._promised and judged != self._judged:
             self._judged = judged
@@ -95,10 +101,10 @@ class Ledger:
 
 
 def may_decide(running: Collection[SwarmId], membership: Membership) -> bool:
-    """Return True if `running` is a quorum according to the table in docs/operating/members.md.
+    """Return True if the swarms in `running` form a quorum according to the table in docs/operating/members.md.
 
-    This ignores the nodes' validator set, weights and suspensions. Otherwise, if the nodes removed a vote by mistake,
-    the resulting stall would go unreported.
+    This deliberately ignores the nodes' own validator set, weights and suspensions. If it relied on them, a bug that
+    wrongly removed a voter would stall the federation without being reported.
     """
     counted = [m for m in membership.members() if m.state not in (MemberState.LEARNER, MemberState.QUARANTINED)]
     weights = {member.swarm: member.certified_weight for member in counted}
@@ -110,7 +116,7 @@ def may_decide(running: Collection[SwarmId], membership: Membership) -> bool:
 
 
 def shared(voters: ValidatorSet) -> int:
-    """Return the least weight that two quorums share."""
+    """Return the minimum voting weight that any two quorums have in common."""
     return 2 * quorum(voters) - voters.total
 
 

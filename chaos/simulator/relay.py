@@ -1,8 +1,8 @@
 """Simulates a relay (`zenmesh relay`): the real admission rules, and a connection from each node that uses it.
 
-The relay is always reachable, but occasionally restarts from its saved state. One host is configured with it, and the
-others discover it. Every former member attacks it by reconnecting under a new peer ID, with the token, the chain from
-before its departure, and a ticket that it issued itself.
+The relay is always reachable, but occasionally restarts from its saved state. One host is configured to use the
+relay, and the other hosts discover it. Every former member attacks the relay by reconnecting under a new peer ID. It
+presents the relay's token, the chain from before its departure, and a ticket that it issued itself.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ def alias_of(host: Host) -> PeerId:
 
 @dataclass(slots=True)
 class _Client:
-    """The relay client of one process. `as_member` is its last chain that had its swarm as a member."""
+    """The relay client of one process. `as_member` is the last chain on which its swarm was still a member."""
 
     process: Running
     order: UseRelays
@@ -50,7 +50,7 @@ class _Client:
 
 
 class SimulatedRelay:
-    """The relay of a world. It has room for exactly the world's hosts, so one intruder keeps a member out."""
+    """A simulated relay with exactly one slot per host, so that a single intruder would lock a member out."""
 
     def __init__(self, world: Simulation, links: Links, verify: Verify) -> None:
         self.shown = 0  # the latest epoch that a node has offered to prove
@@ -63,7 +63,7 @@ class SimulatedRelay:
         self._start()
 
     def use(self, process: Running, order: UseRelays) -> None:
-        """Carry out a node's order."""
+        """Execute a node's `UseRelays` order by connecting it to the relay."""
         client = self._clients.get(process.host.name)
         if client is None or client.process is not process:
             earlier = client.as_member if client else None

@@ -2,7 +2,7 @@
 
 Injected bugs live entirely outside the product code. A world's `Rules` determine how effects become durable, what a
 node recovers at startup, and what a host sends. This module defines the correct rules. An injected bug is a subclass
-that breaks one of them.
+that breaks one rule.
 """
 
 from __future__ import annotations
@@ -35,8 +35,10 @@ class Speaker(Protocol):
 
 
 class Chances:
-    """Gives each sent message its own random generator. It depends only on the seed, the sender, the recipient, the
-    message and its repetition count. So dropping or adding one message does not change the draws for others.
+    """Gives each sent message its own random generator.
+
+    The generator depends only on the seed, the sender, the recipient, the message and its repetition count. Dropping
+    or adding one message therefore does not change the random choices for other messages.
     """
 
     def __init__(self, rng: Rng) -> None:
@@ -79,7 +81,10 @@ class Rules:
         """Called after the relay has started. A subclass may inject its bug here."""
 
     def spoken(self, host: Speaker, message: bytes, to: str = "") -> Iterable[bytes]:
-        """Return what `host` really sends to `to` in place of `message`. An honest host sends it unchanged."""
+        """Return the messages that `host` actually sends to `to` in place of `message`.
+
+        An honest host sends `message` unchanged.
+        """
         # A Byzantine queen does not deceive its own backup.
         if not (self.lies or self.deceivers) or code_of(message) == MessageType.WORK_COPY:
             return (message,)

@@ -1,11 +1,11 @@
 """Runs one scenario through its safety phase and its liveness phase, and reports the result.
 
     report = run(scenario)
-    report.violation        # None, or the first invariant that broke
-    report.digest           # equal for equal scenarios, everywhere
+    report.violation        # None, or the first invariant violation
+    report.digest           # the same for the same scenario, on any machine
 
-The core is the set of hosts that must converge in the end. The seed draws it as a majority of hosts that are not
-hostile. All other hosts stay as the faults left them.
+The core is the set of hosts that are healed when the faults end, and that must then converge. It is a random majority
+of the hosts, chosen from those that are not hostile. All other hosts keep their faults.
 """
 
 from __future__ import annotations
@@ -74,8 +74,8 @@ def run(
 ) -> Report:
     """Run `scenario` to its end or to the first violation. `progress` is called regularly with the virtual time.
 
-    `rules` defaults to those of the scenario's injected bug. Raises UsageError for an unknown bug, or for a scenario
-    that requires real processes.
+    `rules` defaults to the rules of the scenario's injected bug, if it has one. Raises UsageError for an unknown bug,
+    or for a scenario that requires real processes.
     """
     if real := [name for name in given(scenario) if name in LIVE_ONLY]:
         raise UsageError(f"the field {real[0]} requires real processes: run this scenario with `zenmesh chaos live`")
@@ -119,7 +119,10 @@ def rules_of(canary: str | None) -> Callable[[Rng], Rules]:
 
 @contextmanager
 def rare_collections() -> Iterator[None]:
-    """Run the garbage collector rarely. A world has few cycles, and collecting would cost a tenth of its time."""
+    """Reduce the frequency of garbage collection.
+
+    A simulated world has few reference cycles, and collection would otherwise take a tenth of the run time.
+    """
     before = gc.get_threshold()
     gc.set_threshold(_NEW_OBJECTS, *before[1:])
     try:
@@ -136,10 +139,11 @@ def _unforeseen(world: World, error: Exception) -> Violation:
 
 
 def core_of(world: World) -> list[Host]:
-    """Return the hosts to heal: the scenario's core, or a random majority of hosts that are neither hostile nor
-    forked. A drawn core includes a host that all others can dial.
+    """Return the hosts to heal in the liveness phase.
 
-    The core is empty if too few hosts qualify. Then liveness is not checked.
+    If the scenario does not specify a core, this is a random majority of the hosts, chosen from those that are
+    neither hostile nor forked. A random core always includes a host that all other hosts can dial. If too few hosts
+    qualify, the core is empty and liveness is not checked.
     """
     if isinstance(world, FleetWorld):
         return list(world.hosts.values())
@@ -153,7 +157,7 @@ def core_of(world: World) -> list[Host]:
 
 
 def _drawn_core(world: World) -> tuple[list[Host], list[Host]]:
-    """Return the eligible hosts and the drawn core."""
+    """Return the hosts that are eligible for the core, and a core chosen from them at random."""
     rng = world.rng.split("core")
     convicted = forked(world.hosts.values())
     able = [host for host in world.hosts.values() if not host.byzantine and host.home.swarm not in convicted]
@@ -165,8 +169,9 @@ def _drawn_core(world: World) -> tuple[list[Host], list[Host]]:
 
 
 def _core_with_a_quorum(world: World, rng: Rng, able: list[Host]) -> list[Host]:
-    """Return a random subset of `able` that holds a quorum. Return [] if there is none, or if so many voters were
-    Byzantine that the chain may have forked.
+    """Return a random subset of `able` that forms a quorum.
+
+    Returns [] if there is no such subset, or if so many voters were Byzantine that the chain may have forked.
     """
     if not promised(world):
         return []
@@ -191,7 +196,7 @@ def _faults(world: World, progress: Callable[[int], None]) -> None:
 
 
 def _steady_load(scenario: Scenario) -> Iterator[AnyAction]:
-    """Yield the writes and tasks of the scenario's rates. The hosts take turns."""
+    """Yield writes and tasks at the scenario's per-minute rates, distributed round-robin over the hosts."""
     writers, submitters = scenario.hosts, scenario.hosts[::2]
     for number in range(scenario.faults_s * scenario.writes_per_minute // 60):
         at_ms = number * 60_000 // scenario.writes_per_minute
@@ -201,7 +206,7 @@ def _steady_load(scenario: Scenario) -> Iterator[AnyAction]:
 
 
 def _settle(world: World, panel: Panel, core: list[Host], progress: Callable[[int], None]) -> int:
-    """Heal the core and run until it settles or time runs out. Return the time taken."""
+    """Heal the hosts in `core`, and run until they converge or `settle_s` expires. Return the time taken."""
     world.trace.note(world.now, "", Kind.FAULT, "heal", " ".join(host.name for host in core))
     began, limit = world.now, world.now + world.scenario.settle_s * SECOND
     heal(world, core)

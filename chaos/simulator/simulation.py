@@ -16,7 +16,7 @@ from wire.rng import Rng
 
 
 class Simulation:
-    """Runs one event at a time, in the order of (time, number)."""
+    """Runs events one at a time, ordered by time and then by the order in which they were scheduled."""
 
     def __init__(self, scenario: Scenario, rules: Callable[[Rng], Rules], keep: bool) -> None:
         self.scenario = scenario
@@ -38,7 +38,7 @@ class Simulation:
         return self._peers.get(peer)
 
     def at_address(self, address: str) -> Host | None:
-        """Return the host that has this address now, whether it runs or not."""
+        """Return the host that currently has this address, even if its node is down."""
         host = self._addresses.get(address)
         return host if host is not None and host.address == address else None
 
@@ -56,7 +56,7 @@ class Simulation:
         self.at(self.now + delay, action)
 
     def run(self, until: int) -> None:
-        """Run all events up to `until`, and advance the time to it."""
+        """Run all events scheduled up to `until`, and then advance the clock to `until`."""
         due = self._agenda.due
         while (entry := due(until)) is not None:
             self.now = entry[0]

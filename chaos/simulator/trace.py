@@ -1,8 +1,8 @@
-"""The trace of a run: a digest of all records, and the latest records (all of them for a timeline page).
+"""The trace of a run: a digest of all records, and the most recent records themselves.
 
 A record is `(at, host, kind, values)`: virtual microseconds, a host's name ("" for the world itself), a `Kind`, and
-short values in the order of `VALUES`. The digest also covers the records that were dropped. Two runs with the same
-digest did the same things at the same times.
+short values in the order of `VALUES`. Older records are dropped unless they are needed for a timeline page, but the
+digest still covers them. Two runs with the same digest did the same things at the same times.
 """
 
 from __future__ import annotations
@@ -56,7 +56,7 @@ _Raw = tuple[int, str, Kind, tuple[Value, ...]]  # a `TraceRecord` as a plain tu
 
 
 class TraceRecord(NamedTuple):
-    """One thing that happened; `values` are named by `VALUES[kind]`."""
+    """One event in a trace. `VALUES[kind]` gives the names of its `values`."""
 
     at: int
     host: str
@@ -87,7 +87,7 @@ class Trace:
             self._hash()
 
     def content(self, data: bytes) -> None:
-        """Add bytes that no record shows, such as a message's content, to the digest."""
+        """Add data to the digest without storing it in a record, for example the body of a message."""
         contents = self._unhashed[1]
         contents += data
         if len(contents) >= _BLOCK:

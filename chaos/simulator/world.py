@@ -1,11 +1,11 @@
 """The simulated world: virtual time, hosts, their links, and an event queue.
 
     world = World(scenario)
-    world.run_until(condition, limit)      # true time in microseconds; everything in between happens
+    world.run_until(condition, limit)      # runs events; `limit` is true time in microseconds
 
-One event happens at a time, in the order of (time, number). All randomness comes from the scenario's seed and is
-split by purpose, so that leaving one action out does not reshuffle the rest. Observers (checkers, the timeline) are
-called after every event that a node handled and before every effect that is released.
+Events run one at a time, ordered by (time, sequence number). All randomness comes from the scenario's seed and is
+split by purpose, so that removing one action does not change the other random choices. Observers (checkers, the
+timeline) are called after every event that a node handles and before every effect that is released.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ _TASK = MessageType.TASK.value
 
 
 class Observer(Protocol):
-    """Watches every step and changes nothing."""
+    """A read-only observer that is notified of every step of a simulated run."""
 
     def stepped(self, world: World, process: Running, event: InEvent) -> None:
         """Called after a node has handled `event` and released its effects."""
@@ -154,8 +154,10 @@ class World(Simulation):
         return self._owners[swarm]
 
     def bootstrap(self, host: Host) -> list[Host]:
-        """Return the bootstrap peers of `host`: its next neighbours in a ring, which suffice to find all others. If
-        some hosts are closed or change their address, return all dialable hosts.
+        """Return the bootstrap peers of `host`.
+
+        Normally these are the next few hosts in a ring, which is enough to discover all hosts. If the scenario has
+        hosts that cannot be dialled or that change their address, all dialable hosts are returned.
         """
         ring = list(self.hosts.values())
         place = ring.index(host)
@@ -188,18 +190,19 @@ class World(Simulation):
         return host.name not in self.scenario.late or host.home.swarm in self.ledger.chain.state.membership.everyone
 
     def member(self, host: Host) -> bool:
-        """Return True if the host's swarm is a member according to the ledger."""
+        """Return True if the host's swarm is a member according to the reference chain."""
         return self.ledger.chain.member(host.home.swarm) is not None
 
     def speaks(self, host: Host) -> bool:
-        """Return True if `host` is its swarm's current queen according to the ledger."""
+        """Return True if `host` is its swarm's current queen according to the reference chain."""
         member = self.ledger.chain.member(host.home.swarm)
         return member is not None and member.peer == host.peer
 
     def quorate(self, hosts: Sequence[Host]) -> bool:
-        """Return True if the honest queens with intact disks among `hosts` are a quorum by the manual.
-        Admissions and departures come from the chain that these hosts hold. The ledger may be ahead by a block whose
-        only holder is down or has lost it.
+        """Return True if the honest queens with intact disks among `hosts` form a quorum under the documented rules.
+
+        The membership is taken at the chain height that these hosts have reached. The reference chain may be further
+        ahead, because it can contain a block that was stored only by a host that is now down or has lost it.
         """
         sound = [host for host in hosts if host.honest and not host.rotten]
         state = self.ledger.state(min(max((host.height for host in sound), default=0), self.ledger.height))
@@ -209,7 +212,11 @@ class World(Simulation):
         return may_decide(queens, state.membership)
 
     def crashed(self, host: Host, why: str, leaves: Left | None = None) -> None:
-        """End the process of `host`. `leaves` decides what its disk keeps. A power cut does not notify peers."""
+        """End the process of `host`.
+
+        `leaves` determines what happens to unsynced writes. After a power cut, peers are not notified that the
+        connections have closed.
+        """
         left, host.leaves = leaves or host.leaves, Left.KILL
         self.trace.note(self.now, host.name, Kind.STATE, "down", why)
         host.process = None
@@ -239,7 +246,7 @@ class World(Simulation):
         return request
 
     def ask_for(self, action: AnyAction, host: Host, operation: Operation) -> None:
-        """Send the request of an action. The summary reports it if the node is down or refuses."""
+        """Send the request for a scenario action. If the node is down or refuses, the run's summary reports that."""
         if host.process is None:
             self.summary.skip(action, f"{host.name} is down")
         else:

@@ -40,10 +40,11 @@ def page(
     ground: str = "",
     zero: int = 0,
 ) -> str:
-    """Return the page's HTML. `command` repeats the run; it defaults to the command of a named scenario.
+    """Return the HTML of the timeline page.
 
-    `ground` names the network of a live run. It is empty for a simulated run. The page opens at the time `zero`, and
-    counts from there.
+    `command` is the command that reproduces the run, and defaults to the command for a named scenario. `ground` names
+    the network of a live run, and is empty for a simulated run. The page opens at the time `zero`, and shows times
+    relative to it.
     """
     records = with_violations(trace.records, violations)
     facts: dict[str, Any] = {
@@ -62,7 +63,7 @@ def page(
 
 
 def traces_page(records: Sequence[TraceRecord], hosts: Sequence[str], begin_ms: int) -> str:
-    """Return the page for the traces of real nodes. They have no scenario, and nothing has checked them."""
+    """Return the timeline page for trace files from real nodes, which have no scenario or check results."""
     began = datetime.fromtimestamp(begin_ms / 1_000, UTC).strftime("%Y-%m-%d %H:%M:%S UTC")
     return _html(
         {"title": f"{len(hosts)} nodes" if len(hosts) > 1 else hosts[0], "began": began} | _drawn(records, hosts)
@@ -96,7 +97,7 @@ def with_violations(records: Iterable[TraceRecord], violations: Sequence[Violati
 
 
 def model(records: Sequence[TraceRecord], scenario: Scenario) -> dict[str, Any]:
-    """Return the data that the script draws. Each distinct text is stored once, in `texts`."""
+    """Return the data that `page.js` draws. Each distinct string is stored only once, in `texts`."""
     names = dict.fromkeys(f"s{number}" for number in range(1, scenario.swarms + 1))
     hosts = list(names | dict.fromkeys(record.host for record in records if record.host))
     return _drawn(records, hosts) | {"spans": lasting(records, scenario, _places(hosts))}
@@ -139,7 +140,7 @@ def inert(value: Any) -> str:
 
 
 def _compact(value: Value, texts: dict[str, int]) -> int | bool | None:
-    """Encode a text as a negative number: -1 minus its index in `texts`."""
+    """Encode a string compactly as a negative number: -1 minus its index in `texts`."""
     if isinstance(value, str) or (isinstance(value, int) and value < 0):
         return -1 - texts.setdefault(str(value), len(texts))
     return value

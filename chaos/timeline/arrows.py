@@ -1,8 +1,9 @@
-"""Matches each message's departure with its arrival, to draw it as an arrow.
+"""Matches each message's send record with its arrival record, so that the message can be drawn as an arrow.
 
-A message on a link has a unique number. It is sent once, and then arrives, is lost, or is still in flight at the end.
-A published message keeps its number on every hop. A hop's arrow starts when the relay received the message, even if
-the relay forwards it later in a heartbeat. A forged message has no departure and gets a vertical arrow.
+A direct message has a unique number. It is sent once, and then arrives, is lost, or is still in flight at the end of
+the run. A gossip message keeps its number on every hop. The arrow for a hop starts when the forwarding node received
+the message, even if that node forwards it later in a heartbeat. A forged message has no send record, and is drawn as
+a vertical arrow.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ class Fate(IntEnum):
 
 
 def arrows(records: Sequence[TraceRecord], places: Mapping[str, int]) -> list[Arrow]:
-    """Return every arrow, in order of departure."""
+    """Return an arrow for every message, ordered by the time at which it was sent."""
     found: list[Arrow] = []
     sent: dict[object, int] = {}  # message: the record of its departure
     had: dict[tuple[object, str], int] = {}  # (published message, host): the record of its first receipt

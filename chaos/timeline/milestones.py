@@ -1,7 +1,7 @@
-"""Finds the events that a reader looks for first: leaders, decisions, moves and failures.
+"""Finds the key events of a run: leader changes, decisions, moves and failures.
 
-They come from the nodes' own records, so simulated and real runs have the same ones. Each has the time in which its
-messages were sent, which the page shows on a click.
+These milestones come from the nodes' own trace records, so they work for both simulated and real runs. Each milestone
+includes the time range of its messages, which the page shows when the milestone is clicked.
 """
 
 from __future__ import annotations
@@ -25,7 +25,10 @@ _READ = {TraceKind.CONSENSUS, TraceKind.PROPOSAL, TraceKind.MOVE, *_ALARMS}
 
 
 class Milestone(NamedTuple):
-    """`record` is the index of the record that marks it on a lane. `kind` is leader, decision, move or alarm."""
+    """A key event on the timeline.
+
+    `record` is the index of the trace record that marks the event. `kind` is leader, decision, move or alarm.
+    """
 
     record: int
     kind: str
@@ -60,9 +63,10 @@ def milestones(records: Sequence[TraceRecord]) -> list[Milestone]:
 
 
 def _leaders(steps: Sequence[_Event]) -> Iterator[Milestone]:
-    """Yield each view change, and every other change of the node whose blocks are decided.
+    """Yield a milestone for each view change, and for each other change of leader.
 
-    An isolated leader's proposals are never decided, so the node before and after a view change may be the same.
+    A node counts as the leader only once a block that it proposed is decided. An isolated leader's proposals are
+    never decided, so the leader shown before and after a view change may be the same node.
     """
     decided = _decided(steps)
     leader, view, left = "", None, None
@@ -80,7 +84,7 @@ def _leaders(steps: Sequence[_Event]) -> Iterator[Milestone]:
 
 
 def _decided(steps: Sequence[_Event]) -> dict[tuple[str | None, ...], int]:
-    """Return when the last node decided each block."""
+    """Return, for each block, the time at which the last node decided it."""
     return {_block(step): step.at for step in steps if step.fields.get("step") == "decided"}
 
 
@@ -89,7 +93,7 @@ def _block(step: _Event) -> tuple[str | None, ...]:
 
 
 def _decisions(events: Sequence[_Event], steps: Sequence[_Event]) -> Iterator[Milestone]:
-    """Yield each decision once, with the PBFT round of the block that contains it."""
+    """Yield one milestone per decided proposal, spanning the PBFT round of the block that contains the decision."""
     decided = _decided(steps)
     rounds: dict[str | None, list[int]] = {}
     for step in steps:

@@ -1,8 +1,8 @@
-"""Turns the trace files of real nodes into the records of a timeline. This module is pure.
+"""Converts the trace files of real nodes into timeline records. This module is pure.
 
-A message is matched by its sender, its receiver and its checksum. A message is left out if no trace covers one of its
-ends. Times are the nodes' wall clocks, to a millisecond. A clock is shifted only if messages would otherwise arrive
-before they were sent.
+Send and receive records are matched by sender, receiver and checksum. A message is omitted unless the traces cover
+both its sender and its receiver. Times are the nodes' wall clocks, with millisecond resolution. A node's clock is
+shifted only if messages would otherwise arrive before they were sent.
 """
 
 from __future__ import annotations
@@ -31,7 +31,10 @@ def lanes_of_peers(traced: Traces) -> dict[str, str]:
 
 
 def records(traced: Traces, begin: int, names: Mapping[str, str]) -> Iterator[TraceRecord]:
-    """Yield the records in the order of time. `begin` is the wall time of 0, and `names` has further peers' names."""
+    """Yield the timeline records in chronological order.
+
+    `begin` is the wall clock time that becomes time 0. `names` provides names for peers that have no trace.
+    """
     lanes = lanes_of_peers(traced)
     names = {**names, **lanes}
     merged = [(lane, line) for lane, lines in traced.items() for line in lines]
@@ -61,7 +64,7 @@ def _detail(line: Line, names: Mapping[str, str]) -> str:
 
 
 def process_states(traced: Traces, begin: int) -> Iterator[TraceRecord]:
-    """Yield the starts, pauses and ends of the processes, as far as their lines show them."""
+    """Yield a record for each process start, pause and exit that can be inferred from the traces."""
     end = max(line["wall_ms"] for lines in traced.values() for line in lines)
     for lane, lines in traced.items():
         for wall_ms, state, why in _states(lines, end):
@@ -84,7 +87,7 @@ def _states(lines: Sequence[Line], end: int) -> Iterator[tuple[int, str, str | N
 
 
 def clock_offsets(traced: Traces) -> dict[str, int]:
-    """Return by how many ms each lane's clock is ahead of the first lane's, estimated from messages as NTP does."""
+    """Return each node's clock offset from the first node, in ms. Offsets are estimated from messages, as in NTP."""
     quickest = _quickest(traced)
     offsets: dict[str, int] = {}
     for first in traced:
@@ -100,7 +103,10 @@ def clock_offsets(traced: Traces) -> dict[str, int]:
 
 
 def _quickest(traced: Traces) -> dict[tuple[str, str], int]:
-    """Return the least time from each lane to each other, among the messages that were sent only once."""
+    """Return the shortest observed transit time for each (sender, receiver) pair.
+
+    Messages that were sent more than once are ignored, because their arrivals cannot be matched reliably.
+    """
     lanes = lanes_of_peers(traced)
     sent: dict[_Key, list[int]] = defaultdict(list)
     received: dict[_Key, list[int]] = defaultdict(list)

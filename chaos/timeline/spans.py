@@ -1,7 +1,7 @@
 """Computes the spans of the timeline: the states of each host, and the faults that have a duration.
 
-The trace has the start of a fault, and the scenario's action has its duration. A fault ends early if all its hosts
-are healed.
+A fault's start time comes from the trace, and its duration from the scenario's action. A fault ends early if all the
+hosts that it affects are healed.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ _STATES = {"started": "running", "resumed": "running", "down": "down", "paused":
 
 
 def lanes(records: Sequence[TraceRecord], hosts: Sequence[str]) -> list[list[Stretch]]:
-    """Return each host's intervals: down, paused, or running in a lifecycle state."""
+    """Return the time intervals during which each host was down, paused, or in a given lifecycle state."""
     end = records[-1].at if records else 0
     open_: dict[str, tuple[int, str, int]] = dict.fromkeys(hosts, (0, _WAITING, -1))
     lifecycle: dict[str, str] = {}
@@ -55,7 +55,7 @@ def _lifecycle(detail: str) -> str:
 
 
 def lasting(records: Sequence[TraceRecord], scenario: Scenario, places: Mapping[str, int]) -> list[dict[str, Any]]:
-    """Return each fault that has a duration, with its times, its name, and the lanes on each side."""
+    """Return each fault that has a duration, with its start and end times, its name, and the affected hosts."""
     end = records[-1].at if records else 0
     actions = _by_start(scenario)
     heals = [

@@ -3,9 +3,10 @@
     states = ExploredStates(queens)
     number, letters = states.react(states.begin(process), inputs, now)
 
-A replica is deterministic: its next state and its output follow from its state and its input. So each transition is
-computed once, on a copy of the replica, and then cached. A global state is five numbers and the messages in flight.
-Two states of a process are equal if they match bit for bit, except for the certificates of decided blocks.
+A replica is deterministic: its current state and its input determine its next state and its output. Each transition
+is therefore computed once, on a copy of the replica, and then cached. A global state consists of the state numbers of
+the five processes, and the messages in flight. Two states of a process are equal if they match bit for bit, except
+for the certificates of decided blocks.
 
 Each transition is checked when it is computed (`chaos.twins.judging`).
 """
@@ -40,7 +41,7 @@ class Word:
 
 @dataclass(frozen=True, slots=True)
 class Ask:
-    """A request for the blocks from `height` on."""
+    """A request for the blocks starting at `height`."""
 
     height: int
 
@@ -128,14 +129,17 @@ class ExploredStates:
         return self._number(process, *self.council.replica(process), ())
 
     def content(self, content: Content) -> int:
-        """Return the number of `content`, assigning one if it is new."""
+        """Return the number that identifies `content`, assigning a new number on first use."""
         number = self._content_numbers.setdefault(content, len(self._contents))
         if number == len(self._contents):
             self._contents.append(content)
         return number
 
     def react(self, mind: int, inputs: tuple[Input, ...], now: Instant) -> tuple[int, tuple[Letter, ...]]:
-        """Return the state after `inputs`, and the messages sent. Raises Broken."""
+        """Apply `inputs` to the state with the number `mind`. Return the new state's number and the messages sent.
+
+        Raises Broken if an invariant is violated.
+        """
         key = mind, inputs, now
         known = self._memo.get(key)
         if known is None:
@@ -226,7 +230,7 @@ class ExploredStates:
         return replica
 
     def _shared(self, process: int, chain: Chain) -> dict[str, object]:
-        """Return the objects that are left out of a pickled state: the process and the chain determine them."""
+        """Return the objects that are omitted from a pickled state, because the process and chain determine them."""
         return {
             "chain": chain,
             "genesis": chain.genesis,

@@ -3,12 +3,13 @@
     found = explore(Plan(views=2, grain=Grain.EXCHANGE, doubled=0))
     found.schedules, found.states, found.violation
 
-A view is three exchanges of messages (PRE_PREPARE, PREPARE, COMMIT), with a VIEW_CHANGE exchange first in every view
-but the first. Each exchange delivers the messages of the one before, according to a delivery pattern from `PATTERNS`.
-A pattern lasts for one or more exchanges (`Grain`). Undelivered messages are lost, or stay in flight. After each view
-all timers expire. In the end the network is whole, and the replicas must decide.
+A view consists of three message exchanges (PRE_PREPARE, PREPARE, COMMIT). Every view except the first begins with an
+additional VIEW_CHANGE exchange. Each exchange delivers the messages that the previous exchange produced, according to
+a delivery pattern from `PATTERNS`. A pattern lasts for one or more exchanges (`Grain`). Undelivered messages are
+lost, or stay in flight. After each view, all timers expire. Finally the network is fully reconnected, and the
+replicas must decide a block.
 
-Schedules that reach the same global state, including the messages in flight, are merged. The search is breadth first,
+Schedules that reach the same global state, including the messages in flight, are merged. The search is breadth-first,
 and counts both the states and the schedules that lead to them.
 """
 
@@ -36,7 +37,10 @@ State = tuple[tuple[int, ...], tuple[Letter, ...]]  # each process's state, and 
 
 
 class Step(NamedTuple):
-    """A number of message exchanges under one of the patterns in `ways`. If `up`, all timers expire first."""
+    """One step of the search: `exchanges` rounds of message delivery, tried under each pattern in `ways`.
+
+    If `up` is true, all timers expire before the step.
+    """
 
     up: bool
     exchanges: int
@@ -44,8 +48,9 @@ class Step(NamedTuple):
 
 
 class Grain(StrEnum):
-    """How long a delivery pattern lasts: a view, a phase, or one exchange. With PHASE, a cut lasts through PREPARE,
-    and the COMMIT exchange may then have any pattern.
+    """How long a delivery pattern lasts: a view, a phase, or one exchange.
+
+    With PHASE, one partition lasts until the end of PREPARE, and the COMMIT exchange may then use any pattern.
     """
 
     VIEW = "view"
@@ -65,7 +70,10 @@ class Grain(StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Plan:
-    """The search space: the queen with a twin (0 leads the first view, 1 the next), the views, and the grain."""
+    """The search space: the number of views, how often the delivery pattern changes, and which queen has a twin.
+
+    `doubled` is the index of that queen. Queen 0 leads the first view, and queen 1 the second.
+    """
 
     views: int
     grain: Grain
@@ -75,7 +83,7 @@ class Plan:
 
     @property
     def steps(self) -> list[Step]:
-        """The steps in order. Each view but the first starts with a view change."""
+        """The steps of the search, in order. Every view except the first starts with a view change."""
         steps: list[Step] = []
         for view in range(self.views):
             for number, (exchanges, ways) in enumerate(self.grain.steps(_EXCHANGES + (view > 0))):
@@ -99,7 +107,11 @@ class Found:
 
 @dataclass(slots=True)
 class _Trail:
-    """How a state is reached: `count` schedules lead to it, and the first came from `parent` under `pattern`."""
+    """Records how a state was reached.
+
+    `count` is the number of schedules that lead to the state. The first of them came from the state `parent` under
+    the delivery pattern `pattern`.
+    """
 
     count: int
     parent: State | None
@@ -107,7 +119,7 @@ class _Trail:
 
 
 class _Exploration:
-    """The search of one plan."""
+    """The breadth-first search over the schedules of one plan."""
 
     def __init__(self, plan: Plan, rules: Callable[[Rng], Rules], told: Callable[[int, int], None]) -> None:
         self._plan = plan
@@ -192,7 +204,9 @@ class _Exploration:
         return state
 
     def _exchange(self, state: State, pattern: DeliveryPattern) -> State:
-        """Deliver the messages in flight that `pattern` allows. The replies are then in flight."""
+        """Deliver the in-flight messages that `pattern` allows, and return the new state with the replies in
+        flight.
+        """
         states, letters = state
         self._now += MILLISECOND
         heard: list[list[Input]] = [[] for _ in states]
@@ -254,5 +268,8 @@ def explore(
     rules: Callable[[Rng], Rules] = Rules,
     told: Callable[[int, int], None] = lambda step, states: None,
 ) -> Found:
-    """Explore a plan until the first violation. `told` is called with each step's number and its count of states."""
+    """Explore all schedules of a plan, stopping at the first violation.
+
+    `told` is called after each step with the step's number and the number of states reached.
+    """
     return _Exploration(plan, rules, told).run()

@@ -73,7 +73,7 @@ class Judge:
                 raise Broken("honour", f"{self._name(process)} blames {self._name(accused[0])}: {why}")
 
     def agree(self, chains: Iterable[Chain]) -> None:
-        """Check that these honest chains are prefixes of each other."""
+        """Check that, for any two of these honest chains, one is a prefix of the other."""
         longest: list[bytes] = []
         for chain in chains:
             blocks = [block for block, _ in chain.all_blocks()]

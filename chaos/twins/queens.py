@@ -1,7 +1,7 @@
 """The keys, chain and transactions of four queens, one of which has a twin.
 
 Processes 0 to 3 are the queens in leader order: process 0 leads view 0, and so on. Process 4 is the twin. It submits
-a different transaction from all others, so that the two instances conflict wherever they can.
+a different transaction from the other processes, so that it conflicts with its original as often as possible.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ _VERIFIED = 1 << 20  # the size of the signature cache
 
 
 class TwinQueens:
-    """Four queens, of which number `doubled` has a twin. `rules` may inject a bug into every replica."""
+    """Four queens. The queen at index `doubled` has a twin, and `rules` may inject a bug into every replica."""
 
     def __init__(self, doubled: int, rules: Callable[[Rng], Rules] = Rules) -> None:
         self.doubled = doubled
@@ -62,11 +62,11 @@ class TwinQueens:
         return self.homes[process].queen
 
     def honest(self, process: int) -> bool:
-        """Return True if the process shares its key with no other."""
+        """Return True if the process is not one of the two twins that share a key."""
         return self.homes[process] is not self.homes[TWIN]
 
     def processes_of(self, swarm: SwarmId | None) -> list[int]:
-        """Return the processes with the keys of `swarm`, or all for None."""
+        """Return the processes that use the keys of `swarm`, or all processes if `swarm` is None."""
         return [number for number in range(PROCESSES) if swarm in (None, self.swarm(number))]
 
     def others(self, process: int) -> list[SwarmId]:

@@ -1,4 +1,4 @@
-"""Simulated users who book agents for a short window, submit tasks in it, and sometimes release it."""
+"""Simulated users who book agents for a short time window, submit tasks, and sometimes release the booking."""
 
 from __future__ import annotations
 
@@ -15,12 +15,13 @@ from wire.rng import Rng
 MOST_RUSHES = 3  # times at which several users want agents
 MOST_RIVALS = 4  # bookings for one such time
 LONGEST_S = 10  # of a window
-EARLY_MS = 2_000  # half of the users book by then, while few agents work; a busy one is free only in hours
+# Half of the users book before this time, while most agents are idle. A busy agent cannot be booked for hours.
+EARLY_MS = 2_000
 USED, RELEASED = 0.6, 0.25  # shares of the bookings
 
 
 def bookings(rng: Rng, hosts: Sequence[str], lenders: Sequence[str], end: int) -> list[AnyAction]:
-    """Draw bookings that compete for the same times, and often for the same lender."""
+    """Generate bookings that compete for the same time windows, and often for the same lender."""
     actions: list[AnyAction] = []
     for _ in range(1 + rng.randbelow(MOST_RUSHES)):
         starts, lender = rng.randbelow(end), rng.choice(lenders)

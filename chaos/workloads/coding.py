@@ -1,7 +1,7 @@
-"""The work of a simulated coding agent: a history and edits, each a list of lines that only grows.
+"""The output of a simulated coding agent: a history and a set of edits, each an append-only list of lines.
 
-Each step adds a line to both, and the answer adds the id of its task. So an older checkpoint of a conversation is a
-prefix of a newer one.
+Each step appends a line to both lists, and the final answer appends the task's ID. An older checkpoint of a
+conversation is therefore always a prefix of a newer one.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ class Work:
 
 @dataclass(slots=True)
 class Workspaces:
-    """The work of a host's coding agents. It outlives the node's process."""
+    """The histories and edits of a host's coding agents. They survive restarts of the node."""
 
     last: dict[str, Work] = field(default_factory=dict)  # by agent
     packed: dict[bytes, Lines] = field(default_factory=dict)  # by root hash; checkers must not read a disk
@@ -57,7 +57,10 @@ class Workspaces:
     spent: dict[str, list[int]] = field(default_factory=dict)  # by task: the tokens of each start of a run
 
     def open(self, order: RunTask, shelf: SimulatedChunks) -> Work:
-        """Load a run's work from the directories that the order names. Raises as `SimulatedChunks.unpack` does."""
+        """Load a run's history and edits from the directories that `order` refers to.
+
+        Raises the same errors as `SimulatedChunks.unpack`.
+        """
         roots = filter(None, (order.changes, order.state, order.checkpoint))
         files = {name: data for root in roots for name, data in shelf.unpack(root).items()}
         work = self.last[order.agent] = Work.of(order.run, files)
@@ -72,7 +75,10 @@ class Workspaces:
         return edits, history
 
     def close(self, work: Work, ended: RunEnded, shelf: SimulatedChunks) -> RunEnded:
-        """Add the work to the run's final report, unless the report already names its directories."""
+        """Store the run's edits and history, and return its final report with their root hashes added.
+
+        Root hashes that are already in the report are kept.
+        """
         try:
             edits, history = self.pack(work, shelf)
         except ZenmeshError as error:
@@ -98,5 +104,5 @@ def step_at(host: str, now: int) -> str:
 
 
 def host_of(line: str) -> str:
-    """Return the host in a line from `step_at`."""
+    """Return the host name from a line that `step_at` created."""
     return line.partition(" ")[0]

@@ -1,4 +1,4 @@
-"""Users who talk to coding agents: they send turns, steer and cancel them, answer, and move conversations."""
+"""Simulated users of coding agents, who send, steer and cancel turns, answer questions, and move conversations."""
 
 from __future__ import annotations
 

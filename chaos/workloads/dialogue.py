@@ -1,4 +1,7 @@
-"""The dialogue of a simulated coding agent. Like the real adapter, it records each steering message only once."""
+"""How a simulated coding agent handles questions and steering messages.
+
+Like the real adapter, it records each steering message only once.
+"""
 
 from __future__ import annotations
 
@@ -21,7 +24,10 @@ def heard_in(history: Lines) -> list[tuple[str, str]]:
 
 
 def question_of(run: str) -> str:
-    """Return the ID of the question that a run may ask. It is predictable, so that an answer can be forged."""
+    """Return the ID of the question that a run may ask.
+
+    The ID is deliberately predictable, so that hostile members can try to forge an answer.
+    """
     return "q" + run.partition("@")[0][-8:]
 
 
@@ -63,7 +69,7 @@ class Listener:
             self._hear(words, work)
 
     def ask(self) -> bool:
-        """Ask a question, or show a plan. Return False if nobody is there to answer."""
+        """Ask the user a question, or present a plan for approval. Return False if no user is attached."""
         if self._attended:
             id_ = self.question = question_of(self.order.run)
             colour = Field(name="colour", text="Colour?", options=(Option(label="red"),))

@@ -1,7 +1,7 @@
 """Performs the governance actions of a scenario: propose, vote, leave and decide.
 
-Scenarios name swarms by host. A table turns these names into the ids and certificates that the chain uses. An action
-does nothing if its node is down or has nothing to vote on.
+Scenarios refer to swarms by host name. This module converts those names to the IDs and certificates that the chain
+uses. An action has no effect if its node is down or has nothing to vote on.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ def proposal_of(action: Propose, id_of: Callable[[str], str]) -> commands.Propos
 
 
 def routine_proposal(action: Decide) -> Propose:
-    """Return the proposal of a `decide` action. It changes nothing, and queens approve it by default."""
+    """Return the proposal that a `decide` action submits. It is a no-op that queens approve by default."""
     return Propose(
         at_ms=action.at_ms, host=action.host, action="set_priority", other=action.host, details={"priority": "normal"}
     )

@@ -18,7 +18,7 @@ from mesh.protocol.replication.subscriptions import Cursor, ReadMessages
 from zenmesh.results import MessagePage
 
 _LOOK = SECOND // 20  # the interval at which a subscriber looks for its response
-_WAIT_S = 3600  # so long that a lost wake-up loses a message
+_WAIT_S = 3600  # long enough that a missed wake-up shows up as a lost message
 
 
 def _publish(world: World, action: Publish) -> None:
@@ -37,7 +37,7 @@ def _subscribe(world: World, action: Subscribe) -> None:
 
 
 def _read(world: World, subscriber: Subscriber, pause: int) -> None:
-    """Take the response if it has arrived, and send a request if none is pending."""
+    """Process the subscriber's response if it has arrived, and send a new request if none is pending."""
     host, wait = subscriber.host, _LOOK
     if (outcome := host.replies.pop(subscriber.request, None)) is not None:
         assert isinstance(outcome, Success), f"a subscriber was refused: {outcome}"
@@ -55,7 +55,9 @@ def _read(world: World, subscriber: Subscriber, pause: int) -> None:
 
 
 def caught_up(world: World, core: Sequence[Host]) -> bool:
-    """Return True if every subscriber in the core has been waiting for a second, while its node received nothing."""
+    """Return True if every subscriber on a host in `core` has been idle for a second, with no new data on its
+    node.
+    """
     return all(
         one.version == one.host.process.node.context.replica.version and world.now > one.idle_since + SECOND
         for one in world.subscribers

@@ -1,6 +1,7 @@
-"""A simulated coding agent that asks another project, and the control API that executes its calls.
+"""A simulated coding agent that asks another project a question, and the control API that executes its calls.
 
-The agent remembers nothing, like a model whose history was lost: each process of each attempt asks the same again.
+The agent is stateless, like a model whose history was lost: it repeats the question whenever it is restarted or
+retried.
 """
 
 from __future__ import annotations
@@ -33,7 +34,7 @@ class _Result(msgspec.Struct):
 
 @dataclass(slots=True)
 class Caller:
-    """Lists the projects, asks the first, and waits until it has an answer or an error."""
+    """Lists the projects, sends a question to the first project, and waits for an answer or an error."""
 
     order: RunTask
     tell: Callable[[msgspec.Struct], None]
@@ -43,7 +44,7 @@ class Caller:
 
     @staticmethod
     def of(order: RunTask, tell: Callable[[msgspec.Struct], None]) -> Caller | None:
-        """Return the caller of a run whose `Turn` names a project."""
+        """Return a `Caller` if the run's `Turn` action specifies a project to ask, otherwise None."""
         return Caller(order, tell) if _ASKS in order.input else None
 
     def begin(self) -> None:
@@ -76,7 +77,7 @@ class Caller:
 
 
 def parsed(call: ExecuteCall) -> ForTask | Failure:
-    """Return the operation of a call, as the control API would."""
+    """Parse a task's API call into an operation, as the control API would. Return a Failure if it is invalid."""
     try:
         return ForTask(
             run=call.run, operation=msgspec.json.decode(call.body, type=SERVICE_OPERATIONS[call.operation])

@@ -1,4 +1,4 @@
-"""Users who work across projects: they submit steps that need each other, and owners review the changes."""
+"""Simulated users who submit dependent steps across projects, and project owners who review the changes."""
 
 from __future__ import annotations
 
@@ -29,7 +29,10 @@ _LOOK_MS, _PATIENCE_MS = 200, 5_000  # the poll interval and timeout of an owner
 
 
 def steps(rng: Rng, hosts: Sequence[str], owners: Sequence[str], faults: Sequence[int], end: int) -> list[AnyAction]:
-    """Draw one user's steps, and the owners' verdicts. About half of the verdicts come just before a fault."""
+    """Generate one user's steps and the owners' review decisions.
+
+    About half the decisions closely precede a fault.
+    """
     host, at = rng.choice(hosts), rng.randbelow(end // 3 + 1)
     actions: list[AnyAction] = []
     names: list[str] = []

@@ -1,14 +1,14 @@
-"""Simulated agents. They use virtual time instead of CPU, and end with their node.
+"""Simulated agents. They use virtual time instead of CPU, and stop when their node stops.
 
-`Workers` carries out the orders of `mesh.protocol.agent_io`. A `Behaviour` decides a run's duration and result.
-Scenarios draw these from their seed, and tests set them.
+`Workers` executes the orders of `mesh.protocol.agent_io`. A `Behaviour` determines a run's duration and result.
+Scenarios derive these from their seed, and tests set them explicitly.
 
-A run that moves takes two files along: its progress, and a checksum of it. If the two come from different
-checkpoints, its answer is wrong.
+When a run moves, two files move with it: its progress, and a checksum of that progress. If the two files come from
+different checkpoints, the run returns a wrong result.
 
-The run of a coding agent (`RunTask.saves`) also has files (`chaos.workloads.coding`). It saves them after each step,
-reports them however the run ends, and again when its node starts. It reads its borrower's messages before each step
-(`chaos.workloads.dialogue`).
+A coding agent's run (`RunTask.saves`) also has a history and edits (`chaos.workloads.coding`). The agent saves these
+after each step. It reports them when the run ends for any reason, and again when its node restarts. Before each step,
+it reads its borrower's messages (`chaos.workloads.dialogue`).
 """
 
 from __future__ import annotations
@@ -85,7 +85,7 @@ _RECOVERY = SECOND // 2  # the time to recover a coding agent's work after a sta
 
 
 class Payment(NamedTuple):
-    """An effect that takes time. The agent performs it as `task.once` does, with `happened`."""
+    """A slow once-only effect. The agent performs it like `task.once` with a `happened` callback."""
 
     takes: int
     timeout_ms: int = 0
@@ -162,7 +162,10 @@ def answer_to(task: str) -> bytes:
 
 
 def _turn_in(input_: bytes) -> Turn:
-    """Parse the action that created a turn. Node-created turns are plain text, and Byzantine hosts send any bytes."""
+    """Parse a turn's input as a `Turn` action, or return a default `Turn` if that fails.
+
+    Parsing fails for turns that the node created, which are plain text, and for garbage from Byzantine hosts.
+    """
     try:
         return msgspec.json.decode(input_, type=Turn)
     except (msgspec.DecodeError, UnicodeDecodeError):
@@ -171,7 +174,11 @@ def _turn_in(input_: bytes) -> Turn:
 
 @dataclass(slots=True)
 class Seeded:
-    """The `Behaviour` of scenarios: a run has one effect, and a few crash. A coding agent returns its history."""
+    """The seeded `Behaviour` that scenarios use.
+
+    Each run requests one effect, and a small fraction of runs crash. A coding agent returns its history as its
+    result.
+    """
 
     rng: Rng
     load: int = SECOND // 5
@@ -204,7 +211,10 @@ class Seeded:
 
 
 class Site(NamedTuple):
-    """What the agents need from their node's process. `later` and `tell` do nothing once that process has ended."""
+    """The services that simulated agents need from their node's process.
+
+    `later` and `tell` have no effect once that process has ended.
+    """
 
     host: str
     disk: SimulatedDisk
@@ -231,7 +241,7 @@ class Workers:
         return SimulatedChunks(self._site.disk)
 
     def take(self, order: msgspec.Struct) -> None:
-        """Carry out an order of the node."""
+        """Execute an order from the node."""
         site, load = self._site, self._behaviour.load
         match order:
             case ReportAgents():
@@ -303,14 +313,14 @@ class Workers:
                 site.later(_DISK, lambda: self._carry_out(order))
 
     def at_work(self, name: str) -> bool:
-        """Return True if an agent's process works on this run, or is about to."""
+        """Return True if an agent is working on the run `name`, or is about to start it."""
         return any(not run.frozen for run in self._of(name))
 
     def busy(self, agent: str) -> bool:
         return agent in self._runs
 
     def asking(self) -> list[str]:
-        """Return the runs that cannot end until their borrower answers a request for an effect."""
+        """Return the runs that are waiting for their borrower to answer an effect request."""
         return [run.order.run for run in self._runs.values() if run.effects]
 
     def paying(self) -> list[str]:
@@ -474,7 +484,7 @@ class Workers:
                 site.tell(RunSaved(run=work.run, files=files, state=state))
 
     def _pay(self, run: Run, limit: int) -> bool:
-        """Spend the tokens of one step, as a gateway would. Return False if the run may spend no more."""
+        """Charge one step's tokens to the run, as a gateway would. Return False if its token limit is reached."""
         meters, allowed = self._site.workspaces.spent.setdefault(run.order.task, []), run.order.allowed.tokens
         if run.meter is None:
             run.meter = len(meters)
@@ -504,7 +514,7 @@ class Workers:
             self._site.tell(answer)
 
     def _freeze(self, name: str) -> None:
-        """End the run's process after its step, and make the final copy."""
+        """Stop the run's process after its current step, and make the final copy of its files for the move."""
         for run in self._of(name):
             if run.order.checkpoint is not None and not run.takes:  # it moves again before it has started
                 self._restore(run, run.order.checkpoint)
