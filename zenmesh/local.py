@@ -8,7 +8,7 @@ import os
 import subprocess
 from collections.abc import Mapping, Sequence
 from pathlib import Path
-from typing import IO, TYPE_CHECKING, Any, Self, cast
+from typing import IO, TYPE_CHECKING, Any, Self, TypeVar, cast
 
 from zenmesh.client.helper import Helper, check_not_importing, error_from
 from zenmesh.common import launch
@@ -18,6 +18,8 @@ if TYPE_CHECKING:
     from zenmesh.client.async_client import AsyncClient
     from zenmesh.client.client import Client
     from zenmesh.client.target import StrPath
+
+_ClientT = TypeVar("_ClientT")
 
 
 class LocalFederation:
@@ -61,7 +63,7 @@ class LocalFederation:
     def __getitem__(self, swarm: str) -> Client:
         """Return the client for a swarm's node."""
         self._check_running()
-        return self._clients[swarm]
+        return _get_client(self._clients, swarm)
 
     def start(self) -> Self:
         """Start the nodes, and wait until they are connected and all of them can vote."""
@@ -129,7 +131,7 @@ class AsyncLocalFederation:
 
     def __getitem__(self, swarm: str) -> AsyncClient:
         """Return the client for a swarm's node."""
-        return self._clients[swarm]
+        return _get_client(self._clients, swarm)
 
 
 def start_node(
@@ -170,6 +172,12 @@ def start_node(
 def stop_node(home: StrPath | None = None) -> bool:
     """Stop a home's node, like `zenmesh down`. Return False if it was not running."""
     return bool(_run_command("down", *([] if home is None else [f"--home={os.fspath(home)}"]))["stopped"])
+
+
+def _get_client(clients: Mapping[str, _ClientT], swarm: str) -> _ClientT:
+    if swarm not in clients:
+        raise KeyError(f"this federation has no swarm {swarm!r}; available swarms: {', '.join(clients)}")
+    return clients[swarm]
 
 
 def _run_command(*arguments: str, input: str = "") -> dict[str, Any]:

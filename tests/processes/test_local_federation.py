@@ -74,6 +74,11 @@ def test_the_guides_program_runs_without_bubblewrap(tmp_path: Path) -> None:
     assert (ran.stdout, ran.stderr) == ("sales rose in 2026\n", "")
 
 
+def test_an_unknown_swarm_name_lists_the_swarms(mesh: zenmesh.LocalFederation) -> None:
+    with pytest.raises(KeyError, match="no swarm 'shops'; available swarms: search, shop"):
+        mesh["shops"]
+
+
 def test_edited_code_runs_after_the_current_task(mesh: zenmesh.LocalFederation, project: Path) -> None:
     search, shop = mesh.nodes
     assert "code_changed" not in search.lend("version", "workers:version")

@@ -423,7 +423,7 @@ class ReceivedOffers:
             )
         if dear := self.matching(want._replace(budget_milli=None)):
             cheapest = min(offer.cost_milli for _, offer in dear) / 1000
-            return f"all agents of type {want.type} exceed its budget: the cheapest costs {cheapest:g} an hour"
+            return f"all agents of type {want.type} exceed the budget: the cheapest costs {cheapest:g} an hour"
         there = f"; available types: {', '.join(offered)}" if (offered := self._types(want)) else ""
         if unmet := self.why_unmet(want):
             return unmet

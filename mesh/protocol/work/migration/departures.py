@@ -62,7 +62,7 @@ class Departures:
             why = (
                 "multiple conversations match this ID prefix"
                 if found
-                else f"this node has no such agent; available agents: {there}"
+                else f"this node has no such agent (only its lender can migrate it); available agents: {there}"
             )
         if len(found) != 1:
             return Failure(kind=FailureKind.REJECTED, message=f"cannot migrate {name}: {why}")

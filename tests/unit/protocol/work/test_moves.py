@@ -75,7 +75,7 @@ def test_what_cannot_move_says_why() -> None:
         "alpha": "alpha offers no agents of type 'indexer'",
     }.items():
         assert why in refused(sim, "beta", MoveAgent(agent="indexer-1", swarm=swarm)).message
-    assert "this node has no such agent" in refused(sim, "beta", MoveAgent(agent="a7")).message
+    assert "no such agent (only its lender can" in refused(sim, "beta", MoveAgent(agent="a7")).message
     sim.world.run(10 * SECOND)
     assert "it is not running a task" in refused(sim, "beta", MoveAgent(agent="indexer-1")).message
     assert len(agents.runs) == 1

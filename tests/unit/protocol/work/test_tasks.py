@@ -327,7 +327,7 @@ def test_a_budget_is_kept() -> None:
     assert {submit(sim, budget=0.5, wait_s=30)["swarm"] for _ in range(5)} == {"gamma"}
     task = submit(sim, budget=0.1, wait_s=5)
     assert task["state"] == "QUEUED"
-    assert task["reason"] == "all agents of type indexer exceed its budget: the cheapest costs 0.4 an hour"
+    assert task["reason"] == "all agents of type indexer exceed the budget: the cheapest costs 0.4 an hour"
 
 
 def test_an_agent_does_not_work_for_a_swarm_that_left() -> None:

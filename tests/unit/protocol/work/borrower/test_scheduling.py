@@ -263,7 +263,7 @@ def test_a_held_agent_gets_no_task_whose_budget_it_exceeds() -> None:
     sim, agents = sim_of({"beta": (pool(cost_milli=5000),)})
     (held,) = ask(sim, "alpha", RequestAgents(type="indexer"))["leases"]
     task = submit(sim, budget=1.0, lease=held["lease"], wait_s=3)
-    assert ("exceed its budget" in task["reason"], agents.runs) == (True, [])
+    assert ("exceed the budget" in task["reason"], agents.runs) == (True, [])
     ask(sim, "alpha", ReleaseAgent(lease=held["lease"]))
     assert wait(sim, task)["error"] == "the lease specified for this task has ended"
 
