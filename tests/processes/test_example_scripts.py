@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import subprocess
 import sys
 from pathlib import Path
 
 import pytest
 
-from tests.support.documents import ROOT
+from tests.support.documents import ROOT, documents
 
 pytestmark = pytest.mark.processes
 
@@ -31,6 +32,35 @@ def test_a_planner_in_a_closed_sandbox_splits_a_review(tmp_path: Path) -> None:
         "alpha",
         "beta",
         "gamma",
+    ]
+
+
+@pytest.mark.long
+def test_the_python_application_and_the_readme_script_run_without_bubblewrap(tmp_path: Path) -> None:
+    def run_python(source: str) -> str:
+        (tmp_path / "app.py").write_text(source)
+        environment = {**os.environ, "PATH": str(tmp_path)}
+        done = subprocess.run(
+            [sys.executable, "app.py"], cwd=tmp_path, env=environment, capture_output=True, text=True, timeout=600
+        )
+        assert (done.returncode, done.stderr) == (0, "")
+        return done.stdout
+
+    (readme,) = (one for one in documents() if one.name == "README.md")
+    (script,) = (block.text for block in readme.blocks() if block.language == "python")
+    assert run_python(script) == "3\n"
+
+    application = (ROOT / "examples/three_swarms.py").read_text()
+    assert len(application.splitlines()) < 100
+    output = re.sub(r"pause of \d+ ms", "pause of N ms", run_python(application))
+    output = re.sub(r"round ([2-9]|1[01]) ", "round N ", output)  # round 1 would mean that the checkpoint was lost
+    assert output.splitlines() == [
+        "message:   researcher reports that /search is slow",
+        "memory:    analyst sees the patch 'cache /search'",
+        "lease:     coder leases benchmark-1 from analyst for 2 units an hour",
+        "migration: DONE, from analyst to researcher, with a pause of N ms",
+        "result:    researcher resumed at round N and measured 94.5 ms",
+        "vote:      deploying 'cache /search' is APPROVED",
     ]
 
 
