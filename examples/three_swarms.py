@@ -62,7 +62,7 @@ def improve_site(researcher: zenmesh.Client, coder: zenmesh.Client, analyst: zen
     patch = next(analyst.memory.watch("patch", timeout=60))
     print(f"memory:    analyst sees the patch '{patch}'")
 
-    # A lease: two swarms offer a benchmark agent, and the coder's node accepts the cheaper offer.
+    # A lease: two swarms each offer one benchmark agent, and the coder's node accepts the cheaper one.
     (lease,) = coder.lease("benchmark", duration_s=600, budget=10, wait_s=60)
     print(f"lease:     coder leases {lease['agent']} from {lease['swarm']} for {lease['cost']:g} units an hour")
     task = coder.submit("benchmark", {"patch": patch, "report": str(report)}, lease=lease["lease"])
