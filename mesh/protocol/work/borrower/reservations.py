@@ -190,7 +190,7 @@ class Reservations(Service):
                 key=lambda one: (
                     one[0] not in booked,
                     one[0] != me,
-                    -one[1].free,
+                    -min(one[1].free, missing),
                     self._offers.terms(one[0], wanted.type),
                 ),
             )

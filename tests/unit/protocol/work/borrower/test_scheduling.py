@@ -333,3 +333,11 @@ def test_a_node_that_starts_without_a_network_keeps_its_new_tasks() -> None:
     sim.world.run(60 * SECOND)
     sim.world.start(sim["beta"])
     assert wait(sim, task)["state"] == "DONE"
+
+
+@pytest.mark.matrix
+@pytest.mark.parametrize(("count", "lenders"), [(1, ["gamma"]), (2, ["beta", "beta"])])
+def test_a_lease_comes_from_the_cheapest_lender_with_enough_agents(count: int, lenders: list[str]) -> None:
+    sim, _ = sim_of({"beta": (pool(count=2, cost_milli=9),), "gamma": (pool(cost_milli=1),)})
+    held = ask(sim, "alpha", RequestAgents(type="indexer", count=count))["leases"]
+    assert [row["swarm"] for row in held] == lenders
