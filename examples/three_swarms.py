@@ -10,7 +10,7 @@ import zenmesh
 from zenmesh.agent import Task
 
 LOAD_TIMES_MS = {"/home": 80, "/search": 900, "/cart": 120}
-ROUNDS = 10
+ROUNDS = 20
 
 
 def research(task: Task) -> str:

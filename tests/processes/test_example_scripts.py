@@ -53,13 +53,13 @@ def test_the_python_application_and_the_readme_script_run_without_bubblewrap(tmp
     application = (ROOT / "examples/three_swarms.py").read_text()
     assert len(application.splitlines()) < 100
     output = re.sub(r"pause of \d+ ms", "pause of N ms", run_python(application))
-    output = re.sub(r"round ([2-9]|1[01]) ", "round N ", output)  # round 1 would mean that the checkpoint was lost
+    output = re.sub(r"round ([2-9]|[12]\d) ", "round N ", output)  # round 1 would mean that the checkpoint was lost
     assert output.splitlines() == [
         "message:   researcher reports that /search is slow",
         "memory:    analyst sees the patch 'cache /search'",
         "lease:     coder leases benchmark-1 from analyst for 2 units an hour",
         "migration: DONE, from analyst to researcher, with a pause of N ms",
-        "result:    researcher resumed at round N and measured 94.5 ms",
+        "result:    researcher resumed at round N and measured 99.5 ms",
         "vote:      deploying 'cache /search' is APPROVED",
     ]
 
