@@ -205,11 +205,11 @@ class Puller:
         if self._replica.key_ring.queen_key(*author) is None:
             return None
         held = log.seq if log is not None else 0
-        anew = False
+        from_start = False
         if log is not None and log.cut is not None:
-            anew = log.stranded and row.seq <= log.cut
+            from_start = log.stranded and row.seq <= log.cut
             conflicting = row.seq == held and row.hash != log.head_hash  # a fork earlier than the proven one
-            if not anew and not conflicting and (held >= log.cut or row.seq <= held):
+            if not from_start and not conflicting and (held >= log.cut or row.seq <= held):
                 return None
         elif row.seq < held:
             return None
@@ -217,9 +217,9 @@ class Puller:
         return Want(
             swarm=author.swarm,
             term=author.term,
-            seq=0 if anew else held,
-            hash=ZERO_DIGEST if anew or log is None else log.head_hash,
-            anew=anew,
+            seq=0 if from_start else held,
+            hash=ZERO_DIGEST if from_start or log is None else log.head_hash,
+            anew=from_start,
             stream=staged is not None or log is None or len(log.entries) * FEW_ENTRIES < 64,
             after=staged or b"",
         )
