@@ -434,8 +434,8 @@ class _Listener:
     async def _next_event(self, stream: trio.SocketStream, connection: h11.Connection) -> h11.Event | type:
         while True:
             if connection.they_are_waiting_for_100_continue:
-                go_on = h11.InformationalResponse(status_code=100, headers=[])
-                await stream.send_all(connection.send(go_on) or b"")
+                continue_response = h11.InformationalResponse(status_code=100, headers=[])
+                await stream.send_all(connection.send(continue_response) or b"")
             event = connection.next_event()
             if event is not h11.NEED_DATA:
                 return event

@@ -18,19 +18,19 @@ class AwakeClock(trio.abc.Clock):
 
     def __init__(self) -> None:
         self._paused = 0.0
-        self._goes_on = time.monotonic()  # when the process last woke, or is due to wake
+        self._wake_time = time.monotonic()  # when the process last woke, or is due to wake
 
     def start_clock(self) -> None:
         pass
 
     def current_time(self) -> float:
         real = time.monotonic()
-        if real > self._goes_on + PAUSE_S:
-            self._paused += real - self._goes_on
-        self._goes_on = real
+        if real > self._wake_time + PAUSE_S:
+            self._paused += real - self._wake_time
+        self._wake_time = real
         return real - self._paused
 
     def deadline_to_sleep_time(self, deadline: float) -> float:
         wait = deadline - self.current_time()
-        self._goes_on += max(0.0, wait)
+        self._wake_time += max(0.0, wait)
         return wait

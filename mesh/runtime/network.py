@@ -326,7 +326,7 @@ class Libp2pNetwork:
             self._replace(peer, link, muxed, why)
         link = self._links[peer] = _Link(muxed, address)
         self._inbox.post(peer, PeerUp(peer=peer, address=address, inbound=not muxed.is_initiator))
-        self._bound_strangers()
+        self._limit_non_members()
         return link
 
     def _replace(self, peer: PeerId, link: _Link, muxed: Any, reason: str) -> None:
@@ -341,14 +341,14 @@ class Libp2pNetwork:
             if connection.muxed_conn is not muxed:
                 self._nursery.start_soon(_close_quietly, connection)
 
-    def _bound_strangers(self) -> None:
+    def _limit_non_members(self) -> None:
         """Disconnect the longest-connected non-member if there are too many non-members.
 
         The oldest is chosen because a real member would have identified itself soon after connecting.
         """
-        strangers = [peer for peer, link in self._links.items() if peer not in self._trust and not link.leaving]
-        if len(strangers) > self._config.max_strangers:
-            oldest = strangers[0]
+        non_members = [peer for peer, link in self._links.items() if peer not in self._trust and not link.leaving]
+        if len(non_members) > self._config.max_strangers:
+            oldest = non_members[0]
             self.stats["strangers_refused"] += 1
             self._break(oldest, self._links[oldest], "too many non-members are connected")
 

@@ -136,8 +136,8 @@ class Relay:
             raw = RawConnection(end, False, ConnectionType.RELAYED, [address])
             await self._host.get_network().upgrade_inbound_raw_conn(raw, address)
 
-    async def _carry(self, asker: PeerId, target: PeerId, stream: Any) -> None:
-        refusal = self._pipes.open(asker, target)
+    async def _carry(self, requester: PeerId, target: PeerId, stream: Any) -> None:
+        refusal = self._pipes.open(requester, target)
         if refusal:
             self._stats["pipes_refused"] += 1
             await write_prefixed_text(stream, refusal)
@@ -152,7 +152,7 @@ class Relay:
             await write_prefixed_text(stream, "")
             await self._pass(stream, onward, self._budgets)
         finally:
-            self._pipes.close(asker, target)
+            self._pipes.close(requester, target)
 
     async def _pass(self, one: Any, other: Any, budgets: Sequence[Tokens] = ()) -> None:
         try:

@@ -33,5 +33,5 @@ def may_change(call: schema.ToolCallUpdate, home: str) -> bool:
     harmless.
     """
     paths = [Path(place.path).resolve() for place in call.locations or ()]
-    at_home = call.kind == "edit" and paths and all(path.is_relative_to(home) for path in paths)
-    return call.kind in _CHANGING and not at_home
+    edits_only_home = call.kind == "edit" and paths and all(path.is_relative_to(home) for path in paths)
+    return call.kind in _CHANGING and not edits_only_home

@@ -234,7 +234,7 @@ class _Turn:
             await borrower.until(lambda: not self._open)
             is_plan = session.agent.dialect.answer_is_plan and record.planning and self.answer
             if is_plan and not (command or self._due()):
-                await self._review(self._answers[-1], goes_on=False)
+                await self._review(self._answers[-1], auto_continues=False)
             if self._declined is not None:
                 self._answers = [self._declined]
             if not (words := self._due()):
@@ -378,11 +378,12 @@ class _Turn:
         self._add_reply(reply, f"In answer to your question ({question.text}): {fields.summary(given)}")
         return {}
 
-    async def _review(self, plan: str, *, goes_on: bool = True) -> bool:
+    async def _review(self, plan: str, *, auto_continues: bool = True) -> bool:
         """Ask the borrower to approve a plan, and return True if it is approved.
 
-        `goes_on` means that the agent continues by itself after an approval. If it is False, a message is queued to
-        start the work. With no borrower attached, a plan is approved automatically unless the turn is in plan mode.
+        `auto_continues` means that the agent continues by itself after an approval. If it is False, a message is
+        queued to start the work. With no borrower attached, a plan is approved automatically unless the turn is in
+        plan mode.
         """
         event = Plan(id=secrets.token_hex(8), text=plan)
         reply = await self._reply_to(event, blocks=True)
@@ -395,7 +396,7 @@ class _Turn:
         if approved:
             self._borrower.on_planning(False)
             self._answers = []
-            self._add_reply(reply, f"{APPROVED} {comment}".strip() if comment or not goes_on else "")
+            self._add_reply(reply, f"{APPROVED} {comment}".strip() if comment or not auto_continues else "")
         else:
             self._add_reply(reply, comment and f"{REJECTED} {comment}")
         return approved

@@ -151,7 +151,7 @@ class Meter:
             writes = [as_object(one.get(name)) for one in details for name in _WRITE_DETAILS]
             for counts in (usage, *details, *writes):
                 self._count(counts)
-            self._count_dearer_parts(usage)
+            self._count_premium_usage(usage)
             if "total_tokens" not in usage:
                 self.uncounted |= {
                     one for one in usage.keys() - _KNOWN if "token" in one.lower() and _tokens(usage, one)
@@ -171,7 +171,7 @@ class Meter:
                 self._counts[name] = max(earlier, count, sum(_tokens(step, name) for step in steps))
                 self._uncounted_bytes = 0
 
-    def _count_dearer_parts(self, usage: dict[str, Any]) -> None:
+    def _count_premium_usage(self, usage: dict[str, Any]) -> None:
         if steps := [step for step in _objects(usage.get("iterations")) if step.get("type") == "advisor_message"]:
             self.advice = [(str(step.get("model")), _usage_of(step)) for step in steps]
         of_chat, of_gemini = usage.get("completion_tokens_details"), _objects(usage.get("candidatesTokensDetails"))

@@ -11,13 +11,17 @@ from collections.abc import Mapping
 from typing import Any
 
 _CHOICES = {"servicetier": "service_tier", "speed": "speed", "inferencegeo": "inference_geo"}
-_NOT_DEARER = ("default", "standard", "standard_only", "flex", "global")
+_NON_PREMIUM_TIERS = ("default", "standard", "standard_only", "flex", "global")
 _ROUTING = "provider"  # OpenRouter has several sellers of one model, each with its own price
 
 
 def remove_premium_tiers(body: dict[str, Any]) -> list[str]:
     """Remove the fields of a request that may raise its price, and return their names."""
-    names = [name for name, value in body.items() if name == _ROUTING or (_choice(name) and value not in _NOT_DEARER)]
+    names = [
+        name
+        for name, value in body.items()
+        if name == _ROUTING or (_choice(name) and value not in _NON_PREMIUM_TIERS)
+    ]
     for name in names:
         del body[name]
     return names
@@ -28,7 +32,7 @@ def premium_tier_in(body: Mapping[str, Any]) -> dict[str, str]:
 
     Discounted tiers are omitted, because a discount applies only if the response confirms it.
     """
-    return {choice: value for choice, value in tier_in(body).items() if value not in _NOT_DEARER}
+    return {choice: value for choice, value in tier_in(body).items() if value not in _NON_PREMIUM_TIERS}
 
 
 def tier_in(fields: Mapping[str, Any]) -> dict[str, str]:

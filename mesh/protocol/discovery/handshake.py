@@ -121,7 +121,7 @@ class Handshake(Service):
         if context.links.get(peer) is not None:
             context.dialer.linked(peer, address, inbound, now)  # two dials crossed: the link is already up
             return
-        if self._too_many_strangers(peer) or len(context.links) >= context.config.max_links:
+        if self._too_many_non_members(peer) or len(context.links) >= context.config.max_links:
             out.disconnect(peer, "too many links", Excuse.NO_ROOM)
             self._make_room(out)
             return
@@ -198,9 +198,9 @@ class Handshake(Service):
             raise ProtocolViolation("the swarm in HELLO does not match this peer's swarm on the chain")
         fresh = link.hello is None
         # The peer reconnected before we noticed the loss, so it has none of our earlier messages.
-        anew = not fresh and now >= link.greeted_at + context.config.stranger_deadline // 2
+        should_resend = not fresh and now >= link.greeted_at + context.config.stranger_deadline // 2
         context.links.heard(link, hello)
-        if anew or (fresh and link.greeted_early):
+        if should_resend or (fresh and link.greeted_early):
             link.greeted = False  # send HELLO again: a joiner ignores one that comes too early
         if hello.height > context.chain.height:
             self.request_chain(link, out)
@@ -215,7 +215,7 @@ class Handshake(Service):
         self.greet(link, now, out)
         if link.established:
             out.notify(HelloHeard(link))
-        if (fresh or anew) and link.established:
+        if (fresh or should_resend) and link.established:
             out.notify(Linked(link))
 
     def _may_return(self, hello: Hello) -> bool:
@@ -470,10 +470,10 @@ class Handshake(Service):
         if visitor is not None:
             out.disconnect(visitor.peer, "closed to make room for another connection", Excuse.NO_ROOM)
 
-    def _too_many_strangers(self, peer: PeerId) -> bool:
+    def _too_many_non_members(self, peer: PeerId) -> bool:
         context = self._context
-        stranger = context.swarm_of(peer) is None
-        return stranger and len(context.links.strangers()) >= context.config.max_strangers
+        is_non_member = context.swarm_of(peer) is None
+        return is_non_member and len(context.links.strangers()) >= context.config.max_strangers
 
     def _remember_foreign(self, peer: PeerId, federation: bytes) -> None:
         if len(self.foreign) >= self._context.config.max_book:

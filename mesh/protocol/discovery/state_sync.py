@@ -27,7 +27,7 @@ from wire.errors import RemoteError
 from wire.ids import PeerId
 
 CHAIN_BYTES = 1024 * 1024
-_AT_ONCE = 3  # maximum number of concurrent chain copies
+_MAX_CONCURRENT_COPIES = 3  # maximum number of concurrent chain copies
 _REFUSED = 256  # maximum number of peers remembered for sending an invalid record
 
 
@@ -109,7 +109,7 @@ class StateSync:
             self._adopt(ahead, out)
             return True, message.height > ahead.chain.height
         if ahead.chain.height > ours.height:
-            while len(self._ahead) >= _AT_ONCE:
+            while len(self._ahead) >= _MAX_CONCURRENT_COPIES:
                 del self._ahead[next(iter(self._ahead))]
             self._ahead[peer] = ahead
         return False, grew and message.height > ahead.chain.height

@@ -45,7 +45,7 @@ class Probes(Service):
         self._context = context
         self._silent_since: dict[SwarmId, Instant] = {}
         self._asked: dict[SwarmId, dict[PeerId, Instant]] = {}  # by target: when each peer was asked to probe it
-        self._askers: dict[SwarmId, dict[SwarmId, None]] = {}  # by target: the peers that wait for its answer
+        self._requesters: dict[SwarmId, dict[SwarmId, None]] = {}  # by target: the peers that wait for its answer
         self._last_heard: dict[SwarmId, Instant] = {}  # when each neighbour last responded; used if its link is down
         self._next: Instant = context.started
         self.linking = False  # many voters are silent, but their links are still coming up
@@ -202,18 +202,18 @@ class Probes(Service):
         target = self._context.links.of_swarm(swarm)
         if target is None or link.swarm is None or not link.queen or target is link:
             return
-        askers = self._askers.setdefault(swarm, {})
-        if len(askers) < MAX_ASKERS:
-            askers[link.swarm] = None
+        requesters = self._requesters.setdefault(swarm, {})
+        if len(requesters) < MAX_ASKERS:
+            requesters[link.swarm] = None
         self._context.links.ask(target.peer, now)
 
     def on_pong(self, link: Link, out: Outbox) -> None:
         """Report a member's PONG to the peers that requested an indirect probe of it."""
-        if not self._askers or link.swarm is None or not link.queen:
+        if not self._requesters or link.swarm is None or not link.queen:
             return
         report = ProbeReport(swarm=link.swarm)
-        for asker in self._askers.pop(link.swarm, ()):
-            other = self._context.links.of_swarm(asker)
+        for requester in self._requesters.pop(link.swarm, ()):
+            other = self._context.links.of_swarm(requester)
             if other is not None:
                 out.send(other.peer, Channel.PRIORITY, MessageType.PROBE_REPORT, report)
 

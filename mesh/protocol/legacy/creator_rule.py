@@ -171,10 +171,10 @@ class CreatorRule(Service):
     def _on_outcome(self, link: Link, outcome: JoinOutcome, now: Instant, out: Outbox) -> None:
         if not link.queen or link.swarm != self._context.chain.creator.swarm:
             raise ProtocolViolation("received a join outcome from a node that is not the creator")
-        stranger = self._forwarded.pop(outcome.correlation, None)
-        if stranger is not None:
+        joiner = self._forwarded.pop(outcome.correlation, None)
+        if joiner is not None:
             self._context.timers.cancel(("forward", outcome.correlation))
-            out.send(stranger, Channel.JOIN, MessageType.JOIN_RESPONSE, outcome.response)
+            out.send(joiner, Channel.JOIN, MessageType.JOIN_RESPONSE, outcome.response)
 
     def _decide(self, request: JoinRequest, now: Instant, out: Outbox) -> tuple[JoinStatus, str]:
         context = self._context

@@ -31,7 +31,9 @@ from wire.time import Instant
 from zenmesh import results
 
 _SIGNED = 16 + 64  # bytes: the swarm ID and the signature
-_ANEW = "create a new request with `zenmesh takeover request`, and make sure that nobody signs the old one"
+_NEW_REQUEST_HINT = (
+    "create a new request with `zenmesh takeover request`, and make sure that nobody signs the old one"
+)
 
 
 class Takeover(Service):
@@ -99,7 +101,7 @@ class Takeover(Service):
         try:
             chain.check_block(block)
         except RemoteError as error:
-            return _rejected(f"{what}: {error}; {_ANEW}")
+            return _rejected(f"{what}: {error}; {_NEW_REQUEST_HINT}")
         voters, core = roots(chain), chain.core(block_hash(block), view=0)
         signed = self._signed(what, voters, core, rows)
         if isinstance(signed, Failure):
@@ -115,7 +117,7 @@ class Takeover(Service):
         try:
             append(context, block, voters.certify(core, signed), out)
         except RemoteError as error:
-            return _rejected(f"{what}: {error}; {_ANEW}")
+            return _rejected(f"{what}: {error}; {_NEW_REQUEST_HINT}")
         governing = [validator.swarm for validator in chain.validators().validators]
         return Success(
             result=results.TakenOver(

@@ -176,11 +176,11 @@ class Signing(Service):
         """
         context, voters = self._context, self._context.chain.validators()
         links = ((voter, context.links.of_swarm(voter.swarm)) for voter in voters.validators)
-        anew = [v.swarm for v, link in links if link and link.hello and link.hello.term > v.term]
-        left = [v.swarm for v in voters.validators if v.swarm not in (context.me.swarm, *anew)]
-        if not anew or not context.chain.governed or voters.is_quorum(left):
+        in_newer_term = [v.swarm for v, link in links if link and link.hello and link.hello.term > v.term]
+        left = [v.swarm for v in voters.validators if v.swarm not in (context.me.swarm, *in_newer_term)]
+        if not in_newer_term or not context.chain.governed or voters.is_quorum(left):
             return ""
-        names = ", ".join(map(context.name_of, anew))
+        names = ", ".join(map(context.name_of, in_newer_term))
         return (
             f"this cannot happen, because {names} also lost its term and the remaining voters have no quorum: create"
             " a new federation"

@@ -29,7 +29,7 @@ MAX_PLACES = 4096
 
 
 @dataclass(slots=True)
-class _Stranger:
+class _PendingConnection:
     stream: Any
     budget: Tokens
     scope: trio.CancelScope = field(default_factory=trio.CancelScope)
@@ -42,7 +42,7 @@ class RelayListener(MeshTCP):
     def __init__(self, max_nodes: int, stats: Counter[str]) -> None:
         super().__init__(max_nodes, stats)
         self._stats = stats
-        self._waiting: dict[tuple[str, int], _Stranger] = {}  # by remote address, oldest first
+        self._waiting: dict[tuple[str, int], _PendingConnection] = {}  # by remote address, oldest first
         self._budgets: dict[str, Tokens] = {}  # least recently used first
 
     @property
@@ -52,33 +52,33 @@ class RelayListener(MeshTCP):
 
     def admit(self, remote: tuple[str, int]) -> None:
         """Lift the limits on the connection from `remote`, which has been admitted."""
-        if stranger := self._waiting.pop(remote, None):
-            stranger.scope.deadline = stranger.stream.allowance = math.inf
-            stranger.budget.take(-1, trio.current_time())
+        if pending := self._waiting.pop(remote, None):
+            pending.scope.deadline = pending.stream.allowance = math.inf
+            pending.budget.take(-1, trio.current_time())
 
     def expect_proof(self, remote: tuple[str, int]) -> None:
         """Allow the connection from `remote` to send a membership proof. Its deadline is not extended."""
-        if (stranger := self._waiting.get(remote)) and not stranger.proves:
-            stranger.proves = True
-            stranger.stream.allowance += PROOF_BYTES
+        if (pending := self._waiting.get(remote)) and not pending.proves:
+            pending.proves = True
+            pending.stream.allowance += PROOF_BYTES
 
     async def _serve(self, stream: Any, handler: Callable[[Any], Awaitable[None]]) -> None:
         remote, now = stream.get_remote_address(), trio.current_time()
-        stranger = _Stranger(stream, self._budget(source_network_of(remote), now))
+        pending = _PendingConnection(stream, self._budget(source_network_of(remote), now))
         try:
-            if stranger.budget.level < 1 or remote in self._waiting:
+            if pending.budget.level < 1 or remote in self._waiting:
                 self._stats["connections_refused"] += 1
                 return
-            stranger.budget.take(1, now)
-            stranger.scope.deadline, stream.allowance = now + WAIT_S, STRANGER_BYTES
-            self._waiting[remote] = stranger
+            pending.budget.take(1, now)
+            pending.scope.deadline, stream.allowance = now + WAIT_S, STRANGER_BYTES
+            self._waiting[remote] = pending
             if len(self._waiting) > MAX_WAITING:
                 self._waiting.pop(min(self._waiting, key=self._credit)).scope.cancel()
-            with stranger.scope:
+            with pending.scope:
                 await handler(stream)
-            self._stats["strangers_dropped"] += stranger.scope.cancelled_caught
+            self._stats["strangers_dropped"] += pending.scope.cancelled_caught
         finally:
-            if self._waiting.get(remote) is stranger:
+            if self._waiting.get(remote) is pending:
                 del self._waiting[remote]
             await trio.aclose_forcefully(stream.stream)
             stream.gone.set()

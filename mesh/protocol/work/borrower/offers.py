@@ -421,8 +421,8 @@ class ReceivedOffers:
                 f"it was started with {want.coding_agent}, and no reachable agent of type {want.type} runs that"
                 " coding agent"
             )
-        if dear := self.matching(want._replace(budget_milli=None)):
-            cheapest = min(offer.cost_milli for _, offer in dear) / 1000
+        if over_budget := self.matching(want._replace(budget_milli=None)):
+            cheapest = min(offer.cost_milli for _, offer in over_budget) / 1000
             return f"all agents of type {want.type} exceed the budget: the cheapest costs {cheapest:g} an hour"
         there = f"; available types: {', '.join(offered)}" if (offered := self._types(want)) else ""
         if unmet := self.why_unmet(want):

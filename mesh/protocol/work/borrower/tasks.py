@@ -462,28 +462,28 @@ class Tasks(Service):
 
     def _why_elsewhere(self, group: Group) -> str:
         """Return why a conversation must leave the lender that has its workspace, if another lender can take it."""
-        task, keeper = group.tasks[0], PeerId(group.want.keeper)
-        if not (keeper and task.turn.has_history):
+        task, lender = group.tasks[0], PeerId(group.want.keeper)
+        if not (lender and task.turn.has_history):
             return ""
         if task.lease is not None:
             borrowed = self.borrowing.find(task.lease)
-            if borrowed is not None and borrowed.lender != keeper:
+            if borrowed is not None and borrowed.lender != lender:
                 return "is not the lender of the specified lease"
             return ""
-        if (swarm := self._swarm_of(keeper)) is None:
+        if (swarm := self._swarm_of(lender)) is None:
             return "has left the federation"
         if not task.admits(swarm):
             return "is not among the swarms specified with --to"
         others = self._offers.candidates(requirements_of(replace(task, keeper="")))
-        if others.keys() - {keeper, *group.want.failed}:
-            return self._why_unusable(group, keeper)
+        if others.keys() - {lender, *group.want.failed}:
+            return self._why_unusable(group, lender)
         return ""
 
-    def _why_unusable(self, group: Group, keeper: PeerId) -> str:
+    def _why_unusable(self, group: Group, lender: PeerId) -> str:
         """Return why a turn should stop waiting for its conversation's lender, or "" if it should keep waiting."""
-        if not self._direct.reaches(keeper):
+        if not self._direct.reaches(lender):
             return "is unreachable" if group.absent >= LEAVE_LENDER_AFTER else ""
-        failures = sum(attempt.answered and attempt.lender == keeper for attempt in group.tasks[0].attempts)
+        failures = sum(attempt.answered and attempt.lender == lender for attempt in group.tasks[0].attempts)
         if failures >= LEAVE_LENDER_FAILURES:
             return "has repeatedly failed this turn"
         if not self._offers.candidates(group.want):
@@ -522,8 +522,8 @@ class Tasks(Service):
 
     def _why_lost(self, task: Task, waited_enough: bool) -> str:
         """Return why a turn cannot reach its conversation's lender."""
-        keeper = PeerId(task.keeper)
-        swarm, name = self._swarm_of(keeper), self._context.name_of_peer(keeper)
+        lender = PeerId(task.keeper)
+        swarm, name = self._swarm_of(lender), self._context.name_of_peer(lender)
         if swarm is None:
             why = "the conversation is lost because the node that stored it has left the federation: start a new one"
             return Coded(Code.CONVERSATION_LOST, why)
@@ -601,8 +601,13 @@ class Tasks(Service):
 
     def declined(self, want: Requirements, refusal: LeaseRefusal | None, now: Instant, out: Outbox) -> None:
         task = self._store.active(want.name)
-        is_from_keeper = task is not None and bool(want.keeper) and want.keeper == task.keeper
-        if task is not None and refusal is not None and is_from_keeper and task.state is TaskState.QUEUED:
+        is_from_conversation_lender = task is not None and bool(want.keeper) and want.keeper == task.keeper
+        if (
+            task is not None
+            and refusal is not None
+            and is_from_conversation_lender
+            and task.state is TaskState.QUEUED
+        ):
             self._follow_conversation(task, refusal, now, out)
         self.may_begin(now, out)
 
@@ -761,9 +766,9 @@ class Tasks(Service):
         """Record that the run moved to another lender. Refuse a move that violates a block, the budget or `--to`."""
         context = self._context
         swarm, wall_ms, offer = context.name_of_peer(to), context.wall_ms(now), self._offers.of(to, task.type)
-        dear = offer is not None and task.budget_milli is not None and offer.cost_milli > task.budget_milli
+        is_over_budget = offer is not None and task.budget_milli is not None and offer.cost_milli > task.budget_milli
         blocked = to != task.lender and self._offers.why_blocked(task, context.swarm_of(to))
-        if dear or blocked or not task.admits(context.swarm_of(to)):
+        if is_over_budget or blocked or not task.admits(context.swarm_of(to)):
             self._refuse_move(task, to, now, out)
             return
         if to != task.lender or task.state is TaskState.QUEUED:

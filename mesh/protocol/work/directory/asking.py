@@ -142,14 +142,16 @@ class Asking(Service):
 
         Raises Refused if the question is not allowed.
         """
-        asker, project = words.asker, words.project
-        if self._projects.is_named(project, only if asker is None else asker.askable):
+        requester, project = words.asker, words.project
+        if self._projects.is_named(project, only if requester is None else requester.askable):
             return True
         text = (
             f"Allow the agent to ask {project.name} questions in this conversation? Only text is sent. Its first"
             " question:"
         )
-        allowed = asker is not None and self._consents.ask(asker, text + words.quoted, now, out, _subject(project))
+        allowed = requester is not None and self._consents.ask(
+            requester, text + words.quoted, now, out, _subject(project)
+        )
         if allowed is False:
             raise Refused(FailureKind.REJECTED, f"the user does not allow questions to {project.name}")
         return bool(allowed)
@@ -162,19 +164,19 @@ class Asking(Service):
         self._proceed(asker, now + operation.wait_s * SECOND, request_id, operation, now, out)
 
     def _proceed(
-        self, asker: Task | None, until: Instant, request_id: int, call: AskProject, now: Instant, out: Outbox
+        self, requester: Task | None, until: Instant, request_id: int, call: AskProject, now: Instant, out: Outbox
     ) -> None:
         """Answer a `project/ask` call. Raises Refused.
 
         If the user's approval or the project's answer is still pending, wait for it and then call this method again.
         """
-        project = self._projects.find(call.project, for_task=asker is not None)
-        words = ResolvedProjectCall(call, asker, project)
+        project = self._projects.find(call.project, for_task=requester is not None)
+        words = ResolvedProjectCall(call, requester, project)
         words.check(self._offers)
-        again = partial(refusable(partial(self._proceed, asker, until)), request_id, call)
+        again = partial(refusable(partial(self._proceed, requester, until)), request_id, call)
         if not self._may_ask(words, call.only, now, out):
-            if asker is not None and now < until:
-                self._consents.wait(request_id, asker, until, again, now, out)
+            if requester is not None and now < until:
+                self._consents.wait(request_id, requester, until, again, now, out)
             else:
                 self._answers.reply(request_id, _waiting(project, "waiting for the user's permission"), now, out)
             return
@@ -199,8 +201,8 @@ class Asking(Service):
                 self._context.timers.set(("ask", request_id), then, again)
 
             self._tasks.waiters.add(request_id, [question or earlier[0]], until, soon, now, out)
-            if asker is not None:
-                self._deadlocks.watch(request_id, asker, now)
+            if requester is not None:
+                self._deadlocks.watch(request_id, requester, now)
 
     def _known(self, earlier: Sequence[Task], words: ResolvedProjectCall, now: Instant) -> Task | None:
         """Return the existing question with this text, unless it should be asked again."""
@@ -217,7 +219,7 @@ class Asking(Service):
         return known if known.parent == words.asker.id and (is_paid or not known.read) else None
 
     def _submit(self, words: ResolvedProjectCall, last: Task | None, now: Instant, out: Outbox) -> Task:
-        asker, project = words.asker, words.project
+        requester, project = words.asker, words.project
         if (
             why := project.unavailable
             if project.answers
@@ -226,19 +228,19 @@ class Asking(Service):
             raise Refused(
                 FailureKind.REJECTED, f"{project.name} cannot answer now: {why}. Continue without its answer"
             )
-        if asker is not None and self._count(asker) >= MAX_QUESTIONS:
+        if requester is not None and self._count(requester) >= MAX_QUESTIONS:
             raise Refused(FailureKind.REJECTED, f"a turn can ask at most {MAX_QUESTIONS} questions")
         options = replace(words.options(), read_only=True, deadline_s=ANSWER_WITHIN_S)
         is_kept = last is not None and self._context.wall_ms(now) - last.ended_ms < CONVERSATION_S * 1000
         if last is not None and is_kept and last.type == project.type and last.state is not TaskState.FAILED:
             options = replace(options, continues=last.id)
-        question = self._submission.question(options, project.name, words.key, asker, now, out)
+        question = self._submission.question(options, project.name, words.key, requester, now, out)
         self._show(question, Asked(id=question.id, project=project.name, text=words.text), now, out)
         self._watch(question, now, now, out)
         return question
 
-    def _count(self, asker: Task) -> int:
-        return sum(bool(task.asked) for task in self._store.search(Search(parent=asker.id), asker.subtasks))
+    def _count(self, requester: Task) -> int:
+        return sum(bool(task.asked) for task in self._store.search(Search(parent=requester.id), requester.subtasks))
 
     def _outcome(self, question: Task, now: Instant) -> results.ProjectAnswer:
         question = self._answers.fetch(question, now)
@@ -291,8 +293,8 @@ class Asking(Service):
         self._show(question, event, now, out)
 
     def _show(self, question: Task, event: Asked, now: Instant, out: Outbox) -> None:
-        if (asker := self._store.active(question.parent)) is not None:
-            self._tasks.show(asker, event, now, out)
+        if (requester := self._store.active(question.parent)) is not None:
+            self._tasks.show(requester, event, now, out)
 
 
 def _subject(project: OfferedProject) -> str:

@@ -61,8 +61,8 @@ class ResolvedProjectCall:
     @property
     def key(self) -> str:
         """A key that is the same for all calls from one conversation to one project."""
-        asker = self.asker
-        caller = f"client/{self.call.conversation}" if asker is None else asker.conversation or asker.id
+        requester = self.asker
+        caller = f"client/{self.call.conversation}" if requester is None else requester.conversation or requester.id
         return sha256(f"{caller}\0{self.project.identity}".encode())[:16].hex()
 
     def check(self, offers: ReceivedOffers) -> None:

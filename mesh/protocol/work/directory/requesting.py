@@ -94,10 +94,12 @@ class Requesting(Service):
         self._proceed(asker, now + operation.wait_s * SECOND, request_id, operation, now, out)
 
     def _proceed(
-        self, asker: Task | None, until: Instant, request_id: int, call: RequestChange, now: Instant, out: Outbox
+        self, requester: Task | None, until: Instant, request_id: int, call: RequestChange, now: Instant, out: Outbox
     ) -> None:
         """Answer a call, or wait for the user's approval and try again. Raises Refused."""
-        words = ResolvedProjectCall(call, asker, self._projects.find(call.project, for_task=asker is not None))
+        words = ResolvedProjectCall(
+            call, requester, self._projects.find(call.project, for_task=requester is not None)
+        )
         self._check(words)
         task = self._known(words)
         if task is None and self._is_allowed(words, call, now, out):
@@ -109,21 +111,21 @@ class Requesting(Service):
             if task.turn.whole_prompt != words.text:
                 self._tell_user(words, _not_sent(words, task), now, out)
             self._answers.reply(request_id, row, now, out)
-        elif asker is not None and now < until:
-            again = partial(refusable(partial(self._proceed, asker, until)), request_id, call)
-            self._consents.wait(request_id, asker, until, again, now, out)
+        elif requester is not None and now < until:
+            again = partial(refusable(partial(self._proceed, requester, until)), request_id, call)
+            self._consents.wait(request_id, requester, until, again, now, out)
         else:
             row = {"project": words.project.name, "request": words.text, "state": "unapproved"}
             self._answers.reply(request_id, row | {"question": _question(words)}, now, out)
 
     def _check(self, words: ResolvedProjectCall) -> None:
         words.check(self._offers)
-        asker, project = words.asker, words.project
+        requester, project = words.asker, words.project
         rules = {
             "it is too long to show to the user": len(msgspec.json.encode(_question(words)).decode()) > MAX_SHOWN,
             f"{project.name} accepts only questions": not project.takes_changes,
-            "subtasks and best-of attempts cannot request changes": asker and asker.parent,
-            "the plan has not been approved yet": asker and asker.plan,
+            "subtasks and best-of attempts cannot request changes": requester and requester.parent,
+            "the plan has not been approved yet": requester and requester.plan,
         }
         if why := next((rule for rule, broken in rules.items() if broken), ""):
             raise Refused(FailureKind.REJECTED, f"the request was not sent: {why}")
@@ -142,13 +144,13 @@ class Requesting(Service):
 
         Raises Refused if the user declines or is not attached.
         """
-        if (asker := words.asker) is None:
+        if (requester := words.asker) is None:
             return call.approved or self._projects.is_named(words.project, call.allowed)
-        if self._projects.is_named(words.project, asker.request_changes):
+        if self._projects.is_named(words.project, requester.request_changes):
             return True
-        if self._store.question(asker) is None:
-            self._shown[asker.id] = words
-        allowed = self._consents.ask(asker, _question(words), now, out, f"{asker.id} {_question(words)}")
+        if self._store.question(requester) is None:
+            self._shown[requester.id] = words
+        allowed = self._consents.ask(requester, _question(words), now, out, f"{requester.id} {_question(words)}")
         if allowed is False:
             raise Refused(FailureKind.REJECTED, "the request was not sent: the user declined it")
         return bool(allowed)

@@ -410,16 +410,16 @@ class Lending(Service):
         self._close(loan, why, now, out)
         self._lease_changed(loan.borrower, now, out)
 
-    def _close(self, loan: LentLease, why: str, now: Instant, out: Outbox) -> None:
-        run = loan.run
-        self._context.timers.cancel(("lease", loan.lease.id))
-        self._roster.close(loan, LentState.ENDED, str(why), out)
+    def _close(self, lent: LentLease, why: str, now: Instant, out: Outbox) -> None:
+        run = lent.run
+        self._context.timers.cancel(("lease", lent.lease.id))
+        self._roster.close(lent, LentState.ENDED, str(why), out)
         if run is not None:
             self._runs.abandon(run, now, out, why)
         # If the run is still stopping, its result will report the end of the lease instead.
         if why and (run is None or run.name not in self._roster.stopping):
-            state = LeaseState(lease=loan.lease.id, alive=False, reason=str(why))
-            self._direct.send(loan.borrower, MessageType.LEASE_STATE, state, now, out)
+            state = LeaseState(lease=lent.lease.id, alive=False, reason=str(why))
+            self._direct.send(lent.borrower, MessageType.LEASE_STATE, state, now, out)
 
     # leases that move
 

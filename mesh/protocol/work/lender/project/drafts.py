@@ -191,8 +191,8 @@ class Drafts(Service):
         size = draft.size if changes == draft.changes else ended.files_size
         draft = replace(draft, changes=changes, size=size, usage=draft.usage + result.usage)
         self._keep(draft, now, out)
-        anew = draft.turn == 1 and draft.task != draft.conversation and not draft.read_only
-        warning = "; ".join(filter(None, (draft.lacks, ANEW if anew else result.warning)))[:512]
+        has_restarted = draft.turn == 1 and draft.task != draft.conversation and not draft.read_only
+        warning = "; ".join(filter(None, (draft.lacks, ANEW if has_restarted else result.warning)))[:512]
         result = replace(result, files=None, checkpoint=None, conversation_s=0, room=0)
         return draft, replace(result, warning=warning, commit=draft.start.tip)
 

@@ -300,8 +300,8 @@ class Reviews(Service):
         elif review.is_open:
             self._accepting.setdefault(review.id, []).append(request_id)
             if review.state is ReviewState.WAITING:
-                wishes = {"branch": asked.branch or "", "comment": asked.comment or "", "inert": asked.inert}
-                self._make_branch(self._step(review, ReviewState.ACCEPTING, now, out, **wishes), out)
+                options = {"branch": asked.branch or "", "comment": asked.comment or "", "inert": asked.inert}
+                self._make_branch(self._step(review, ReviewState.ACCEPTING, now, out, **options), out)
         elif review.state is ReviewState.ACCEPTED and asked.branch in (None, review.branch):
             out.reply(request_id, Success(result=review.row()))
         else:
