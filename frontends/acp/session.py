@@ -222,9 +222,11 @@ class Session:
         if options.fixed_type is None:
             await in_thread(lambda: options.look(self._client))
             self.tell_options()
-            wishes = ConversationOptions(self._directory, options.type, chosen, settings=settings)
-            conversation = self._conversation = wishes.new(self._client, options.type or "", options.matching())
-            if not wishes.only_words:
+            conversation_options = ConversationOptions(self._directory, options.type, chosen, settings=settings)
+            conversation = self._conversation = conversation_options.new(
+                self._client, options.type or "", options.matching()
+            )
+            if not conversation_options.only_words:
                 await in_thread(lambda: git.top_of(self._directory))
             if problem := options.problem():
                 raise UsageError(problem)

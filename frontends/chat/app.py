@@ -113,8 +113,8 @@ class Chat:
         if (id_ := self._talk.conversation.id) is not None:
             if left := self._talk.follower.changes:
                 self._view.tell(f"Changes to {counted(len(left), 'file')} have not been applied", "yellow")
-            goes_on = "The agent is still working. " * self._talk.follower.runs
-            self._view.tell(f"{goes_on}To resume, run: zenmesh chat -c, or zenmesh chat --resume {id_[:8]}")
+            running_note = "The agent is still working. " * self._talk.follower.runs
+            self._view.tell(f"{running_note}To resume, run: zenmesh chat -c, or zenmesh chat --resume {id_[:8]}")
         self._screen.finish()
 
     def _here(self) -> Path:

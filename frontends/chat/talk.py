@@ -189,20 +189,20 @@ class ChatController:
         return None
 
     async def _send(self, words: UserMessage) -> None:
-        steers, wishes = self.follower.runs, self.wishes
+        steers, options = self.follower.runs, self.wishes
         plan = self.plans and not steers
-        attach = list(wishes.attach) if words.is_typed else []  # attachments are only sent with a typed message
+        attach = list(options.attach) if words.is_typed else []  # attachments are only sent with a typed message
         if self.directory is not None and self.directory.is_dir():
             about = ChatUser(self.view, self.conversation), self.conversation, self.directory
             if words.is_typed:
                 attach = await mentions.attached(*about, words.text, attach, self.pastes)
             if not (steers or self.view.is_closed):
                 await mentions.offer_instructions(*about)
-        with self.view.busy("Sending" if steers or wishes.only_words else "Sending your files"):
+        with self.view.busy("Sending" if steers or options.only_words else "Sending your files"):
             task = await in_thread(lambda: words.send(self.conversation, attach, plan))
-        wishes.plan = wishes.plan and not plan
+        options.plan = options.plan and not plan
         if words.is_typed:
-            wishes.attach = []
+            options.attach = []
         self.follower.expect(task, words.text)
 
     async def interrupt(self) -> None:

@@ -48,8 +48,8 @@ class Transcript:
                 self._unread[event["id"]], self._call_ended = event["text"], False
             return []
         self._call_ended |= event["kind"] == "tool_end"
-        went_on = event["kind"] in _OF_THE_MODEL or (event["kind"] == "tool_start" and self._call_ended)
-        return [*(self.mark_messages_read() if went_on else ()), *self._take(event)]
+        has_continued = event["kind"] in _OF_THE_MODEL or (event["kind"] == "tool_start" and self._call_ended)
+        return [*(self.mark_messages_read() if has_continued else ()), *self._take(event)]
 
     def _is_of_agent(self, event: TaskEvent) -> bool:
         if event["kind"] in ("stdout", "stderr"):

@@ -106,18 +106,18 @@ def _follow_plan(story: Story, bob: Swarm, alice: Swarm) -> Iterator[None]:
 def _form(story: Story, swarms: list[Swarm], lend: Callable[[list[Swarm]], None]) -> None:
     first, names = swarms[0], ", ".join(swarm.name for swarm in swarms)
     with story.step(f"{len(swarms)} swarms start their nodes on this machine, and form a federation: {names}"):
-        _at_once(lambda swarm: swarm.zenmesh("init", "--swarm", swarm.name, "--project", "demo"), swarms)
+        _run_concurrently(lambda swarm: swarm.zenmesh("init", "--swarm", swarm.name, "--project", "demo"), swarms)
         lend(swarms)
         first.zenmesh("federation", "create", "--name", "demo", *INVITES)
         first.start()
         until(lambda: _operational([first], 1), f"{first.name} is operational")
-        _at_once(lambda swarm: swarm.zenmesh("join", first.call("invite")["ticket"]), swarms[1:])
+        _run_concurrently(lambda swarm: swarm.zenmesh("join", first.call("invite")["ticket"]), swarms[1:])
         for swarm in swarms[1:]:
             swarm.start()
         until(lambda: _operational(swarms, len(swarms)), "all members are operational")
 
 
-def _at_once(work: Callable[[Swarm], object], swarms: list[Swarm]) -> None:
+def _run_concurrently(work: Callable[[Swarm], object], swarms: list[Swarm]) -> None:
     with ThreadPoolExecutor(os.cpu_count()) as threads:
         list(threads.map(work, swarms))
 

@@ -138,32 +138,32 @@ def chat(
     options["checks"] = "always" if check and not is_interactive else "changes"  # a script relies on the exit code
     if to:  # --to overrides the blocks that exist now, but not later ones
         options["despite_block"] = connect().status().get("blocked", [])
-    wishes = ConversationOptions(
+    chat_options = ConversationOptions(
         directory, type_, options, plan, files, only_words, settings, start_in=_start_in(directory)
     )
     text = " ".join(words)
     if from_ is not None:
         from frontends.cli.first_steps import handover
 
-        outbound = handover.prepared(from_, wishes)
+        outbound = handover.prepared(from_, chat_options)
         if dry_run:
             handover.show_all(outbound)
-        elif not handover.agreed(connect(), outbound, wishes, asks=is_interactive):
+        elif not handover.agreed(connect(), outbound, chat_options, asks=is_interactive):
             return 0
     if dry_run:
-        _show_files(connect(), wishes, id_)
+        _show_files(connect(), chat_options, id_)
         return 0
     if not is_interactive:
         from frontends.cli.work.tasks import wait
 
-        task = _send(connect(), wishes, id_, text)
+        task = _send(connect(), chat_options, id_, text)
         return wait(task, apply=apply, home=home, credentials=credentials, as_json=as_json)
     import asyncio
 
     from frontends.chat.app import Chat
 
     async def run() -> None:
-        await Chat(connect, wishes).run(last or resume, id_, text)
+        await Chat(connect, chat_options).run(last or resume, id_, text)
 
     asyncio.run(run())
     return 0
@@ -211,13 +211,13 @@ def _start_in(directory: Path) -> str:
     return ""
 
 
-def _show_files(node: Client, wishes: ConversationOptions, id_: str | None) -> None:
+def _show_files(node: Client, chat_options: ConversationOptions, id_: str | None) -> None:
     """List the files that the next turn would send."""
     from frontends.cli.work.task_changes import show_preview
 
-    conversation = wishes.new(node, wishes.type or "") if id_ is None else wishes.resumed(node, id_)
-    if not wishes.only_words:
-        _warn_of_unsent_files(conversation, wishes, "")
+    conversation = chat_options.new(node, chat_options.type or "") if id_ is None else chat_options.resumed(node, id_)
+    if not chat_options.only_words:
+        _warn_of_unsent_files(conversation, chat_options, "")
     continues = None if conversation.task is None else conversation.task.id
     show_preview(node.preview(continues=continues, **conversation.options), as_json=False)
 
@@ -234,20 +234,20 @@ def _with_piped(text: str) -> str:
     return f"{text}\n\n{sys.stdin.buffer.read().decode(errors='replace')}".rstrip()
 
 
-def _send(node: Client, wishes: ConversationOptions, id_: str | None, typed: str) -> str:
+def _send(node: Client, chat_options: ConversationOptions, id_: str | None, typed: str) -> str:
     """Send `typed` and any piped input as a turn, and return its ID. With no text, return the last turn's ID."""
     if typed.split() in (["/pr"], ["/pr", "fix"]):
         raise UsageError("/pr works only in an interactive chat: use `zenmesh pr show` or `zenmesh pr fix` instead")
     text = _with_piped(typed)
     if id_ is not None:
-        conversation = wishes.resumed(node, id_)
+        conversation = chat_options.resumed(node, id_)
     elif not text:
         raise UsageError("no prompt given: run `zenmesh chat -p TEXT`. An interactive chat requires a terminal")
     else:
-        conversation = begin(node, wishes)
-    if text and not wishes.only_words:
-        _warn_of_unsent_files(conversation, wishes, typed)
-    task = conversation.send(text, attach=wishes.attach, plan=wishes.plan) if text else conversation.task
+        conversation = begin(node, chat_options)
+    if text and not chat_options.only_words:
+        _warn_of_unsent_files(conversation, chat_options, typed)
+    task = conversation.send(text, attach=chat_options.attach, plan=chat_options.plan) if text else conversation.task
     assert task is not None
     return task.id
 
@@ -262,14 +262,14 @@ def begin(node: Client, wishes: ConversationOptions) -> Conversation:
     return wishes.new(node, types[0])
 
 
-def _warn_of_unsent_files(conversation: Conversation, wishes: ConversationOptions, typed: str) -> None:
+def _warn_of_unsent_files(conversation: Conversation, chat_options: ConversationOptions, typed: str) -> None:
     """Without prompting, apply the user's earlier answers and warn about files that a chat would offer to send."""
     from zenmesh.conversation.mentions import include_instructions, missing_files
 
-    if conversation.id is not None and conversation.info()["directory"] != str(wishes.directory):
+    if conversation.id is not None and conversation.info()["directory"] != str(chat_options.directory):
         return
-    for name in include_instructions(conversation, wishes.directory):
+    for name in include_instructions(conversation, chat_options.directory):
         warn(f"{name} is ignored by git and is not sent: use --include to send it")
-    for path in missing_files(conversation, wishes.directory, typed):
-        if path.resolve() not in map(Path.resolve, wishes.attach):
+    for path in missing_files(conversation, chat_options.directory, typed):
+        if path.resolve() not in map(Path.resolve, chat_options.attach):
             warn(f"{path} is not sent to the agent: use --attach to send it")

@@ -51,9 +51,9 @@ def agreed(node: Client, outbound: Outbound, wishes: ConversationOptions, *, ask
     return True
 
 
-def _offers(node: Client, outbound: Outbound, wishes: ConversationOptions) -> list[Offer]:
+def _offers(node: Client, outbound: Outbound, chat_options: ConversationOptions) -> list[Offer]:
     """Return offers that share one type and preset, preferring the local program's own preset."""
-    offered = coding_offers(node, wishes.type, as_list(wishes.options.get("to")))
+    offered = coding_offers(node, chat_options.type, as_list(chat_options.options.get("to")))
     for preset in (outbound.program.preset, *MOVABLE):
         offers = [offer for offer in offered if offer.preset == preset and not offer.works_on]
         if len(types := sorted({offer.type for offer in offers})) > 1:

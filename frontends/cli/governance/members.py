@@ -217,14 +217,14 @@ def _ask(
     rows = node.call("members")["members"]
     whom = swarm_id(rows, swarm, *states)
     is_person = can_ask() and not as_json
-    at_once = (yes or is_person) and _decides_alone(node, rows, whom)
+    is_immediate = (yes or is_person) and _decides_alone(node, rows, whom)
     name = next((row["swarm"] for row in rows if row["swarm_id"] == whom), swarm)
-    if at_once and action == "expel" and not yes:
+    if is_immediate and action == "expel" and not yes:
         _confirm_loss_of_reviews(node, name)
     asked = SubmittedProposal.of(
         home, POLICY, action, {"swarm": whom, "reason": reason, **(more or {})}, deadline_s, credentials
     )
-    if at_once:
+    if is_immediate:
         return decide_alone(asked, as_json, _done_text(action, name, with_invited=bool(more)))
     return print_decision(asked, wait, as_json)
 
