@@ -38,7 +38,7 @@ _BORROWER: dict[RecordKind, Callable[[bytes], str]] = {
     RecordKind.TURN: lambda body: cbor.decode_as(body, Turn).conversation.borrower,
     RecordKind.CONVERSATION: lambda body: cbor.decode_as(body, Conversation).borrower,
     RecordKind.DRAFT: lambda body: cbor.decode_as(body, Draft).borrower,
-    RecordKind.REVIEW: lambda body: _asker(cbor.decode_as(body, Review)),
+    RecordKind.REVIEW: lambda body: _borrower_of(cbor.decode_as(body, Review)),
     RecordKind.COPY: lambda body: cbor.decode_as(body, Copy).borrower,
     RecordKind.ARRIVAL: lambda body: cbor.decode_as(body, Staged).request.borrower,
 }
@@ -89,7 +89,7 @@ def _is_own_to_review(node: Node, kind: RecordKind, body: bytes) -> bool:
     return kind is RecordKind.REVIEW and node.context.is_out() and cbor.decode_as(body, Review).is_open
 
 
-def _asker(review: Review) -> str:
+def _borrower_of(review: Review) -> str:
     """Return the borrower of a review, or "" if the review's contents are deleted and only its outcome remains."""
     texts = review.draft.requests, review.change.diff, review.answer, review.result and review.result.value
     return review.draft.borrower if review.is_open or review.draft.changes or any(texts) else ""

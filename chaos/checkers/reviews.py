@@ -83,9 +83,9 @@ class Reviewed(Checker):
     def _of_owner(self, world: World, host: Host, review: Review) -> Iterator[str]:
         before = self._reviews.get((host.peer, review.draft.task), review)
         self._reviews[host.peer, review.draft.task] = review
-        askers = world.instances(review.draft.borrower)
-        replaced = any(was_replaced(world, one) for one in askers)
-        if before.id != review.id and (replaced or not all(map(honest, askers))):
+        requesters = world.instances(review.draft.borrower)
+        replaced = any(was_replaced(world, one) for one in requesters)
+        if before.id != review.id and (replaced or not all(map(honest, requesters))):
             before = review  # a twin or a new queen sends a task again whose result the other has acknowledged
         before = replace(before, draft=replace(before.draft, borrower=review.draft.borrower)) if replaced else before
         erased = (host.peer, review.draft.borrower) in self._parted and review.draft.changes is None

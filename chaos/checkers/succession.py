@@ -87,8 +87,8 @@ class Origins:
         The work is unaffected if it began under the current queen.
         """
         queen = process.host.name, process.node.context.me.term
-        is_hers = self._first.setdefault(key, queen) == queen and process.node.context.queen
-        return was_replaced(world, process.host) and not (is_hers and world.speaks(process.host))
+        is_first_queen = self._first.setdefault(key, queen) == queen and process.node.context.queen
+        return was_replaced(world, process.host) and not (is_first_queen and world.speaks(process.host))
 
 
 def was_replaced(world: World, host: Host) -> bool:

@@ -154,8 +154,10 @@ class _Exploration:
     def _begin(self) -> None:
         """Submit a transaction at every process."""
         states: State = tuple(map(self._states.begin, range(PROCESSES))), ()
-        wishes = [self._states.content(Submit(self._queens.transaction_of(process))) for process in range(PROCESSES)]
-        self._layers = [{self._local_inputs(states, wishes): _Trail(1, None, OPEN)}]
+        submissions = [
+            self._states.content(Submit(self._queens.transaction_of(process))) for process in range(PROCESSES)
+        ]
+        self._layers = [{self._local_inputs(states, submissions): _Trail(1, None, OPEN)}]
 
     def _step(self, step: Step) -> None:
         """Compute the next layer of states."""
