@@ -40,8 +40,8 @@ class UserSettings:
             self._text = read_toml_text(path, MAX_BYTES)
         elif os.path.lexists(path):
             raise UsageError(f"{path} is not a regular file or a symlink to one: replace it or remove it")
-        elif slip := next((one for one in sorted(path.parent.glob("*")) if ".to" in one.name.casefold()), None):
-            warn(f"{slip} is ignored: rename it to {path.name}")
+        elif misnamed := next((one for one in sorted(path.parent.glob("*")) if ".to" in one.name.casefold()), None):
+            warn(f"{misnamed} is ignored: rename it to {path.name}")
         for name, value in parse_toml(self._text, path).items():
             if name == FORGES:
                 self.values[name] = self._forges(value)

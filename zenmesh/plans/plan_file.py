@@ -132,8 +132,8 @@ class PlanFile:
                 self.fault((*place, key), f"unknown field {key!r}{suggestion(key, rules, 'valid fields are')}")
             elif not rules[key][1](value):
                 self.fault((*place, key), f"{key} must be {rules[key][0]}")
-            elif rules[key] is _COMMAND and (slip := find_stray_character(value)):
-                self.fault((*place, key), f"{key} {slip}")
+            elif rules[key] is _COMMAND and (problem := find_stray_character(value)):
+                self.fault((*place, key), f"{key} {problem}")
             else:
                 good[key] = [value] if rules[key] is _LIST and isinstance(value, str) else value
         return good

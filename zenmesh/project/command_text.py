@@ -43,8 +43,8 @@ def find_stray_character(command: str) -> str:
 def check_commands(fields: Mapping[str, object], place: str = "") -> None:
     """Raise UsageError if the setup or check in `fields` has a stray character. `place` prefixes the message."""
     for name in ("setup", "check"):
-        if isinstance(command := fields.get(name), str) and (slip := find_stray_character(command)):
-            raise UsageError(f"{place}{name} {slip}")
+        if isinstance(command := fields.get(name), str) and (problem := find_stray_character(command)):
+            raise UsageError(f"{place}{name} {problem}")
 
 
 def _place(command: str, at: int) -> str:

@@ -75,10 +75,10 @@ def project_fields(directory: Path, warn: Callable[[str], None], own_check: bool
         return settings_in(_start_of(path, MAX_BYTES), path, warn)
     if os.path.lexists(path):
         raise UsageError(f"{path} is not a regular file or a symlink to one: replace it or remove it")
-    if slip := _misplaced(directory):
+    if problem := _misplaced(directory):
         if not own_check:
-            raise UsageError(f'{slip}. Alternatively, specify a check for the task, or "" for none')
-        warn(slip)
+            raise UsageError(f'{problem}. Alternatively, specify a check for the task, or "" for none')
+        warn(problem)
     return {}
 
 

@@ -53,6 +53,6 @@ def _service(name: str, settings: object, place: str) -> dict[str, object]:
         expected, is_valid = _KEYS[key]
         if not is_valid(settings.get(key)):
             raise UsageError(f"{place}services.{name}.{key} must be {expected}")
-        if key in _REQUIRED and (slip := find_stray_character(settings[key])):
-            raise UsageError(f"{place}services.{name}.{key} {slip}")
+        if key in _REQUIRED and (problem := find_stray_character(settings[key])):
+            raise UsageError(f"{place}services.{name}.{key} {problem}")
     return {"name": name, **settings}

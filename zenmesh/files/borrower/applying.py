@@ -102,7 +102,7 @@ def apply(
             _settle(merge.conflicts, conflicts, report)
             wanted = {**own.writes, **merge.writes}
             writes = {path: blob for path, blob in wanted.items() if blob != tree.get(path)}
-            hers = files_losing_user_lines(conversation, store, tree, writes)
+            overwritten = files_losing_user_lines(conversation, store, tree, writes)
             replaced = earlier.applied if earlier is not None and earlier.applied != applied else None
             if replaced is not None:
                 origins.note_applied(replaced.sent, replaced.result, place, applied=False)
@@ -114,12 +114,12 @@ def apply(
                 {path: (tree.get(path), new) for path, new in writes.items()}, edits.renames, merge.conflicts
             )
         origins.note_applied(sent, result, place, applied=True, rest=rest)
-        if hers:
+        if overwritten:
             advice = f"Run `zenmesh task apply {task[:8]} --undo`" if task else "Undo the apply"
             tell(
                 Serious(
                     Code.WORK_AT_RISK,
-                    f"this overwrote your uncommitted changes in {names_of(hers)}. {advice} to restore them",
+                    f"this overwrote your uncommitted changes in {names_of(overwritten)}. {advice} to restore them",
                 )
             )
         if conversation.sent.checkout is not None:

@@ -195,8 +195,8 @@ def make_branch(
                     f" {names_of(builder.removed)}",
                 )
             )
-        hers, removed = (sorted(map(os.fsdecode, paths)) for paths in (builder.hers, builder.removed))
-        return Branch(name, commits, unchecked, hers, removed)
+        uncommitted, removed = (sorted(map(os.fsdecode, paths)) for paths in (builder.hers, builder.removed))
+        return Branch(name, commits, unchecked, uncommitted, removed)
 
 
 def _has_changes(conversation: Conversation, result: bytes, store: Chunks, work: Work) -> bool:
@@ -355,26 +355,26 @@ class _Builder:
             for one in history.commits
         ]
         gate.tell(self._tell)
-        hers = {path: blob for path, blob in files.hers.items() if path not in withdrawn}
-        base = self._commit_hers(hers, [dict(step.changes) for step in steps])
+        uncommitted = {path: blob for path, blob in files.hers.items() if path not in withdrawn}
+        base = self._commit_user_changes(uncommitted, [dict(step.changes) for step in steps])
 
         def commit(step: Step, tree: str, parents: Sequence[str]) -> str:
             return self._commit(tree, parents, step.message or self._described(parents[0], tree), step.author)
 
         return base, build(self._writer, base, steps, commit).get(history.last, history.last)
 
-    def _withdrawn(self, hers: Changes, final: Overlay) -> Changes:
+    def _withdrawn(self, uncommitted: Changes, final: Overlay) -> Changes:
         """Find files whose uncommitted lines were sent, but have since been removed by both the user and the agent.
 
         Return the committed version of each such file, so that the removed lines do not appear on the branch.
         """
-        paths = [path for path, blob in hers.items() if blob and blob != final.get(path)]
+        paths = [path for path, blob in uncommitted.items() if blob and blob != final.get(path)]
         start = versions_in(self._place, self._start, paths)
         with working_tree(self._place) as disk:
             return {
                 path: start.get(path)
                 for path in paths
-                if lines_of(hers[path]) - lines_of(start.get(path), final.get(path), disk.get(path))
+                if lines_of(uncommitted[path]) - lines_of(start.get(path), final.get(path), disk.get(path))
             }
 
     def _message(self, commit: Commit) -> str:
@@ -386,13 +386,16 @@ class _Builder:
         trees = self._writer.tree_of(parent), tree
         return (self._describe and self._describe(*trees)) or summary_of(changed_between(self._place, *trees))
 
-    def _commit_hers(self, all_hers: Changes, commits: list[Changes]) -> str:
+    def _commit_user_changes(self, all_uncommitted: Changes, commits: list[Changes]) -> str:
         """Commit the user's uncommitted changes, except those that the agent was asked to commit."""
-        hers, final = dict(all_hers), {path: blob for changes in commits for path, blob in changes.items()}
+        uncommitted, final = (
+            dict(all_uncommitted),
+            {path: blob for changes in commits for path, blob in changes.items()},
+        )
         for changes in commits:
-            if all(path in all_hers and final[path] == all_hers[path] for path in changes):
-                hers = {path: blob for path, blob in hers.items() if path not in changes}
-        tree = self._writer.tree(self._start, hers)
+            if all(path in all_uncommitted and final[path] == all_uncommitted[path] for path in changes):
+                uncommitted = {path: blob for path, blob in uncommitted.items() if path not in changes}
+        tree = self._writer.tree(self._start, uncommitted)
         return (
             self._start
             if tree == self._writer.tree_of(self._start)

@@ -136,7 +136,7 @@ class BranchFiles:
 
     def taken(self, changes: Changes, include: Sequence[str] = ANY) -> Changes:
         """Return the changes that a commit may contain, and report the others."""
-        new = {path: blob for path, blob in changes.items() if not self._is_hers(path, blob)}
+        new = {path: blob for path, blob in changes.items() if not self._is_user_version(path, blob)}
         refused = ChangeFilter(self._conversation, include).refusals(new)
         refused = dict.fromkeys(self._over_private_files(filter(new.get, new)), _IN_THE_WAY) | refused
         for path, blob in new.items():
@@ -181,7 +181,7 @@ class BranchFiles:
             self._left_out.add(path)
             self._report(path, omission)
 
-    def _is_hers(self, path: bytes, blob: Blob | None) -> bool:
+    def _is_user_version(self, path: bytes, blob: Blob | None) -> bool:
         is_own = blob == self._tree.base(path) or (path in self._private and blob == self._tree.own(path))
         return is_own and self._was_sent(path)
 

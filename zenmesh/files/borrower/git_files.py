@@ -33,11 +33,11 @@ class GitFiles:
             name = f"{tree}:./{os.fsdecode(path)}"
             if kind is Kind.LINK:
                 return Blob.of(kind, self._git("cat-file", "blob", name))
-            return Blob.of(kind, self._with_her_line_ends(path, name, self._git("cat-file", "--filters", name)))
+            return Blob.of(kind, self._with_local_line_endings(path, name, self._git("cat-file", "--filters", name)))
 
         return {path: read(path) for path in paths}
 
-    def _with_her_line_ends(self, path: bytes, name: str, text: bytes) -> bytes:
+    def _with_local_line_endings(self, path: bytes, name: str, text: bytes) -> bytes:
         """Convert `text` to the line endings of the working-tree file.
 
         This is done only if git treats both forms as the same, as it does with `core.autocrlf`.

@@ -120,8 +120,8 @@ class _NextTurn:
         self._paths = sorted({*differing_paths(sent, root, store), *old.older, *new.tree.local})
         self.was_on_branch = old.record is not None and old.record.branch != Sent().branch
         # These were sent before, but the user's rules have since become stricter.
-        hers = [path for path in self._paths if (old.base(path) or old.own(path)) and not new.sent(path)]
-        self._private = rules.refused(hers)
+        unsent = [path for path in self._paths if (old.base(path) or old.own(path)) and not new.sent(path)]
+        self._private = rules.refused(unsent)
         self._copies = {
             blob.digest for path in self._private for blob in (old.base(path), old.own(path)) if blob and blob.size
         }

@@ -64,8 +64,8 @@ class IgnoreSearch:
             while waiting:
                 path, tests = waiting.pop()
                 directories, names = _listed(top, path)
-                has_slip = may_name_it("/".join(names)) and any(map(is_misnamed, names))
-                if path and (IGNORE_FILE in names or IGNORE_FILE in directories or has_slip):
+                has_typo = may_name_it("/".join(names)) and any(map(is_misnamed, names))
+                if path and (IGNORE_FILE in names or IGNORE_FILE in directories or has_typo):
                     directory = self._place / os.fsdecode(path)
                     yield (file := self._file(directory, self._text_in(directory)))
                     tests = [*tests, file.exclusion()]

@@ -48,8 +48,8 @@ class DirectoryScan:
                 tracked = [path for path in self.known.tracked if path[-6:] == b"ignore"]
                 has_own = any(path.endswith(IGNORE_FILE.encode()) for path in tracked)
                 self._search = IgnoreSearch(place, self.known.submodules, tracked=has_own)
-                self.checkout = self._checkout(travels=True)
-                self.git = self._git_rules(self._checkout(travels=False), ignored(), tracked)
+                self.checkout = self._checkout(for_sending=True)
+                self.git = self._git_rules(self._checkout(for_sending=False), ignored(), tracked)
             listed = *self.known.tracked, *self.known.untracked, *self._ignored
             self.rules = self._search.rules(self._unsent(), listed=listed)
             self.encrypted = set(self._encrypted(self.known))
@@ -105,9 +105,9 @@ class DirectoryScan:
                     with parent_of(top, path + b"/") as (inner, _):
                         yield from (found.path for found in walk(inner, path + b"/") if not found.is_directory)
 
-    def _checkout(self, *, travels: bool) -> Checkout:
+    def _checkout(self, *, for_sending: bool) -> Checkout:
         tops = sorted(top.rstrip(b"/") for top in self.known.submodules)
-        own, *inner = (git.checkout_of(self.place / os.fsdecode(top), travels=travels) for top in (b"", *tops))
+        own, *inner = (git.checkout_of(self.place / os.fsdecode(top), travels=for_sending) for top in (b"", *tops))
         return Checkout(own.prefix, own.ignores, tuple(tops), tuple(one.ignores[0] for one in inner))
 
     def _git_rules(

@@ -200,11 +200,11 @@ def rules_in(repository: OwnRepository, tree: str) -> Rules:
     is_excluded = found.exclusion()
     for about, path in sorted(named, key=lambda row: row[1].count(b"/")):  # the outer ones first
         directory, slash, name = os.fsdecode(path).rpartition("/")
-        is_slip = b" blob " in about and is_misnamed(name)
-        if (name != IGNORE_FILE and not is_slip) or (slash and is_excluded(os.fsencode(directory + slash))):
+        is_typo = b" blob " in about and is_misnamed(name)
+        if (name != IGNORE_FILE and not is_typo) or (slash and is_excluded(os.fsencode(directory + slash))):
             continue
         where = f"{shown(path)} in {repository.top}"
-        if is_slip:
+        if is_typo:
             raise DirectoryError(f"{where} {MISNAMED}")
         if b"\n" in path:  # `file_of` cannot ask for it
             raise DirectoryError(f"cannot read {where}: its path contains a newline")
