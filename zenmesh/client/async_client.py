@@ -244,6 +244,8 @@ class AsyncClient(_Wrapper[Client]):
     threads.
     """
 
+    memory: AsyncMemory
+
     def __init__(
         self,
         target: StrPath | Transport | None = None,
