@@ -144,7 +144,7 @@ def fix(
     as_json: JsonOption = False,
     no_settings: NoSettingsOption = False,
 ) -> int:
-    """Ask an agent to fix a pull request's failed checks, comments or conflicts.
+    """Have an agent fix a pull request's checks, comments or conflicts.
 
     Checks out the pull request's branch, sends one turn and waits for it. Each comment is sent once. With --apply or
     --pr, a merge conflict is resolved first, in a turn of its own. --pr commits and pushes the result.
