@@ -33,7 +33,7 @@ class _Variant:
 
 
 _IN_SANDBOX = _Variant(
-    agent="a scripted coding agent in a closed sandbox. To lend Claude Code instead, use `--preset claude`",
+    agent="a scripted coding agent in a closed sandbox. To lend a real one instead, use `--preset claude`",
     lend=f"--count 1 {SCRIPTED}",  # the story moves coder-1
     # No branch yet: after a migration, the lender cannot identify the files that it checked.
     first=f'--repo . --history --check "{shop.CHECK}" --ask {coder.PROJECT} --wait',

@@ -12,7 +12,7 @@ from zenmesh.presets import PRESETS
 NAME = re.compile("|".join(PRESETS), re.IGNORECASE)
 NO_AGENTS = re.compile(
     r"claude.?flow|\.claude/memory\.db"  # another program
-    r"|--preset claude(` lends Claude Code)?|`claude mcp add|~/\.claude/skills\"|with its CLAUDE\.md",  # examples
+    r"|--preset claude|`claude mcp add|~/\.claude/skills\"|with its CLAUDE\.md",  # examples
     re.IGNORECASE,
 )
 # Gemini is also a model API, and Claude a family of models.
