@@ -81,5 +81,6 @@ def test_the_simulators_workers_run_no_file_of_the_project(tmp_path: Path) -> No
 
 
 def test_no_module_is_started_without_the_launcher() -> None:
-    by_name = re.compile(rf'"-m",\s+(__name__|"({"|".join(PACKAGES)})\.)')
+    """A lent function is exempt: it is the user's program, so its $PYTHONPATH must keep the usual precedence."""
+    by_name = re.compile(rf'"-m",\s+(?!"zenmesh\.function_agent")(__name__|"({"|".join(PACKAGES)})\.)')
     assert [source.path for source in modules(*PACKAGES) if by_name.search(source.text)] == []
