@@ -50,7 +50,7 @@ async def test_any_bytes_come_back_through_cat(tmp_path: Path) -> None:
 
 async def test_output_that_is_too_large_as_json_fails_for_an_old_borrower(tmp_path: Path) -> None:
     async with working(tmp_path, shell()) as driver:
-        assert "more than 1048576 bytes as JSON" in (await driver.script("seq 150000")).error
+        assert "exceeds 1048576 bytes as JSON" in (await driver.script("seq 150000")).error
 
 
 @pytest.mark.long

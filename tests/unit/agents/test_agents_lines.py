@@ -175,7 +175,7 @@ for line in heard():
 """
     async with working(tmp_path, speaker(code)) as driver:
         for value in ("NaN", "half"):
-            assert (await driver.work("test-1", value)).error.startswith("the agent's result is not valid JSON")
+            assert "result message is not valid JSON" in (await driver.work("test-1", value)).error
         assert (
             await driver.work("test-1", "1e999")
         ).error == "the agent's result contains a number that is out of range"

@@ -47,23 +47,23 @@ def test_output_is_parsed_as_json_or_else_as_text(output: bytes, value: object) 
 async def test_nonzero_exit_fails_the_task_with_its_last_output(tmp_path: Path) -> None:
     async with working(tmp_path, python("import sys; print('half'); sys.exit('no such \\x1b[1mword')")) as driver:
         ended = await driver.work("test-1")
-    assert ended.error == "it ended with exit status 1: no such word"
+    assert ended.error == "it exited with status 1: no such word"
     assert (ended.value, ended.lost) == (None, False)
 
 
 async def test_killed_program_is_reported_as_lost(tmp_path: Path) -> None:
     async with working(tmp_path, python("import os; os.kill(os.getpid(), 9)")) as driver:
         ended = await driver.work("test-1")
-    assert (ended.error, ended.lost) == ("it was ended by SIGKILL", True)
+    assert (ended.error, ended.lost) == ("it was killed by SIGKILL", True)
 
 
 async def test_a_run_ends_when_it_takes_too_long_or_is_stopped(tmp_path: Path) -> None:
     async with working(tmp_path, python("import time; time.sleep(600)", count=2)) as driver:
-        assert (await driver.work("test-1", duration_s=0)).error == "it took longer than 0 s"
+        assert (await driver.work("test-1", duration_s=0)).error == "the run timed out after 0 s"
         await driver.heard(AgentReady, agent="test-1")
         run = driver.begin("test-1")
         driver.stop(run)
-        assert (await driver.ended(run)).error == "it was stopped"
+        assert (await driver.ended(run)).error == "the run was stopped"
 
 
 async def test_json_lines_agent_in_a_plain_pool_is_reported(tmp_path: Path) -> None:
@@ -101,14 +101,14 @@ async def test_busy_agent_or_missing_program_rejects_a_task(tmp_path: Path) -> N
     missing = Pool(type="missing", command=("no-such-program",))
     async with working(tmp_path, missing, python("import time; time.sleep(600)")) as driver:
         gone = await driver.heard(AgentGone)
-        assert gone == AgentGone(agent="missing-1", reason="there is no program 'no-such-program'")
+        assert gone == AgentGone(agent="missing-1", reason="program 'no-such-program' not found")
         driver.order(ReportAgents())
         assert await driver.heard(AgentGone) == gone
         driver.begin("test-1")
         for agent, error in {
             "test-1": "agent test-1 is not free",
             "missing-1": "agent missing-1 is not free",
-            "other-1": "there is no agent other-1",
+            "other-1": "agent other-1 not found",
         }.items():
             ended = await driver.ended(driver.begin(agent))
             assert (ended.error, ended.lost) == (error, True)
@@ -118,22 +118,22 @@ async def test_busy_agent_or_missing_program_rejects_a_task(tmp_path: Path) -> N
 @pytest.mark.parametrize(
     ("text", "rights", "why"),
     [
-        ("#!/bin/sh\n", 0o644, "is not executable for the user of this node: run `chmod +x` on it"),
-        ("#!/bin/sh\r\n", 0o755, "has Windows line endings, and cannot run: save it with Unix line endings"),
+        ("#!/bin/sh\n", 0o644, "is not executable by the node's user: run `chmod +x` on it"),
+        ("#!/bin/sh\r\n", 0o755, "cannot run because it has Windows line endings: save it with Unix line endings"),
         (
             "#!/usr/bin/env python3\r\n",
             0o755,
-            "has Windows line endings, and cannot run: save it with Unix line endings",
+            "cannot run because it has Windows line endings: save it with Unix line endings",
         ),
         (
             "#!/usr/bin/pyhton3 -u\n",
             0o755,
-            "needs '/usr/bin/pyhton3', which is not here: install that, or fix its first line",
+            "requires '/usr/bin/pyhton3', which was not found: install it, or fix the script's #! line",
         ),
         (
             "#!/usr/bin/env pyhton3\n",
             0o755,
-            "needs 'pyhton3', which is not here: install that, or fix its first line",
+            "requires 'pyhton3', which was not found: install it, or fix the script's #! line",
         ),
     ],
 )
@@ -169,13 +169,13 @@ async def test_agent_waits_for_a_missing_script(tmp_path: Path, monkeypatch: pyt
     script = tmp_path / "five.py"
     pool = Pool(type="test", command=(sys.executable, "-u", str(script), str(tmp_path / "made-later.py")))
     async with working(tmp_path, pool) as driver:
-        assert (await driver.heard(AgentGone)).reason.startswith(f"there is no '{script}'")
+        assert (await driver.heard(AgentGone)).reason.startswith(f"'{script}' not found")
         script.write_text("print(5)")
         assert await driver.result("test-1") == 5
 
 
 def test_shell_command_line_is_not_a_program() -> None:
-    assert 'write each word on its own, or ["sh", "-c", "…"]' in obstacle("wc -w | sort")
+    assert 'list each argument separately, or use ["sh", "-c", "…"]' in obstacle("wc -w | sort")
 
 
 async def test_upgrade_of_a_running_node_does_not_affect_its_agents(

@@ -108,5 +108,5 @@ def test_names():
     assert [full_name(name, offered) for name in ("web", "carol/api")] == ["alice/web", "carol/api"]
     with pytest.raises(UsageError, match="alice/api, carol/api"):
         full_name("api", offered)
-    with pytest.raises(Rejected, match="there are: alice/api"):
+    with pytest.raises(Rejected, match="available projects: alice/api"):
         full_name("carol/web", offered)

@@ -70,7 +70,7 @@ async def test_setup_is_not_cached_after_a_failed_download(work, line, runs):
 def test_a_failure_has_its_cause_and_a_remedy():
     npm = "npm error code EJSONPARSE\n" + "more\n" * 9 + "npm error A complete log of this run can be found in: /a"
     assert cause_of(npm, []) == ": npm error code EJSONPARSE | more"
-    assert "refused packages.test" in cause_of("403", ["packages.test"])
+    assert "packages.test was blocked" in cause_of("403", ["packages.test"])
     assert "`image`" in cause_of("E: List directory /var/lib/apt/lists/partial is missing.", [])
 
 

@@ -109,7 +109,7 @@ def test_a_consent_names_the_real_directories_and_ends_when_a_tool_leads_elsewhe
 def test_a_lender_is_told_once_of_the_environment_that_a_tool_opens(home):
     pool = shell(closed=True, tools=tuple(find_tools(["lint", "cargo"])))
     (warning,) = environment_warnings(pool, ())
-    assert f"opens {home}/{VENV}:" in warning
+    assert f"exposes {home}/{VENV}:" in warning
     assert list(environment_warnings(pool, pool.tools)) == []
 
 

@@ -320,7 +320,7 @@ def test_injected_bugs_are_counted(monkeypatch: pytest.MonkeyPatch) -> None:
     assert (caught["caught"], caught["seeds"], caught["checker"]) == (True, catch.seeds, catch.violation.checker)
     assert (sane["caught"], sane["seeds"], sane["checker"]) == (False, None, None)
     ran = chaos("canaries")
-    assert (ran.code, ran.out.splitlines()[-1]) == (1, "1 survived: sane")
+    assert (ran.code, ran.out.splitlines()[-1]) == (1, "1 not caught: sane")
     del table["sane"]
     assert chaos("canaries").code == 0
 

@@ -94,7 +94,7 @@ def test_federation_uses_the_timing_of_its_creator(tmp_path: Path) -> None:
 def test_home_belongs_to_only_one_federation(alpha: Machine) -> None:
     alpha.json("federation", "create", "--name", "acme")
     before = alpha.home.genesis()
-    assert "'acme' already" in alpha("federation", "create", "--name", "other").error(6)
+    assert "already belongs to the federation 'acme'" in alpha("federation", "create", "--name", "other").error(6)
     assert alpha.home.genesis() == before
 
 

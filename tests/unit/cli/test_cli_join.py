@@ -159,7 +159,7 @@ def test_member_with_peers_cannot_join_another_federation(tmp_path: Path, ticket
     with street(tmp_path / "street", "alpha", "beta") as (alpha, _):
         alpha.json("federation", "create", "--name", "meadow")
         for way in ([ticket], ["--ask", "carol"]):
-            assert "already, with beta. Run `zenmesh leave` first" in alpha("join", *way).error(6)
+            assert "'meadow', with beta. Run `zenmesh leave` first" in alpha("join", *way).error(6)
 
 
 @pytest.mark.parametrize("way", ["ticket", "lan"])
@@ -208,7 +208,7 @@ def asking(tmp_path: Path) -> Iterator[tuple[Machine, SimFederation]]:
 def test_running_node_is_admitted_immediately(asking: tuple[Machine, SimFederation]) -> None:
     beta, sim = asking
     joined = beta.json("join", sim.ticket("alpha"))
-    assert (joined["state"], joined["reason"]) == ("admitted", "a member of 'meadow'")
+    assert (joined["state"], joined["reason"]) == ("admitted", "now a member of 'meadow'")
     assert sim.node("alpha").context.chain.member_by_name("beta") is not None
 
 

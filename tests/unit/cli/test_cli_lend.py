@@ -249,7 +249,8 @@ def test_a_tool_is_tried_before_it_is_lent(home, tmp_path):
     assert home.config().agents == ()
     lent = lend("x", "--tool", "./tool", "--tool", "./helper", "--allow-host", "localhost", "--", "cat")
     assert lent["pool"]["tools"] == [f"{tmp_path}/tool", f"{tmp_path}/helper"]
-    assert [warning.partition(",")[0] for warning in lent["warnings"]] == ["agents can reach your localhost"]
+    (warning,) = lent["warnings"]
+    assert warning.startswith("agents can reach your localhost")
     assert "tools" not in lend("x", "--tool", "")["pool"]
 
 

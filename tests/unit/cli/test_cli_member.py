@@ -86,7 +86,7 @@ def test_rm_removes_a_key_of_its_own(alpha: Machine) -> None:
     alpha.json("memory", "put", "passing", "1")
     assert alpha.json("memory", "rm", "passing")["durable"] is True
     alpha.json("memory", "put", "passing", "1")
-    assert alpha("memory", "rm", "passing").out.startswith("removed passing: durable here (record ")
+    assert alpha("memory", "rm", "passing").out.startswith("removed passing: saved locally (record ")
     assert alpha("memory", "get", "passing").code == 1
 
 
@@ -275,6 +275,6 @@ def test_status_begins_with_a_slow_disk(alpha: Machine, capsys: pytest.CaptureFi
         }
     )
     told = capsys.readouterr().out
-    assert "Needs attention:\n- this node's disk took up to 4.0 s" in told
+    assert "Needs attention:\n- a write to this node's disk took up to 4.0 s" in told
     assert told.count("4.0 s") == 1
     assert "repair the network" not in told

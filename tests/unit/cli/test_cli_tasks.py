@@ -45,7 +45,7 @@ def test_failed_task_exits_with_6(machines: tuple[Machine, Machine, SimulatedAge
     ran = alpha("task", "submit", "--type", "indexer", "--input", '"lost"', "--wait")
     assert (ran.code, ran.out) == (6, "")
     assert "failed: no such ?[2Jbook" in ran.err
-    assert "50%   no such ?[2Jbook" in alpha("task", "list").out
+    assert "50%       no such ?[2Jbook" in alpha("task", "list").out
 
 
 def test_every_command_prints_its_schema(machines: tuple[Machine, Machine, SimulatedAgents]) -> None:
@@ -153,7 +153,7 @@ def test_invalid_arguments_are_rejected(machines: tuple[Machine, Machine, Simula
     assert "available types: indexer" in alpha("task", "submit", "--type", "painter").err
     assert "no federation member is named 'gamma'" in alpha("request", "indexer", "--to", "gamma").err
     assert "using only the last --type" in alpha("task", "submit", "--type=painter", "--type", "indexer").err
-    assert "no task ffffff" in alpha("task", "show", "ffffff").err
+    assert "task ffffff not found" in alpha("task", "show", "ffffff").err
     assert "not valid JSON" in alpha("task", "submit", "--type", "indexer", "--input", "{lang").err
     assert tasks.PRIORITIES == PRIORITIES
     assert "low, normal, high, critical" in alpha("task", "submit", "--type", "indexer", "--priority", "urgent").err

@@ -63,7 +63,7 @@ def test_decision_verifies_against_the_genesis(files: Files) -> None:
     assert (ran.json["status"], ran.json["action"], ran.json["proposer"]) == ("APPROVED", "expel", "alpha")
     assert len(ran.json["signers"]) == 3
     told = command("verify", str(files.decision), "--genesis", str(files.genesis))
-    assert (told.code, told.out.startswith(f"{files.decision} holds.\n")) == (0, True)
+    assert (told.code, told.out.startswith(f"{files.decision} is valid.\n")) == (0, True)
     assert "certified by  " in told.out
     assert "certified block(s) starting from the genesis. The genesis file itself is taken on trust.\n" in told.out
 

@@ -58,7 +58,7 @@ def test_a_port_that_others_cannot_dial(
     check = found(home, "ports", monkeypatch, peers=peers)
     assert check.state is state
     assert "192.0.2.1" in check.found
-    assert ("gamma carries" in check.found) == bool(check.advice) == (state is State.WARNING)
+    assert ("relayed by gamma" in check.found) == bool(check.advice) == (state is State.WARNING)
 
 
 def test_no_address_at_all(home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -68,9 +68,9 @@ def test_no_address_at_all(home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.parametrize(
     ("offset", "state", "says"),
     [
-        (-3, State.OK, "by 3 ms"),
-        (3_599_999, State.FAILED, "by 0:59:59"),
-        (-31_536_000_000, State.FAILED, "by 365 days"),
+        (-3, State.OK, "by at most 3 ms"),
+        (3_599_999, State.FAILED, "by at most 0:59:59"),
+        (-31_536_000_000, State.FAILED, "by at most 365 days"),
         (None, State.WARNING, "no connected peer"),
     ],
 )
@@ -178,7 +178,7 @@ def test_a_disk_that_takes_seconds_to_sync(
     monkeypatch.setattr(doctor_checks, "time", SimpleNamespace(monotonic=lambda: clock.now))
     monkeypatch.setattr(doctor_checks, "_status", lambda _: {**STATUS, "slow_sync_s": lately_s})
     before = sorted(os.listdir(home))
-    slow = [check for check in examine(home) if "write took up to 2.5 s" in check.found]
+    slow = [check for check in examine(home) if check.name == "disk" and "2.5 s" in check.found]
     assert [check.state for check in slow] == states
     assert sorted(os.listdir(home)) == before
 

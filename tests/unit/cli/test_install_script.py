@@ -83,7 +83,7 @@ def test_a_failed_upgrade_leaves_the_installed_version_and_nothing_else(tmp_path
     install()
     before = list(tmp_path.glob(".local/share/zenmesh/versions/*"))
     programs("uv", UV.replace("echo zenmesh 0", "exit 1"))
-    assert "does not run" in install().stderr
+    assert "failed to run" in install().stderr
     assert list(tmp_path.glob(".local/share/zenmesh/versions/*")) == before
     assert (tmp_path / "tools/zenmesh").resolve().is_relative_to(before[0])
 

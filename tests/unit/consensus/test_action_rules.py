@@ -137,7 +137,7 @@ def test_a_quarantined_member_can_neither_leave_nor_join_again(fed: Queens) -> N
     fed.harness.chain.state = type(state)(quarantined, state.standing, state.epoch)
     with pytest.raises(Stale, match="quarantined swarm cannot leave: the other members must reinstate or expel it"):
         fed.harness.check(fed.harness.builder.leave("delta"))
-    with pytest.raises(Stale, match="already a member"):
+    with pytest.raises(Stale, match="a member already"):
         fed.harness.check(fed.harness.writer().join("delta", "beta", term=2))
 
 

@@ -66,12 +66,12 @@ def forged_bump(builder: ChainBuilder) -> tuple[bytes, bytes]:
         ),
         pytest.param(lambda r: proven(r, r.block()), "block is empty", id="no transaction"),
         pytest.param(lambda r: (r.block(r.join("gamma"), height=0), b""), "`int` >= 1", id="height 0"),
-        pytest.param(lambda r: proven(r, r.block(b"\xff")), "not valid CBOR", id="a transaction that is none"),
-        pytest.param(lambda r: proven(r, r.block(r.join("beta"))), "already a member", id="a refused transaction"),
+        pytest.param(lambda r: proven(r, r.block(b"\xff")), "not CBOR", id="a transaction that is none"),
+        pytest.param(lambda r: proven(r, r.block(r.join("beta"))), "a member already", id="a refused transaction"),
         pytest.param(
-            lambda r: proven(r, r.block(r.join("gamma"), r.join("gamma"))), "already a member", id="one thing twice"
+            lambda r: proven(r, r.block(r.join("gamma"), r.join("gamma"))), "a member already", id="one thing twice"
         ),
-        pytest.param(lambda r: (b"", b""), "not valid CBOR", id="no block"),
+        pytest.param(lambda r: (b"", b""), "not CBOR", id="no block"),
         pytest.param(lambda r: (bytes(MAX_BLOCK + 1), b""), "are allowed", id="a block that is too large"),
         pytest.param(lambda r: with_proof(r, queen("beta")), "bad signature", id="certified by another member"),
         pytest.param(lambda r: with_proof(r, federation=bytes(32)), "another federation", id="another federation's"),

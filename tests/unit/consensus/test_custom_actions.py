@@ -51,7 +51,7 @@ def test_other_details_are_refused(raw: bytes, why: str) -> None:
         read_details(Subject.CUSTOM, "deploy", raw)
 
 
-@pytest.mark.parametrize(("action", "why"), [("expel", "another name"), ("Deploy v2", "1 to 64 characters")])
+@pytest.mark.parametrize(("action", "why"), [("expel", "another name"), ("Deploy v2", "invalid action name")])
 def test_a_name_is_plain_and_not_built_in(action: str, why: str) -> None:
     with pytest.raises(DecodeError, match=why):
         read_details(Subject.CUSTOM, action, b"{}")

@@ -44,7 +44,7 @@ def test_a_genesis_says_what_was_founded() -> None:
     ("make", "why"),
     [
         pytest.param(lambda: b"", "not a COSE_Sign1", id="no bytes"),
-        pytest.param(lambda: founding()[:-1], "not valid CBOR", id="cut"),
+        pytest.param(lambda: founding()[:-1], "not CBOR", id="cut"),
         pytest.param(lambda: founding() + b"\0", "trailing bytes", id="something behind it"),
         pytest.param(lambda: founding(name="Meadow"), "federation name must consist of", id="upper case name"),
         pytest.param(lambda: founding(name=""), "federation name must consist of", id="empty name"),

@@ -93,7 +93,7 @@ PROPOSALS = [
     ),
     pytest.param(propose(details=cbor.encode({})), "invalid details", id="details that lack a field"),
     pytest.param(propose(details=cbor.encode([1])), "must be a map", id="details that are no map"),
-    pytest.param(propose(details=b"\xff"), "not valid CBOR", id="details that nobody can read"),
+    pytest.param(propose(details=b"\xff"), "not CBOR", id="details that nobody can read"),
     pytest.param(lambda c: encode_tx(ProposalTx(b"\xff")), "COSE", id="no envelope"),
 ]
 

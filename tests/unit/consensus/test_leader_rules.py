@@ -186,7 +186,7 @@ def test_a_missing_block_is_fetched_from_the_sender_of_its_commit_certificate(ha
             "another federation",
             id="another federation's",
         ),
-        pytest.param(lambda c: c.news(Phase.COMMIT, b"\xff"), "not valid CBOR", id="no certificate"),
+        pytest.param(lambda c: c.news(Phase.COMMIT, b"\xff"), "not CBOR", id="no certificate"),
     ],
 )
 def test_a_certificate_that_proves_nothing_is_blamed_on_its_sender(

@@ -64,7 +64,7 @@ REFUSED: list[object] = [
         "not signed",
         id="a transaction that may not be",
     ),
-    pytest.param(lambda c: b"\xff", "not valid CBOR", id="no message"),
+    pytest.param(lambda c: b"\xff", "not CBOR", id="no message"),
 ]
 
 

@@ -279,7 +279,7 @@ def test_only_a_transaction_that_was_once_valid_is_refused_as_stale(
 @pytest.mark.parametrize(
     ("raw", "why"),
     [
-        pytest.param(b"", "not valid CBOR", id="nothing"),
+        pytest.param(b"", "not CBOR", id="nothing"),
         pytest.param(cbor.encode([1 + max(TxKind), b"x"]), "with a known kind", id="an unknown kind"),
         pytest.param(cbor.encode([True, b"x"]), "with a known kind", id="a kind that only compares equal"),
         pytest.param(cbor.encode([1]), "with a known kind", id="no body"),
@@ -295,7 +295,7 @@ def test_a_malformed_transaction_is_refused(raw: bytes, why: str) -> None:
 
 
 def test_a_transaction_that_is_too_long_is_refused_before_it_is_read(builder: ChainBuilder) -> None:
-    with pytest.raises(RemoteError, match=f"at most {MAX_TX} bytes"):
+    with pytest.raises(RemoteError, match=f"limit of {MAX_TX} bytes"):
         builder.check(bytes(MAX_TX + 1))
 
 

@@ -255,7 +255,7 @@ def certified(core: Core) -> Make:
             "bitmap does not match",
             id="of more validators",
         ),
-        pytest.param(lambda v: b"\xff", "not valid CBOR", id="no certificate"),
+        pytest.param(lambda v: b"\xff", "not CBOR", id="no certificate"),
     ],
 )
 def test_an_invalid_certificate_is_refused(make: Make, why: str) -> None:

@@ -118,7 +118,7 @@ def test_a_sparse_file_is_refused_before_it_is_read(tmp_path):
 def test_no_ignore_file_can_hang_the_node(loan):
     loan.turn(f"echo '{'*a' * 40}*b' > .gitignore; touch {'a' * 200}; mkfifo lib/.gitignore $(seq 30)")
     assert loan.changes() == {".gitignore": "modified", "a" * 200: "added"}
-    assert loan.told[20:] == ["each of 11 more is a socket or a named pipe: left out"]
+    assert loan.told[20:] == ["each of 11 more paths is a socket or a named pipe: left out"]
 
 
 def test_an_edit_that_keeps_size_and_time_is_found(loan):

@@ -128,7 +128,7 @@ def test_work_that_was_taken_back_comes_along_only_to_another_branch(loan, comma
     sh(loan.directory, f"git restore .; {command}")
     assert loan.turn("cat app.py") == found
     (told,) = loan.told
-    assert ("without its changes to app.py" if found == LINES else "to branch right, with the agent's work") in told
+    assert ("without its changes to app.py" if found == LINES else "to branch right, along with the agent's") in told
 
 
 def test_a_conversation_keeps_its_branch(loan):

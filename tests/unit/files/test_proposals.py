@@ -299,7 +299,7 @@ def test_commits_bring_in_nothing_unnoticed(repo, tmp_path):
     assert "HIDDEN" not in sh(repo, "git log -p change")
     assert sh(repo, "git diff-tree -r -p --binary -M main change").encode() == proposal.diff()
     assert [b"+draft" in diff for _, diff in proposal.commit_diffs()] == [True]
-    assert lent.told[0].endswith("does not have: .env, between")
+    assert lent.told[0].endswith("not in the diff: .env, between")
     assert "earlier versions of app.py" in lent.told[1]
 
 

@@ -182,7 +182,7 @@ def test_a_stored_tree_is_changed_page_by_page(source):
 def test_a_result_without_changes_causes_no_scan(source, monkeypatch):
     store = MemoryChunks()
     roots = files.send_repository(source, store, pytest.fail), Packer(store).finish()
-    monkeypatch.delattr(conversation, "Survey")
+    monkeypatch.delattr(conversation, "DirectoryScan")
     assert not any(step(*roots, store, pytest.fail) for step in (files.changes, files.diff, files.apply))
 
 

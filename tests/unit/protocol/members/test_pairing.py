@@ -136,8 +136,8 @@ def test_a_ticket_of_another_federation_is_not_taken(sim: SimFederation) -> None
     other = SimFederation("gamma")
     other.form()
     bob = Guest(sim).compare()
-    for ticket in (other.ticket("gamma"), "zm1"):
-        with pytest.raises(ProtocolViolation, match="malformed ticket"):
+    for ticket, why in ((other.ticket("gamma"), "different federation"), ("zm1", "malformed ticket")):
+        with pytest.raises(ProtocolViolation, match=why):
             bob.end.hear(replace(bob.send(), status=PairStatus.ADMITTED, ticket=ticket))
 
 

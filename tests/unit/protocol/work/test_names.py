@@ -81,7 +81,7 @@ def test_the_tasks_of_namesakes_are_listed_by_their_ids(sim):
 def test_a_step_for_an_unknown_swarm_is_not_the_step_for_any_swarm(sim):
     ask(sim, "alpha", plan(None))
     sim.world.run(10 * SECOND)
-    assert "is called 'gama'" in refused(sim, "alpha", plan("gama")).message
+    assert "is named 'gama'" in refused(sim, "alpha", plan("gama")).message
 
 
 def test_a_swarm_that_is_called_like_an_id_gets_nothing_of_that_swarm():

@@ -44,7 +44,7 @@ def test_an_end_of_turn_notification_omits_text_written_by_others(world):
     agents.fails = lambda run: "<a href='http://evil.test'>log in</a>"
     second = ended(sim, ask(sim, "alpha", TaskSay(task=first["id"], text="go on")))
     assert [(one["event"], one["id"], one["title"]) for one in documents] == [
-        ("turn", first["id"], "zenmesh: indexer at beta is done"),
+        ("turn", first["id"], "zenmesh: indexer at beta has finished"),
         ("turn", second["id"], "zenmesh: indexer at beta has failed"),
     ]
     assert {one["message"] for one in documents} == {f'"fix the login?": zenmesh chat --resume {first["id"][:8]}'}

@@ -74,7 +74,7 @@ def test_the_first_question_of_an_agent_warns_of_no_lost_changes(sim):
 
 def test_a_question_takes_no_files(sim):
     with_files = TaskSubmit(type=pool().type, files="ab" * 32, read_only=True)
-    assert "accepts only text" in refused(sim, "alpha", with_files).message
+    assert "cannot be used with files" in refused(sim, "alpha", with_files).message
 
 
 def test_the_owner_reads_the_whole_question_also_after_a_restart():

@@ -273,10 +273,10 @@ def test_a_question_outlives_a_restart_of_the_borrower() -> None:
     ("fields", "why"),
     [
         ({}, "the answer is empty"),
-        ({"approve": True}, "no plan"),
-        ({"answers": {"size": "large"}}, "its fields: colour"),
+        ({"approve": True}, "not for plan approval"),
+        ({"answers": {"size": "large"}}, "available fields: colour"),
         ({"answers": {"colour": ("red", "blue")}}, "accepts only one answer"),
-        ({"id": "other", "text": "red"}, "no longer open"),
+        ({"id": "other", "text": "red"}, "no longer has that question"),
     ],
 )
 def test_a_wrong_answer_leaves_the_question_open(fields: Row, why: str) -> None:
@@ -369,7 +369,7 @@ def test_a_conversation_goes_to_the_lender_that_has_the_new_model() -> None:
     sim, agents = lenders(beta=coder(models=("small",)), gamma=coder(models=("large",)))
     task = ended(sim, submit(sim, model="small"))
     why = refused(sim, "alpha", TaskSubmit(continues=task["id"], model="huge")).message
-    assert "of beta has no model 'huge', but small" in why
+    assert "of beta does not offer the model 'huge' (available: small)" in why
     assert ended(sim, submit(sim, continues=task["id"], model="large"))["swarm"] == "gamma"
     assert agents.runs[-1].order.state is not None
 
@@ -377,8 +377,12 @@ def test_a_conversation_goes_to_the_lender_that_has_the_new_model() -> None:
 @pytest.mark.parametrize(
     ("lent", "choice", "why"),
     [
-        (coder(models=("a", "b")), {"model": "c"}, "has no model 'c', but a, b"),
-        (coder(), {"effort": "extreme"}, "has no effort 'extreme', but low, medium, high, xhigh, max"),
+        (coder(models=("a", "b")), {"model": "c"}, "does not offer the model 'c' (available: a, b)"),
+        (
+            coder(),
+            {"effort": "extreme"},
+            "does not offer the effort 'extreme' (available: low, medium, high, xhigh, max)",
+        ),
         (coder(preset="gemini"), {"effort": "low"}, "does not support choosing an effort level"),
         (pool(), {"plan": True}, "does not support plan mode"),
         (pool(), {"attachments": (PICTURE,)}, "does not accept attachments"),
@@ -394,14 +398,14 @@ def test_an_old_lender_gets_no_task_with_a_choice() -> None:
     sim, _ = lenders(beta=coder())
     sim.world.run(SECOND)
     forget_feature(sim, "beta", Feature.STEERING)
-    assert "beta needs zenmesh 0.4" in refused(sim, "alpha", TaskSubmit(type="indexer", plan=True)).message
+    assert "beta requires zenmesh 0.4" in refused(sim, "alpha", TaskSubmit(type="indexer", plan=True)).message
 
 
 def test_a_run_moves_only_where_its_model_is_offered() -> None:
     sim, _ = lenders(beta=coder(), gamma=coder(models=("small",)))
     submit(sim, model="large")
     outcome = sim.world.ask(sim["beta"], MoveAgent(agent="indexer-1", wait=True), 20 * SECOND)
-    assert "has no model 'large', but small" in str(outcome)
+    assert "does not offer the model 'large' (available: small)" in outcome.result["cause"]
 
 
 def test_only_the_borrower_steers_and_answers_also_after_a_move() -> None:

@@ -152,7 +152,7 @@ def test_a_bystander_cannot_touch_a_lease_or_a_run() -> None:
     forge(sim, "delta", "beta", MessageType.TASK, replace(order, run="other"))
     own = with_permit(sim.node("delta").context, order, "indexer", (), None, sim.world.now)
     forge(sim, "delta", "beta", MessageType.MOVE_REQUEST, replace(request, borrower=sim["delta"].peer, order=own))
-    assert "not over here" in tap.to("delta", MessageType.MOVE_ANSWER, MoveAnswer)[0].reason
+    assert "has not finished there" in tap.to("delta", MessageType.MOVE_ANSWER, MoveAnswer)[0].reason
     assert (ended(sim, task)["state"], len(agents.runs)) == ("DONE", 1)
 
 
@@ -189,7 +189,8 @@ def test_a_destination_checks_dependencies_before_the_agent_stops(environment: t
     move = ask(sim, "beta", MoveAgent(agent="indexer-1", wait=True))
     assert move["state"] == state
     if state == "ABORTED":
-        assert (move["cause"], agents.runs[0].life) == ("gamma: it lacks what the agent needs: variable:TOKEN", 0)
+        assert move["cause"] == "gamma: it is missing the agent's dependencies: variable:TOKEN"
+        assert agents.runs[0].life == 0
         assert ask(sim, "gamma", GetAgents())["agents"][0]["state"] == "free"
 
 
