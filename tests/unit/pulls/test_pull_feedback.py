@@ -215,13 +215,36 @@ def push_as_teammate(repo, script):
             "echo '* filter=t' > .gitattributes; echo 'touch ran' > strip.sh",
             "changes strip.sh",
         ),
+        (
+            "git switch -q main; touch c; git add c; git commit -qm Base; git push -q origin main; "
+            "git rebase -q main topic",
+            "touch b",
+            "you have rewritten topic",
+        ),
+        (
+            "git switch -q main; git branch -qD topic; git switch -qc topic; git commit -qm Other --allow-empty",
+            "touch b",
+            "is unrelated to",
+        ),
+        ("git switch -q --detach; touch c; git add c; git commit -qm Detached", "touch b", "on no branch"),
+        (
+            "touch c; git add c; git commit -qm Oops; git rm -q c; git commit -qm Undo; "
+            "echo c > .gitignore; echo mine > c",
+            "touch b",
+            "overwrite your c",
+        ),
+        (
+            "echo mine > b; git add b; git commit -qm More; git update-index --assume-unchanged a; echo draft >> a",
+            "echo theirs > b",
+            "they conflict in b",
+        ),
     ],
-    ids=["conflict", "uncommitted", "worktree", "filter"],
+    ids=["conflict", "uncommitted", "worktree", "filter", "rebased", "unrelated", "detached", "ignored", "unwatched"],
 )
 def test_an_unsafe_checkout_is_refused_and_changes_nothing(repo, mine, theirs, error):
     Feedback(status(repo)).select().record("turn", "conversation")
     push_as_teammate(repo, theirs)
-    state = "git status -sb; git diff; git for-each-ref; ls"
+    state = "git status -sb; git diff; git for-each-ref; ls; cat a"
     before = sh(repo, f"{mine}; {state}")
     checkout = Checkout(find_pull_request(repo, "conversation", prefer_owner=True))
     with pytest.raises(ZenmeshError, match=error):
@@ -234,6 +257,15 @@ def test_a_branch_that_the_user_has_rewritten_is_not_reset(repo):
     sh(repo, "git commit -q --amend -m Reworded")
     with pytest.raises(ZenmeshError, match="git push --force-with-lease origin topic:topic"):
         status(repo).checkout.check()
+
+
+@pytest.mark.long
+def test_a_merge_does_not_overwrite_an_ignored_file(repo):
+    sh(repo, "git switch -q main; echo theirs | tee -a a > c; git add -A; git commit -qm Base")
+    sh(repo, "git push -q origin main; git switch -q topic; echo c > .gitignore; echo mine > c")
+    with pytest.raises(ZenmeshError, match="overwrite your c"):
+        send(Feedback(status(repo)), "turn")
+    assert (repo / "c").read_text() == "mine\n"
 
 
 @pytest.mark.long

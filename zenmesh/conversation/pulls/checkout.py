@@ -84,20 +84,20 @@ class Checkout:
         if (command := unfinished_command(top)) and not is_resumed:
             raise UsageError(f"cannot check out the pull request: finish or abort your {command} first")
         if merges and not is_resumed:
-            check_checkout(
-                top, merged_paths(top, self.tip or self._head, to.base_commit), f"{to.target.name}/{to.base}"
-            )
+            merged = merged_paths(top, self.tip or self._head, to.base_commit)
+            check_checkout(top, merged, f"{to.target.name}/{to.base}")
         if not self.moves:
             return
         ref = f"refs/heads/{to.local_branch}"
         if self._current != to.local_branch and (place := self._ask("for-each-ref", "--format=%(worktreepath)", ref)):
             raise UsageError(f"{to.local_branch} is checked out in {clean(place)}: run the command there")
-        if not self.tip and self.unpulled and self._head in earlier_tips(top, to.local_branch):
-            push = shlex.join(["git", "push", "--force-with-lease", to.source.name, f"{to.local_branch}:{to.branch}"])
+        if not self._current and self._count("HEAD", self._head, "--branches", "--tags", "--remotes"):
             raise UsageError(
-                f"you have rewritten {to.local_branch}, so it no longer contains the pull request's head. "
-                f"Run `{push}` first, or reset the branch to {self._head[:12]}"
+                "cannot check out the pull request: HEAD has commits that are on no branch. "
+                "Keep them with `git branch NAME` first"
             )
+        if not self.tip:
+            self._check_rebase()
         paths = set(changed_between(top, "HEAD", self.tip or self._head))
         if not self.tip:
             names = "-z", "--format=", "--name-only", "--no-renames", "-m", f"{self._published}..{self._local}", "--"
@@ -130,6 +130,22 @@ class Checkout:
         record.heads = list(dict.fromkeys([*record.heads, self._head]))
         record.save()
 
+    def _check_rebase(self) -> None:
+        """Raise UsageError unless the unpushed commits are additions to a version of the pull request."""
+        to = self._to
+        missing = self._count(self._head, self._local, to.base_commit)
+        if self._count(self._head, self._local, to.base_commit, *earlier_tips(to.top, to.local_branch)) < missing:
+            push = shlex.join(["git", "push", "--force-with-lease", to.source.name, f"{to.local_branch}:{to.branch}"])
+            raise UsageError(
+                f"you have rewritten {to.local_branch}, so it no longer contains the pull request's head. "
+                f"Run `{push}` first, or reset the branch to {self._head[:12]}"
+            )
+        if missing and not self._count(self._published, to.base_commit):
+            raise UsageError(
+                f"your branch {to.local_branch} is unrelated to {self._url}: it has none of its commits. "
+                f"Rename the branch, or reset it to {self._head[:12]}"
+            )
+
     def _rebase(self) -> None:
         to, top = self._to, self._to.top
         back = [self._current] if self._current else ["--detach", git.commit_of(top, "HEAD")]
@@ -139,8 +155,10 @@ class Checkout:
             git.run(top, *_REBASE, *onto, variables=missing_identity(top))
         except DirectoryError as error:
             conflicts = git.names(git.run(top, "diff", "-z", "--name-only", "--diff-filter=U").stdout)
-            if unfinished_command(top):
-                git.run(top, "rebase", "--abort")
+            if unfinished_command(top):  # `--abort` would discard edits to files marked assume-unchanged
+                git.run(top, "rebase", "--quit")
+                git.run(top, "reset", "--quiet", "--merge")
+                git.run(top, "update-ref", "-d", "REBASE_HEAD")
             git.run(top, *_SWITCH, *back)
             why = f"they conflict in {names_of(conflicts)}" if conflicts else str(error)
             by_hand = shlex.join(["git", "rebase", "--onto", self._head[:12], self._published[:12], to.local_branch])

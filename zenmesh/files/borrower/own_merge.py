@@ -46,7 +46,8 @@ def start_merge(top: Path, commit: str, name: str) -> list[str]:
 def merged_paths(top: Path, ours: str, theirs: str) -> list[bytes]:
     """Return the paths that merging `theirs` into `ours` may write."""
     forks = git.run(top, "merge-base", "--all", ours, theirs, codes=(0, 1)).stdout.decode().split()
-    return [path for fork in forks for path in changed_between(top, fork, theirs)]
+    differing = set(changed_between(top, ours, theirs))
+    return [path for fork in forks for path in changed_between(top, fork, theirs) if path in differing]
 
 
 def merge_heads(place: Path) -> list[str]:

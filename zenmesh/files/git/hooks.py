@@ -8,7 +8,7 @@ therefore never moves HEAD to a different version of those files. `check_program
 from __future__ import annotations
 
 import os
-from collections.abc import Container, Iterable, Sequence
+from collections.abc import Collection, Container, Iterable, Sequence
 from pathlib import Path
 
 from zenmesh.common.manifest import shown
@@ -69,13 +69,20 @@ def check_programs(place: Path, sections: Container[str] = ("filter",), outcome:
         raise DirectoryError(f"nothing was {outcome}: {refusal(setting, file)}")
 
 
-def check_checkout(top: Path, paths: Iterable[bytes], source: str) -> None:
+def check_checkout(top: Path, paths: Collection[bytes], source: str) -> None:
     """Raise DirectoryError if checking out `paths` from the branch `source` could run code from that branch."""
     check_programs(top, ENABLED_PROGRAMS, "checked out")
     if change := changed_program(top, paths):
         raise DirectoryError(
             f"nothing was checked out: {source} changes {change}. Review that change, then check it out with git"
         )
+    # A merge or rebase overwrites ignored files, even with `--no-overwrite-ignore`.
+    tracked = set(git.names(git.run(top, "ls-files", "-z").stdout))
+    for path in sorted(set(paths) - tracked):
+        if (file := top / os.fsdecode(path)).is_file() or file.is_symlink():
+            raise DirectoryError(
+                f"nothing was checked out: git would overwrite your {shown(path)}, which is untracked. Move it first"
+            )
 
 
 def changed_program(top: Path, paths: Iterable[bytes]) -> str:
