@@ -98,6 +98,18 @@ def test_only_success_passes_on_github(monkeypatch, run, job, expected):
     assert [one.state for one in forge_with(monkeypatch, GitHub, answers).checks(FOUND, "head")] == expected
 
 
+def test_jobs_of_a_superseded_run_on_github_do_not_count(monkeypatch):
+    """A matrix job that is cancelled before it starts has another name."""
+    run, job = {"id": 6, "check_suite_id": 2}, {"id": 8, "name": "tests (3.12)", "check_suite": {"id": 2}}
+    old, new = {"conclusion": "cancelled"}, {"conclusion": "success"}
+    answers = {
+        "actions/runs": {"workflow_runs": [RUN | old, RUN | run | new]},
+        "check-runs": {"check_runs": [JOB | old, JOB | job | new]},
+        "status": {"statuses": []},
+    }
+    assert [one.state for one in forge_with(monkeypatch, GitHub, answers).checks(FOUND, "head")] == ["passed"]
+
+
 def test_a_forbidden_endpoint_on_github_hides_no_other_check(monkeypatch):
     answers = {
         "actions/runs": {"workflow_runs": [RUN | {"conclusion": "failure"}]},
@@ -143,6 +155,7 @@ def test_approvals_and_hidden_comments_on_github_are_skipped(monkeypatch):
     [
         ({"status": "canceled"}, ["cancelled"]),
         ({"status": "failed", "failure_reason": "job_execution_timeout"}, ["timed_out"]),
+        ({"status": "failed", "failure_reason": "server_timeout_running"}, ["timed_out"]),
         ({"status": "manual"}, ["action_required"]),
         ({"status": "manual", "allow_failure": True}, ["skipped", "running"]),
         ({"status": "of a later version"}, ["unknown"]),
@@ -151,6 +164,20 @@ def test_approvals_and_hidden_comments_on_github_are_skipped(monkeypatch):
 def test_only_success_passes_on_gitlab(monkeypatch, job, expected):
     pipeline = {"id": 5, "project_id": 1, "sha": "head", "ref": "topic", "status": "running", "web_url": ""}
     answers = {"merge_requests/1": {"head_pipeline": pipeline}, "jobs": [JOB | {"web_url": ""} | job], "bridges": []}
+    assert [one.state for one in forge_with(monkeypatch, GitLab, answers).checks(FOUND, "head")] == expected
+
+
+@pytest.mark.parametrize(("is_optional", "expected"), [(False, ["passed", "failed"]), (True, ["passed"])])
+def test_a_downstream_pipeline_counts_although_its_trigger_job_passed(monkeypatch, is_optional, expected):
+    passed = {"id": 5, "name": "job", "status": "success", "web_url": ""}
+    failed = passed | {"id": 6, "status": "failed"}
+    answers = {
+        "merge_requests/1": {"head_pipeline": passed | {"project_id": 1, "sha": "head", "ref": "topic"}},
+        "5/jobs": [passed],
+        "5/bridges": [passed | {"downstream_pipeline": failed, "allow_failure": is_optional}],
+        "6/jobs": [failed],
+        "6/bridges": [],
+    }
     assert [one.state for one in forge_with(monkeypatch, GitLab, answers).checks(FOUND, "head")] == expected
 
 

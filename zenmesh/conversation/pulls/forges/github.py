@@ -105,16 +105,17 @@ class GitHub(Forge):
             runs = sorted(self._pages("actions/runs", "workflow_runs", head_sha=head), key=lambda run: run["id"])
         with self._optional("the check runs"):
             rows = sorted(self._pages(f"commits/{head}/check-runs", "check_runs"), key=lambda row: row["id"])
-        workflows = {run["check_suite_id"]: (run["workflow_id"], run["event"]) for run in runs}
-        jobs = defaultdict[object, dict[str, Check]](dict)  # by workflow and name
+        newest = {(run["workflow_id"], run["event"]): run for run in runs}.values()
+        jobs = defaultdict[object, dict[str, Check]](dict)  # by check suite and name
         for row in rows:
             suite = (row["check_suite"] or {}).get("id")
             summary = "\n".join(row["output"].get(part) or "" for part in ("title", "summary", "text"))
             is_job = (row["app"] or {}).get("slug") == "github-actions"  # a job has the ID of its check run
             check = replace(_check_of(row), log=summary, job=str(row["id"]) if is_job else "")
-            jobs[workflows.get(suite, suite)][row["name"]] = check
-        for workflow, run in {workflows[run["check_suite_id"]]: run for run in runs}.items():
-            own = list(jobs.pop(workflow, {}).values())
+            jobs[suite][row["name"]] = check
+        of_runs = {run["check_suite_id"]: jobs.pop(run["check_suite_id"], {}) for run in runs}
+        for run in newest:
+            own = list(of_runs[run["check_suite_id"]].values())
             whole = _check_of(run)
             if not own and whole.state in FAILED:  # a token that cannot read check runs may still read jobs
                 with self._optional("the jobs of a workflow run"):

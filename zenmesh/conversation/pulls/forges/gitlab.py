@@ -34,7 +34,17 @@ _STATES: dict[str, State] = {
     "skipped": "skipped",
     **dict.fromkeys(_RUNNING, "running"),
 }
-_TIMEOUTS = "job_execution_timeout", "stuck_or_timeout_failure"
+_TIMEOUTS = (  # newer versions split the first two reasons into the others
+    "job_execution_timeout",
+    "stuck_or_timeout_failure",
+    "job_execution_server_timeout",
+    "server_timeout_running",
+    "server_timeout_canceling",
+    "stuck_pending_with_matching_runners",
+    "stuck_pending_no_matching_runners",
+    "no_updates_running",
+    "no_updates_canceling",
+)
 
 
 class GitLab(Forge):
@@ -114,10 +124,12 @@ class GitLab(Forge):
                 )
         with self._optional("the trigger jobs of a pipeline"):
             for row in self._pages(f"{project}/pipelines/{pipeline['id']}/bridges"):
-                jobs = []
-                if _state_of(row) not in HARMLESS and row["downstream_pipeline"]:
-                    jobs = self._jobs({"project_id": pipeline["project_id"], **row["downstream_pipeline"]})
-                checks += *jobs, *unexplained(Check(row["name"], _state_of(row), row["web_url"]), jobs)
+                jobs, state, downstream = list[Check](), _state_of(row), row["downstream_pipeline"]
+                if state == "passed" and downstream:  # without a `strategy`, a trigger job does not wait for it
+                    state = _state_of(row | {"status": downstream["status"]})
+                if state not in HARMLESS and downstream:
+                    jobs = self._jobs({"project_id": pipeline["project_id"], **downstream})
+                checks += *jobs, *unexplained(Check(row["name"], state, row["web_url"]), jobs)
         whole = Check("pipeline", _state_of(pipeline), pipeline["web_url"], pipeline.get("yaml_errors") or "")
         return checks + unexplained(whole, checks) if checks else [whole]  # an external CI, or an invalid CI file
 
