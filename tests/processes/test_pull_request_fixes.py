@@ -189,6 +189,18 @@ def test_a_fix_is_rebased_onto_a_push_during_the_turn(world, monkeypatch):
 
 
 @pytest.mark.parametrize("seed", [0])
+def test_applied_work_of_an_earlier_turn_is_not_pushed_with_a_fix(world):
+    world.open("agent")
+    (first,) = world.cli.json("conversation", "list")["conversations"][:1]
+    world.git("git switch -q topic")
+    world.submit("echo secret > experiment", "--continue", first["id"], "--apply")
+    ran = world.run([])
+    assert ran.code == 0, ran.err
+    assert world.lines("topic") == {"cart:cart", "cart:work", "cart:fix2", "notes:notes"}
+    assert world.git("git status -s") == "?? experiment\n"
+
+
+@pytest.mark.parametrize("seed", [0])
 def test_a_push_that_would_fail_is_reported_before_the_turn(world):
     world.open("user")
     before = len(world.cli.json("task", "list")["tasks"])

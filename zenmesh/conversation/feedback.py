@@ -95,7 +95,9 @@ def steps_of(fix: Fix) -> list[str]:
     return fix.status.checkout.steps() + [merge] * fix.merges
 
 
-def prepare(conversation: Conversation, fix: Fix, tell: Callable[[str], None]) -> FixMessage:
+def prepare(
+    conversation: Conversation, fix: Fix, tell: Callable[[str], None], *, commits: bool = False
+) -> FixMessage:
     """Check out the pull request, and return the message to send in `conversation`. Raises ZenmeshError.
 
     A turn also receives the unapplied changes of earlier turns, which must not end up in the fix. The conversation is
@@ -106,6 +108,8 @@ def prepare(conversation: Conversation, fix: Fix, tell: Callable[[str], None]) -
     status.checkout.check(fix.merges)
     status.checkout.run()
     why = _why_not_continued(conversation, status)
+    if commits and not why and _has_uncommitted_work(conversation):  # it would be pushed with the fix, unreviewed
+        why = "the previous one has uncommitted changes. They remain uncommitted"
     conflicts = start_merge(to.top, to.base_commit, status.base) if fix.merges else []
     if why:
         tell(f"Starting a new conversation, because {why}")
@@ -130,6 +134,13 @@ def commit_fix(conversation: Conversation, tell: Callable[[str], None], *, promp
         tell(step)
     checkout.run()
     return branch
+
+
+def _has_uncommitted_work(conversation: Conversation) -> bool:
+    if (work := conversation.last_work()) is None:
+        return False
+    planned = conversation._commits(work).planned()
+    return bool(planned.messages or planned.rest) and not planned.merge  # only this conversation can conclude it
 
 
 def _why_not_continued(conversation: Conversation, status: PullRequestStatus) -> str:

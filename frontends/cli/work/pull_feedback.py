@@ -183,7 +183,7 @@ def fix(
         check_ended(conversation, "it cannot start a fix")
     for text in filter(None, [fixes.postponed(feedback, chosen), *fixes.steps_of(chosen)]):
         warn(text)
-    turn = fixes.prepare(conversation, chosen, warn).send(conversation)
+    turn = fixes.prepare(conversation, chosen, warn, commits=pr).send(conversation)
     if publisher:
         publisher = _CommittingPublisher(publisher.options, publisher.allowed, conversation)
     return deliver(turn, apply=apply, publisher=publisher, as_json=as_json)
