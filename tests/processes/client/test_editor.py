@@ -240,8 +240,8 @@ async def test_errors_explain_what_blocks_a_session(bob, shop, tmp_path):
         assert "Available: small from alice" in await refusal(agent, shop)
         assert "git" in await refusal(agent, tmp_path)
         assert "nothing to undo" in await refusal(agent, shop, "/undo")
-        for session in ("../x", "0" * 32):
-            with pytest.raises(acp.RequestError, match=r"invalid zenmesh session ID|no (session|task|conversation)"):
+        for session, error in ("../x", "invalid zenmesh session ID"), ("0" * 32, "task 0{32} not found"):
+            with pytest.raises(acp.RequestError, match=error):
                 await agent.load_session(cwd=str(shop), session_id=session)
     assert "must be started by an editor" in typed(bob, "acp", check=False).err
 
