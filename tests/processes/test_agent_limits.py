@@ -27,7 +27,7 @@ WAYS = {
     "a process whose first thread has ended": (PYTHON % NO_MAIN_THREAD, MEMORY),
     "a shared mapping": (PYTHON % "m = mmap.mmap(-1, 48 * M); [m.write(bytes(M)) for _ in range(48)]", MEMORY),
     "a file in memory": (PYTHON % 'f = os.memfd_create(""); [os.write(f, bytes(M)) for _ in range(48)]', MEMORY),
-    "processes": ("for n in $(seq 12); do sleep 600 & done; wait", "it ran more than 8 processes"),
+    "processes": ("for n in $(seq 12); do sleep 600 & done; wait", "the task ran more than 8 processes"),
     "/tmp": ("head -c 8M /dev/zero > /tmp/x; sleep 600", DISK),
     "/dev/shm, just before the end": ("head -c 8M /dev/zero > /dev/shm/x", DISK),
     "a deleted file": ("exec 3> x; rm x; head -c 8M /dev/zero >&3; sleep 600", DISK),

@@ -629,16 +629,16 @@ def _excess(tree: list[int], memory: int, processes: int, disk: int) -> str:
     """Describe the limit that the agent has exceeded, if any. A limit of 0 means no limit."""
     # Two of the processes are bubblewrap's.
     if 0 < processes < len(tree) and len(tree) - sum(map(_is_sandbox, tree[:2])) > processes:
-        return f"it ran more than {processes} processes"
+        return f"the task ran more than {processes} processes"
     tree = [_living_thread(process) for process in tree]
     in_memory, on_disk = _unnamed_files(tree) if memory or disk else (0, 0)
     if disk and on_disk > disk:  # only deleted files; the node measures the others
-        return f"it used more than {disk >> 20} MiB of disk"
+        return f"the task exceeded the disk limit of {disk >> 20} MiB"
     if memory:
         used = [_memory_of(process) for process in tree]
         shared = max(in_memory, sum(shared for _, shared in used))  # both sums count a mapped memfd
         if shared + sum(private for private, _ in used) > memory:
-            return f"it used more than {memory >> 20} MiB of memory"
+            return f"the task exceeded the memory limit of {memory >> 20} MiB"
     return ""
 
 

@@ -349,7 +349,7 @@ for line in heard():
 """
     async with working(tmp_path, speaker(code, memory_mib=100)) as driver:
         ended = await driver.work("test-1")
-    assert (ended.error, ended.lost) == ("it used more than 100 MiB of memory", True)
+    assert (ended.error, ended.lost) == ("the task exceeded the memory limit of 100 MiB", True)
 
 
 async def test_an_order_of_an_earlier_owner_is_refused(tmp_path: Path) -> None:
