@@ -1,6 +1,6 @@
 """The front ends of a node: CLI, chat, editor, MCP, web UI, hive and demo. They parse input and render output.
 
-This package is internal. docs/reference/stability.md lists the names that keep working.
+This package is internal. docs/reference/stability.md lists the names that are stable.
 """
 
 import zenmesh  # noqa: F401  it keeps the imports of earlier releases working

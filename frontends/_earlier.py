@@ -44,7 +44,7 @@ NO_SANDBOX = str(frozen("error", Code.NO_SANDBOX, ""))
 
 
 class Operations:
-    """Executes commands at a node. New code calls `node.handle(Command(…))` instead."""
+    """Executes commands on a node. New code should call `node.handle(Command(…))`."""
 
     def __init__(self, node: Node) -> None:
         self._node = node
@@ -55,7 +55,7 @@ class Operations:
 
 
 class User(Protocol):
-    """The legacy callbacks that notified `Tasks` of lease changes. The node now calls them through notices."""
+    """The legacy callback interface that notified `Tasks` of lease changes. The node now uses notices for this."""
 
     def may_begin(self, now: Instant, out: Outbox) -> None: ...
     def granted(self, loan: BorrowedLease, want: Requirements, now: Instant, out: Outbox) -> None: ...
@@ -106,7 +106,10 @@ def consensus(context: Context, deciding: ReplicaDriver, handover: Wait | None) 
 
 
 def warnings(context: Context) -> list[str]:
-    """Return the `status` warnings about old rules, forks and clocks. None of them depends on the current time."""
+    """Return the `status` warnings about outdated protocol rules, forks and clocks.
+
+    These warnings do not depend on the current time, so the node's start time is used.
+    """
     chain, now = context.chain, context.started
     rules = [old_rules(context)] if chain.governed and not chain.standing.bounds_invitations else []
     return [*rules, *Handshake(context).warnings(now), *Clock(context).warnings(now)]

@@ -1,4 +1,4 @@
-"""The slash commands that zenmesh handles itself. All others are sent to the agent."""
+"""The slash commands that zenmesh handles itself. Any other slash command is forwarded to the agent."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
 """One session's interface to the editor: sends ordered updates and asks the user questions.
 
-Only this module uses the connection. It never accesses the editor's files, terminals or MCP servers.
+This is the only module that uses the ACP connection. It never accesses the editor's files, terminals or MCP servers.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ class Editor:
         self._message = markdown.Message()
 
     def say(self, line: str, voice: Voice = "words", *, whole: bool = True) -> None:
-        """Add a line of the agent's Markdown, or the beginning of one."""
+        """Add a line of the agent's Markdown. If `whole` is false, `line` is only the beginning of a line."""
         if voice != self._voice:
             self.end_message()
             self._voice = voice
@@ -55,12 +55,15 @@ class Editor:
         self.end_message()
 
     def user_said(self, text: str) -> None:
-        """Add an earlier user message. It is escaped, since it may quote untrusted text."""
+        """Add a user message from the conversation's history. It is escaped, since it may quote untrusted text."""
         self.end_message()
         self.update(schema.UserMessageChunk(content=schema.TextContentBlock(text=markdown.document(text))))
 
     def end_message(self) -> None:
-        """End the message. An editor parses the next one separately, and may show it right below."""
+        """End the current message, closing any open code block.
+
+        An editor parses each message separately, and may display the next message directly below this one.
+        """
         if self._voice is not None:
             self._chunk(self._message.end() + "\n")
         self._voice = None
@@ -80,14 +83,17 @@ class Editor:
         self._waiting.append(update)
 
     async def flush(self) -> None:
-        """Send all queued updates. Connection errors are ignored: this process exits when its stdin closes."""
+        """Send all queued updates.
+
+        Connection errors are ignored, because this process exits anyway when the editor closes its standard input.
+        """
         async with self._sending:
             while self._waiting:
                 with suppress(ConnectionError):
                     await self._connection.session_update(session_id=self._session, update=self._waiting.pop(0))
 
     def from_thread(self, show: Callable[[Any], None], value: object) -> None:
-        """Call `show(value)` in the event loop, and send its updates."""
+        """From another thread, schedule `show(value)` on the event loop and send the resulting updates."""
         with suppress(RuntimeError):  # the loop has ended
             self._loop.call_soon_threadsafe(show, value)
             asyncio.run_coroutine_threadsafe(self.flush(), self._loop)
@@ -95,7 +101,11 @@ class Editor:
     async def permission(
         self, title: str, kind: str, allow: Sequence[str], reject: str, content: Sequence[Content] = ()
     ) -> tuple[str, int | None]:
-        """Request permission for a tool call. Return its ID and the chosen index in `allow` (None if rejected)."""
+        """Ask the user to approve a tool call.
+
+        Returns the call's ID and the index of the chosen option in `allow`. The index is None if the user rejected
+        the call.
+        """
         paths = [one.path for one in content if isinstance(one, schema.FileEditToolCallContent)]
         locations = [schema.ToolCallLocation(path=path) for path in paths]
         fields: dict[str, Any] = {"content": [*content] or None, "locations": locations or None}

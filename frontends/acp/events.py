@@ -63,7 +63,10 @@ class TurnView:
         self._reason = ""
 
     def take(self, event: TaskEvent, *, replay: bool = False) -> None:
-        """Show the next event. In a `replay`, also show the user's own messages, which the editor lacks."""
+        """Show the next event.
+
+        If `replay` is true, also show the user's own messages, which the editor does not have.
+        """
         editor, text, self.after = self._editor, event["text"], event["seq"]
         match event["kind"]:
             case "text":

@@ -1,7 +1,7 @@
 """Sanitizes Markdown from other swarms, so that the editor renders no HTML, links or images.
 
-Code is left unchanged, so the editor must agree with this module on what counts as code. To ensure that, each fence
-is rewritten at the left margin, each code span ends on its own line, and all other backticks are escaped.
+Code is left unchanged, so the editor must agree with this module on what counts as code. To ensure this, code fences
+are rewritten at the left margin, a code span never crosses a line break, and all other backticks are escaped.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ class Message:
         self._begun = ""  # the part of the next line that the editor already has
 
     def begin(self, text: str) -> str:
-        """Process an incomplete line, and return the part of it that has newly become safe to show."""
+        """Process an incomplete line, and return the next part of it that is safe to show."""
         found = None if self._fence else _SETTLED.match(escaped(text))
         words = _inline(found[0]) if found and any(map(str.isalpha, found[0])) else ""
         if not words.startswith(self._begun):
@@ -39,7 +39,7 @@ class Message:
         return new
 
     def line(self, text: str) -> str:
-        """Return the rewritten lines, each with its newline."""
+        """Sanitize one or more complete lines, and return them with trailing newlines."""
         lines = "".join(f"{self._line(line)}\n" for line in escaped(text).split("\n"))
         begun, self._begun = self._begun, ""
         return lines[len(begun) :] if lines.startswith(begun) else f"\n{lines}"
@@ -71,7 +71,7 @@ def document(text: str) -> str:
 
 
 def label(text: str) -> str:
-    """Return `text` as a safe one-line title or button label. Only some editors render labels as Markdown."""
+    """Return `text` as a one-line title or button label that is safe whether or not it is rendered as Markdown."""
     line = " ".join(escaped(text).split())
     return line if _inline(line) == line and "__" not in line else code(line)
 

@@ -1,7 +1,7 @@
-"""Stores each session's conversation and options under `$XDG_STATE_HOME`.
+"""Stores each editor session's conversation ID and options under `$XDG_STATE_HOME`.
 
-An editor needs a session ID before the first turn has created a conversation ID. For a conversation that was started
-elsewhere, the session ID is the conversation ID.
+Sessions have their own IDs because an editor needs a session ID before the first turn has created a conversation. For
+a conversation that was started by another client, the session ID is the conversation ID.
 """
 
 from __future__ import annotations
@@ -19,7 +19,11 @@ from zenmesh.files.borrower import origins
 
 @dataclass(slots=True)
 class Note:
-    """The stored state of one session. `chosen` contains the option values selected since `turn` was sent."""
+    """The stored state of one session.
+
+    `turn` is the ID of the last turn that the session sent, and `chosen` contains the option values selected since
+    then.
+    """
 
     conversation: str | None = None
     chosen: dict[str, str] = field(default_factory=dict)
@@ -36,7 +40,10 @@ def recall(session: str) -> Note:
 
 
 def remember(session: str, note: Note) -> None:
-    """Save a session's state. If that fails, the session can still be loaded by its conversation ID."""
+    """Save a session's state.
+
+    Failures are ignored, because the session can still be loaded by its conversation ID.
+    """
     origins.write_note(_path(session), msgspec.json.encode(note))
     if note.conversation not in (None, session):
         origins.write_note(_path(f"{note.conversation}.session"), session.encode())

@@ -1,4 +1,7 @@
-"""Session options: the lender, the mode and the editor's settings. If unset, the node or the lender decides."""
+"""Session options: the lender, the mode, and the task settings that an editor can change.
+
+If an option is not set, the node or the lender chooses its value.
+"""
 
 from __future__ import annotations
 
@@ -41,7 +44,7 @@ class Options:
 
     @property
     def type(self) -> str | None:
-        """The selected agent type, or the only one that is offered."""
+        """The selected agent type. If none is selected and only one type is offered, that type is used."""
         types = {offer.type for offer in self.offers if self._admits(offer)}
         named = self.fixed_type or self.chosen.get("lender", "").partition("@")[0] or self.defaults.get("type")
         return named or (types.pop() if len(types) == 1 else None)
@@ -51,7 +54,11 @@ class Options:
         return self.chosen.get("lender", "").partition("@")[2]
 
     def look(self, client: Client) -> None:
-        """Fetch the offers of coding agents. An old lender does not mark them, so also fetch the chosen type."""
+        """Fetch the available coding agent offers.
+
+        Lenders on older releases do not mark their offers as coding agents, so offers of the selected type are also
+        fetched by name.
+        """
         offers: list[Offer] = []
         try:
             offers += coding_offers(client)
@@ -78,13 +85,16 @@ class Options:
         return f"{self.type or 'a coding agent'} is not available from {lenders}. Available: {offered}"
 
     def for_turn(self) -> dict[str, Any]:
-        """Return the arguments of `Client.submit`."""
+        """Return the selected options as keyword arguments for `Client.submit`."""
         values = {one.name: (one.type, self.chosen.get(one.name)) for one in offered_by("editor")}
         values["to"] = str, self._swarm
         return {name: type_(value) for name, (type_, value) in values.items() if value and value != DEFAULT}
 
     def choose(self, name: str, value: object) -> None:
-        """Set an option. A model or effort that the new lender lacks is dropped. Raises UsageError."""
+        """Set an option. Raises UsageError for an unknown option or value.
+
+        Changing the lender resets the model and effort if the new lender does not offer them.
+        """
         values = self._values()
         if name not in values:
             raise UsageError(f"unknown option {name}; expected one of: {', '.join(values)}")
@@ -96,7 +106,7 @@ class Options:
                 self.chosen.pop(other, None)
 
     def listed(self) -> list[Any]:
-        """Return the options for the editor."""
+        """Return the session's options in the ACP format that the editor displays."""
         categories = {"mode": "mode", "model": "model", "effort": "thought_level"}
         return [
             schema.SessionConfigOptionSelect(

@@ -33,7 +33,7 @@ _KINDS = {Kind.FILE: "a regular file", Kind.PROGRAM: "executable"}
 
 @dataclass(frozen=True, slots=True)
 class Review:
-    """The changes that an apply would make to the user's files as they are now."""
+    """A preview of the changes that applying a task's result would make to the user's current files."""
 
     changes: list[Change]
     conflicts: dict[str, str]
@@ -84,7 +84,7 @@ def _code(name: str) -> str:
 async def offer(
     editor: Editor, work: Task, directory: Path, *, ask: bool = True, markers: bool = False, paths: Sequence[str] = ()
 ) -> bool:
-    """Show the changes. With `ask`, apply them if the user allows it. Return False if there are none."""
+    """Show the agent's changes and, if `ask` is true, offer to apply them. Return False if there are no changes."""
     review = await in_thread(lambda: review_of(work, directory, paths))
     if not review.changes:
         return False
@@ -134,7 +134,7 @@ async def _report_outcome(editor: Editor, call: str, applying: Awaitable[list[Ch
 
 
 def listed(changes: Sequence[Change]) -> str:
-    """Return changes as a list in Markdown."""
+    """Format changes as a Markdown list."""
     lines = [
         f"- {one.status} {f'{_code(one.old_path)} to ' if one.old_path else ''}{_code(one.path)}"
         for one in changes[:MAX_FILES]

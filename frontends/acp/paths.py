@@ -1,4 +1,7 @@
-"""Checks the paths that are sent to an editor. The editor opens them, so they must be in the session's directory."""
+"""Validates paths before they are sent to an editor.
+
+The editor opens these paths, so they must be inside the session's directory.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +13,10 @@ from zenmesh.files.trees.paths import in_git
 
 
 def local_path(directory: Path, named: str) -> str | None:
-    """Return the absolute form of a lender's path, or None unless it is a valid path of a file in `directory`."""
+    """Convert a relative path from a lender to an absolute path.
+
+    Return None if it is invalid or outside `directory`.
+    """
     if not named or escaped(named) != named or "\n" in named or os.path.isabs(named) or ".." in named.split("/"):
         return None
     path = directory / named

@@ -1,8 +1,8 @@
 """Converts the content blocks of an editor's prompt into text and attachments.
 
-Some editors add the open file to every prompt, so sending a file that is not sent with the repository requires the
-user's permission. Other files are only mentioned by name. Text from the editor is included, since it may be a
-selection or unsaved.
+Some editors add the open file to every prompt. A mentioned file that is not already sent with the repository is
+therefore only sent with the user's permission. Files that are part of the repository are mentioned by name only. Text
+that the editor embeds is included in the prompt, since it may be a selection or have unsaved edits.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ class Prompt:
         return "\n\n".join([_joined(self.words).strip(), *self.context]).strip() or "See the attached files."
 
     def attachments(self, scratch: Path) -> list[Path]:
-        """Return the attached files. Those that are not on the disk are written to `scratch`."""
+        """Return the paths of the attachments. In-memory attachments are first written to the directory `scratch`."""
         paths = []
         for number, file in enumerate(self.files):
             paths.append(file if isinstance(file, Path) else scratch / str(number) / file[0])
@@ -113,7 +113,7 @@ def _uri_of(block: object) -> str:
 
 
 def _file_of(uri: str) -> Path | None:
-    """Return the file that a URI names, or None for other URIs. Some editors send a plain path instead."""
+    """Return the path of a `file:` URI, or None for other URIs. Plain paths, which some editors send, also work."""
     if not uri.lower().startswith(("file:", "/")):
         return None
     try:
@@ -126,7 +126,7 @@ def _file_of(uri: str) -> Path | None:
 
 
 def _name(uri: str, path: Path | None, directory: Path) -> str:
-    """Return a name that does not reveal the user's paths to the lender."""
+    """Return a display name for a resource that does not reveal the user's absolute paths to the lender."""
     if path is None:
         return uri if uri.startswith(("http://", "https://")) else "context"
     lines = uri.partition("#")[2] if not uri.startswith("/") else ""
@@ -141,7 +141,7 @@ def _decoded(data: str) -> bytes:
 
 
 def _joined(words: Sequence[str]) -> str:
-    """Join the blocks of a prompt. Start a new line between two, unless a space or punctuation separates them."""
+    """Join the text blocks of a prompt, adding a newline between blocks not separated by a space or punctuation."""
     text = ""
     for word in words:
         text += "\n" * bool(text and word and not text[-1].isspace() and word[0] not in " \t\n.,;:!?)") + word

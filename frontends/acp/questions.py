@@ -22,7 +22,7 @@ Answer = dict[str, Any]  # the arguments of `Task.answer`
 
 
 async def ask(editor: Editor, event: TaskEvent) -> Answer:
-    """Return the user's answer to a question or a plan. The editor has shown its text."""
+    """Ask the user to answer a question or approve a plan, whose text the editor has already displayed."""
     if event["id"].startswith(CONSENT):
         return {"approve": await _consents(editor, *consent_parts(event))}
     is_plan = event["kind"] == "plan"
@@ -33,13 +33,19 @@ async def ask(editor: Editor, event: TaskEvent) -> Answer:
 
 
 def consent_parts(event: TaskEvent) -> tuple[str, str]:
-    """Split a consent request from the user's node into the question and the quoted agent text, as a code block."""
+    """Split a consent request from the user's node into its question and the agent text that it quotes.
+
+    The quoted text is returned as a Markdown code block.
+    """
     question, _, words = event["text"].partition("\n")
     return question, block(words)
 
 
 async def _consents(editor: Editor, question: str, words: str) -> bool:
-    """Ask a yes/no question. A form is preferred, since the editor may be set to grant all permissions."""
+    """Ask a yes/no question.
+
+    A form is used if possible, because the editor may be configured to approve all permission requests automatically.
+    """
     if editor.has_forms:
         choices = [{"const": "no", "title": "No"}, {"const": "yes", "title": "Yes"}]
         with suppress(acp.RequestError, ValueError):

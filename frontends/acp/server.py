@@ -47,7 +47,11 @@ class Agent:
         self._connection = connection
 
     def observe(self, event: StreamEvent) -> None:
-        """Stop a prompt's turn on `$/cancel_request`, which the prompt's handler cannot distinguish from an exit."""
+        """Watch the raw message stream, and stop a prompt's turn when the editor sends `$/cancel_request`.
+
+        The prompt's handler cannot do this itself, because it cannot distinguish that cancellation from the editor
+        exiting.
+        """
         method, params, id_ = (event.message.get(name) for name in ("method", "params", "id"))
         if event.direction is StreamDirection.OUTGOING:
             if method is None:
@@ -141,7 +145,8 @@ class Agent:
     async def ext_method(self, method: str, params: dict[str, Any]) -> dict[str, Any]:
         """Handle `session/steering`, the ACP extension that Claude Code and Codex use to message a running turn.
 
-        If no turn is running, the message starts one, unless the editor prefers to resend it as a prompt.
+        If no turn is running, the message starts a new turn, unless the editor has asked to resend it as a prompt in
+        that case.
         """
         if method != "session/steering":
             raise acp.RequestError.method_not_found(f"_{method}")
@@ -196,7 +201,7 @@ async def _send_menu(editor: Editor) -> None:
 
 @contextmanager
 def _as_request_error() -> Iterator[None]:
-    """Turn a ZenmeshError into an error reply for the editor. Escape its text, since it may quote a lender."""
+    """Convert a ZenmeshError into an error reply for the editor. The text is escaped, since it may quote a lender."""
     try:
         yield
     except ZenmeshError as error:
@@ -205,7 +210,7 @@ def _as_request_error() -> Iterator[None]:
 
 
 def serve(connect: Connect, chosen: Mapping[str, str], no_settings: bool = False) -> None:
-    """Serve ACP on standard input and output until the editor closes them. Other output goes to standard error."""
+    """Serve ACP on standard input and output until the editor disconnects. Other output goes to standard error."""
 
     async def run() -> None:
         reader, writer = await acp.stdio_streams(limit=acp.core.DEFAULT_STDIO_BUFFER_LIMIT_BYTES)

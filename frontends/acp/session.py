@@ -39,9 +39,10 @@ LOOK_S = 2.0  # polling interval for changes requested from other projects
 
 
 class Session:
-    """One editor session. With concurrent prompts, one displays the turn and the others steer it.
+    """One editor session. Methods raise ZenmeshError.
 
-    Methods raise ZenmeshError.
+    If the editor sends several prompts concurrently, one prompt displays the turn, and the others are sent to that
+    turn as steering messages.
     """
 
     def __init__(
@@ -68,7 +69,10 @@ class Session:
         return bool(self._prompts)
 
     async def open(self) -> list[Any]:
-        """Load the conversation, and return the options. A new session opens even if no agent is available yet."""
+        """Load the session's conversation, if any, and return its options.
+
+        A new session can be opened even if no agent is available yet.
+        """
         if self._note.conversation is not None:
             await self._load(self._note.conversation)
         with suppress(ZenmeshError):
@@ -79,13 +83,13 @@ class Session:
         return self._list_options()
 
     def choose(self, name: str, value: object) -> list[Any]:
-        """Set an option, and return all options."""
+        """Set an option, and return the updated list of options."""
         self.options.choose(name, value)
         self._request_standby()
         return self._list_options()
 
     def tell_options(self) -> None:
-        """Send the options if they have changed."""
+        """Send the session's options to the editor if they have changed since they were last sent."""
         if self._listed != (listed := self._list_options()):
             self.editor.update(schema.ConfigOptionUpdate(config_options=listed))
 
@@ -107,14 +111,14 @@ class Session:
             await self.editor.flush()
 
     def cancel(self) -> None:
-        """Cancel the prompts, and with them the turn."""
+        """Cancel the pending prompts and the running turn."""
         for work in self._prompts:
             work.cancel()
         if self._prompts:
             self._stopping = asyncio.create_task(self._stop(set(self._prompts)))
 
     def close(self) -> None:
-        """Stop sending the editor updates about requested changes."""
+        """Stop notifying the editor about the changes that the agent requested from other projects."""
         if self._watching is not None:
             self._watching.cancel()
 
@@ -176,9 +180,10 @@ class Session:
         return self._listed
 
     def _follow_mode(self, plans: bool) -> None:
-        """Show the editor the turn's mode.
+        """Update the session's mode to match the turn's, and notify the editor.
 
-        The repository or the agent may start plan mode, and the next message must not end it.
+        The repository's settings or the agent may enter plan mode. Without this update, the user's next message would
+        leave it again.
         """
         if self.options.mode != (mode := PLAN if plans else DEFAULT):
             self.options.choose("mode", mode)
@@ -260,7 +265,7 @@ class Session:
         return task
 
     async def _follow(self, first: Task) -> None:
-        """Show a turn and those that follow it. Then offer their changes."""
+        """Show a turn and any follow-up turns, and then offer to apply their changes."""
         turns = self._conversation.follow(first)
         turn = next(turns)
         while True:
@@ -272,7 +277,10 @@ class Session:
             turn = later
 
     async def _show_requests(self, turn: str) -> None:
-        """Show updates on the changes that the agent requested, and keep watching while any is open."""
+        """Show updates on the changes that the agent requested from other projects.
+
+        Polling continues in the background while any request is still open.
+        """
         with suppress(ZenmeshError):  # if the node is down, the next prompt reports it
             for row in await in_thread(partial(self._requests.news, turn)):
                 diff = [f"Run `zenmesh task diff {row['id'][:8]}` to see the change."] * has_decision(row)

@@ -23,9 +23,9 @@ if TYPE_CHECKING:
 
 
 class Turns:
-    """Shows turns in the editor. `shown` contains the IDs of those that have been shown completely.
+    """Shows turns in the editor. `shown` contains the IDs of the turns that have been shown completely.
 
-    `on_mode` is called with whether a plan is awaiting approval.
+    `on_mode` is called with True when a plan is awaiting approval, and with False once it is approved.
     """
 
     def __init__(self, editor: Editor, directory: Path, on_mode: Callable[[bool], None]) -> None:
@@ -35,7 +35,7 @@ class Turns:
         self._usd: dict[str, float] = {}  # by turn
 
     async def replay(self, turn: Task) -> None:
-        """Show what has happened so far."""
+        """Show the events that a turn has produced so far, without waiting for more."""
         view = self._view(turn)
         read = partial(turn.typed_events, follow=False, attached=turn.info["state"] in ENDED)  # so it counts as read
         while events := await in_thread(lambda: list(read(after=view.after))):
@@ -90,7 +90,10 @@ class Turns:
         await self._editor.flush()
 
     async def _recount(self, turn: Task) -> None:
-        """Refresh the cost of earlier turns, since drafting a description adds to the cost of its turn."""
+        """Refresh the cost of earlier turns.
+
+        A finished turn's cost can still grow, because drafting a commit or pull request description is billed to it.
+        """
         if any(self._usd.values()):
             with suppress(ZenmeshError):
                 found = await in_thread(

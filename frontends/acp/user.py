@@ -44,7 +44,7 @@ class EditorUser(User):
         return nullcontext(False)
 
     async def choose(self, question: str, options: Sequence[str], *, careful: bool = False) -> int | None:
-        # Its buttons are indistinguishable, so ask about each option separately.
+        # This editor's buttons all look the same, so ask about each option separately.
         if len(options) > 1 and not self._editor.has_labels:
             for index, option in enumerate(options):
                 if await self.choose(f"{question}: {option}", [option]) is not None:

@@ -41,7 +41,11 @@ Connect = Callable[..., Client]  # takes `on_transfer` and `on_warning`
 
 
 class Chat:
-    """One run of `zenmesh chat`. If `client` is a connect function, its transfers and warnings are displayed."""
+    """One run of `zenmesh chat`.
+
+    `client` is a client or a function that creates one. With a function, the chat can register callbacks to display
+    transfer progress and warnings.
+    """
 
     def __init__(self, client: Client | Connect, wishes: ConversationOptions) -> None:
         self._screen = Screen(
@@ -103,7 +107,10 @@ class Chat:
                 self._screen.refresh()
 
     async def _finish(self, work: asyncio.Task[None]) -> None:
-        """Shut the chat down. First send the lines that the user has entered, even if the terminal is gone."""
+        """Shut down the chat.
+
+        Lines that the user has already entered are sent first, even if the terminal is gone.
+        """
         self._view.close()
         if self._is_open and not work.done():
             await self._actions.join()

@@ -16,17 +16,18 @@ _ANSWERS = {"y": ("yes",), "yes": ("yes",), "n": ("no", "cancel"), "no": ("no", 
 
 
 class Option(NamedTuple):
-    """One row of a choice."""
+    """One entry in a selection menu."""
 
     label: str
     description: str = ""
 
 
 class Choice:
-    """A menu. `answer` resolves to the selected indexes or typed text. `other` enables and describes typed text.
+    """A selection menu.
 
-    If `of_agent` is set, the menu belongs to the conversation rather than to a command, so commands may run while it
-    is open.
+    `answer` is a future for the selected indexes or the typed text. Free text is only accepted if `other` is set,
+    which also provides its hint. If `of_agent` is set, the menu belongs to the conversation rather than to a slash
+    command, so slash commands may run while it is open.
     """
 
     def __init__(
@@ -48,11 +49,11 @@ class Choice:
         self._at = (self._at + step) % max(1, len(self.options))
 
     def toggle(self) -> None:
-        """Toggle the mark of the selected option, in a choice that allows several."""
+        """Check or uncheck the highlighted option in a multiple-choice menu."""
         self._marked ^= {self._at}
 
     def close(self) -> None:
-        """Close the choice with an empty answer."""
+        """Close the menu with an empty answer."""
         if not self.answer.done():
             self.answer.set_result([])
 
@@ -69,7 +70,10 @@ class Choice:
         return self.answer.done()
 
     def _meant_by(self, text: str) -> list[int]:
-        """Return the option that a typed yes or no means, if there is exactly one."""
+        """Map a typed "yes" or "no" to the index of the matching option.
+
+        Return [] unless exactly one option matches.
+        """
         words = _ANSWERS.get(text.lower(), ())
         found = [
             at for at, option in enumerate(self.options) if re.split(r"\W", option.label.lower())[0] in words[:1]
@@ -82,7 +86,10 @@ class Choice:
         return " · ".join(filter(None, [*keys, self.other and f"{'or ' * bool(keys)}type {self.other}"]))
 
     def parts(self, most: int) -> Iterator[RenderableType]:
-        """Yield the title and up to `most` options around the selected one. Only that one may take several lines."""
+        """Yield the title and up to `most` options around the highlighted option.
+
+        Only the highlighted option wraps. The other options are truncated to one line.
+        """
         yield BLANK
         if self.title:
             yield Marked("  ", plain(self.title, "bold"))

@@ -148,7 +148,10 @@ _ALIASES = {"/clear": "/new"}
 
 
 def command_of(line: str) -> tuple[Command, str] | None:
-    """Split a line into its chat command and argument, or return None if it does not start with one."""
+    """Split a line into a chat command and its argument.
+
+    Return None if the line does not start with a chat command.
+    """
     name, *rest = line.split(maxsplit=1) or [""]
     command = COMMANDS.get(_ALIASES.get(name, name))
     return None if command is None else (command, "".join(rest).strip())

@@ -30,7 +30,7 @@ _OF_PROJECT = {
 
 
 class Completions(Completer):
-    """Completes within the repository `directory`. `here` returns the agent's working directory, if different."""
+    """Completes commands and paths in the repository `directory`. `here` returns the agent's working directory."""
 
     def __init__(
         self, directory: Path, here: Callable[[], Path] | None = None, personal: Named | None = None
@@ -61,7 +61,7 @@ class Completions(Completer):
                     yield Completion(name, -len(text), display_meta=helps.get(name, "agent command"))
 
     def _read_commands(self, _period: float) -> list[str]:
-        """Return the commands and skills of the repository, and those that the user sends."""
+        """Return the slash commands and skills defined in the repository and in the user's personal files."""
         found = []
         places = {self._directory, self._here()}
         project = {kind: [top / one for top in places for one in folders] for kind, folders in _OF_PROJECT.items()}
@@ -91,7 +91,7 @@ def _matches(files: list[str], part: str, listed: str) -> Iterator[Completion]:
 
 @lru_cache(1)
 def _files(directory: Path, _period: float) -> list[str]:
-    """Return the files of the whole repository, as seen from `directory`."""
+    """Return all files in the repository, as paths relative to `directory`."""
     with suppress(ZenmeshError, OSError):
         listed = git.run(directory, "ls-files", "-z", "--cached", "--others", "--exclude-standard", ":/").stdout
         return [name.decode(errors="replace") for name in git.names(listed)]

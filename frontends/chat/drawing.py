@@ -39,7 +39,7 @@ _THEME = Theme(
 
 
 class Canvas:
-    """Draws for a terminal with the 16 standard colours, or without colours if $NO_COLOR is set."""
+    """Renders output for a terminal, using the 16 standard colours, or no colour if $NO_COLOR is set."""
 
     def __init__(self) -> None:
         self._console = Console(
@@ -47,7 +47,10 @@ class Canvas:
         )
 
     def draw(self, parts: Iterable[RenderableType], width: int) -> list[str]:
-        """Return the lines with their colour codes. Trailing spaces are stripped, since they would wrap on resize."""
+        """Render `parts` to lines with ANSI colour codes.
+
+        Trailing spaces are stripped, because they would wrap when the terminal is resized.
+        """
         console, options = self._console, self._console.options.update(width=max(MIN_WIDTH, width))
         with console.capture() as captured:
             for part in parts:
@@ -81,7 +84,7 @@ class Marked:
 
 
 def plain(text: str, style: str = "", *, one_line: bool = False) -> Text:
-    """Return text that is never read as markup."""
+    """Return `text` as a rich `Text` without interpreting any markup in it."""
     if one_line:
         return Text(replace_control_chars(" ".join(text.split())), style, no_wrap=True, overflow="ellipsis")
     return Text("\n".join(map(replace_control_chars, text.replace("\r\n", "\n").split("\n"))), style, overflow="fold")
@@ -102,7 +105,7 @@ def prompt(text: str, most: int = 30) -> Marked:
 
 
 def of_row(row: Row) -> RenderableType:
-    """Convert a row of `EventView` to a renderable. If it has two pieces, the first is its mark."""
+    """Convert an `EventView` row to a renderable. In a row with two pieces, the first piece is the leading marker."""
     if len(row) != 2:
         return Text.assemble(*(plain(text, style) for text, style in row), overflow="fold")
     (mark, mark_style), (text, style) = row

@@ -32,7 +32,7 @@ _ENDS = {"DONE": "completed", "CANCELLED": "interrupted"}
 
 
 async def show_status(talk: ChatController, _: str) -> None:
-    """Show the node, the agent, the conversation and the choices for its next turn."""
+    """Show the status of the node, the agent and the conversation, and the options for the next turn."""
     conversation, follower = talk.conversation, talk.follower
     with talk.view.busy("Querying your node"):
         status = await in_thread(talk.client.status)
@@ -107,7 +107,7 @@ def _spent(info: ConversationInfo) -> str | None:
 
 
 def _limits(talk: ChatController, info: ConversationInfo | None) -> str:
-    """Describe the limits of the next turn: those of the command line, or else of the last turn."""
+    """Describe the spending limits of the next turn. Command-line options override the last turn's limits."""
     limits: Mapping[str, object] = {
         **(limits_after(info["last_turn"]) if info else {}),
         **without_none(**talk.conversation.options),

@@ -41,7 +41,7 @@ _LETTERS = {"added": ("A", "green"), "deleted": ("D", "red"), "renamed": ("R", "
 
 
 class Follower:
-    """Follows one conversation until it is cancelled."""
+    """Displays the turns of one conversation as they happen, until it is cancelled."""
 
     def __init__(self, view: View, client: Client, conversation: Conversation) -> None:
         self._view, self._client, self._conversation = view, client, conversation
@@ -62,11 +62,11 @@ class Follower:
 
     @property
     def runs(self) -> bool:
-        """True if a turn has not ended, as far as the chat knows."""
+        """True if a turn is queued or running, according to the latest state that the chat has received."""
         return bool(self.sent) or (self.turn is not None and not self.turn["ended_ms"])
 
     def spent(self) -> tuple[int, float | None]:
-        """Return the tokens of all turns, and their cost if it is known."""
+        """Return the total number of tokens across all turns, and their cost in dollars if it is known."""
         dollars = [usd for _, usd in self._spent.values() if usd is not None]
         return sum(tokens for tokens, _ in self._spent.values()), sum(dollars) if dollars else None
 
@@ -79,7 +79,7 @@ class Follower:
         self._news.set()
 
     async def run(self) -> None:
-        """Show each turn. If the node is down, wait until it is back."""
+        """Show each turn as it happens. If the node is down, wait for it to come back."""
         requests = asyncio.create_task(self._follow_requests())
         try:
             while True:
@@ -100,7 +100,7 @@ class Follower:
             self._stop_asking()
 
     async def _follow_requests(self) -> None:
-        """Show updates on the changes that the agent requested, even while a turn is running."""
+        """Show updates on the changes that the agent requested from other projects, even while a turn is running."""
         watch, seen, is_old = RequestWatch(self._client), None, self._resumes
         while True:
             await asyncio.sleep(LOOK_S)
@@ -124,7 +124,7 @@ class Follower:
             view.print(BLANK, note("The agent will receive this with your next message"))
 
     async def look_at_changes(self) -> None:
-        """Refresh the list of unapplied changes. Ignore errors here: `/diff` reports them."""
+        """Refresh the list of unapplied changes. Errors are ignored, because `/diff` reports them."""
         self.compares_since.append(began := time.time())
         try:
             self.changes = await in_thread(self._conversation.changes)
@@ -155,7 +155,11 @@ class Follower:
                 await self._read(turn["id"], self.transcript)
 
     async def _poll_turns(self) -> list[Turn]:
-        """Return the new turns. First show a review's decision, since it may have started one of them."""
+        """Return the conversation's new turns.
+
+        If a pending review has been decided, show the decision first, because it may have started one of the new
+        turns.
+        """
         turns = await self._later_turns()
         if (asked := self._in_review) is not None:
             turn = await in_thread(lambda: self._client.task(asked).info)
@@ -254,7 +258,10 @@ class Follower:
         self._view.screen.refresh()
 
     async def _ask(self, task: Task, question: TaskEvent) -> None:
-        """Ask the user a question until the node accepts the answer. Cancelled when the question is closed."""
+        """Ask the user a question, and repeat it until the node accepts the answer.
+
+        This task is cancelled if the question is closed in the meantime.
+        """
         while True:
             try:
                 await ask(self._view, task, question)
@@ -275,7 +282,11 @@ class Follower:
         self._spent.setdefault(turn["id"], (0, None))
 
     def _show_end(self, turn: TaskInfo, *, with_result: bool, ran: bool = True) -> None:
-        """Show a turn's outcome. If `ran` is false, a passed check is from an earlier turn on the same files."""
+        """Show a turn's outcome.
+
+        If `ran` is false, the check did not run in this turn: a passed result was reused from an earlier turn with
+        the same files, and is not shown.
+        """
         view, result, check = self._view, turn["result"], turn.get("check")
         if is_rewind(turn):  # the result comes from the node, and the check from an earlier turn
             view.tell(str(result))
@@ -300,7 +311,7 @@ class Follower:
 
 
 def change_rows(changes: list[Change], most: int) -> list[Marked]:
-    """Return a line for each of the first changes, with the letters of `git status`."""
+    """Return one line for each of the first `most` changes, with a status letter as in `git status`."""
     rows = []
     for change in changes[:most]:
         letter, style = _LETTERS.get(change.status, ("M", "yellow"))

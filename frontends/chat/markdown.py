@@ -1,4 +1,7 @@
-"""Renders an agent's Markdown as it arrives line by line. HTML stays text; links and images show their target."""
+"""Renders an agent's Markdown as it arrives line by line.
+
+HTML is shown as plain text, and links and images are shown with their URLs.
+"""
 
 from __future__ import annotations
 
@@ -40,7 +43,7 @@ class Blocks:
         self._lines: list[str] = []
 
     def add(self, line: str) -> str:
-        """Add a line, and return any text that it completes."""
+        """Add a line, and return the text of any blocks that are now complete."""
         lines = self._lines
         if lines or line.strip():
             lines.append(line)
@@ -60,10 +63,10 @@ class Blocks:
         return "\n".join(done)
 
     def open(self, partial: str = "") -> str:
-        """Return the text that is not complete, with the beginning of the next line."""
+        """Return the text of the unfinished block, followed by the incomplete line `partial`."""
         return "\n".join([*self._lines, partial]).rstrip()
 
     def close(self) -> str:
-        """Return the incomplete text, and clear it."""
+        """Return the text of the unfinished block, and clear the buffer."""
         rest, self._lines = self.open(), []
         return rest

@@ -1,4 +1,4 @@
-"""Renders a patch: each file with its counts of changed lines, and its lines in colour."""
+"""Renders a patch as a coloured diff, with the number of added and removed lines for each file."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ _NO_FACTS = ("diff --git ", "index ", "similarity ", "rename ", "--- ", "+++ ")
 
 
 def show_patch(patch: bytes, path: str = "", task: str = "last") -> Iterator[RenderableType]:
-    """Yield the files whose names contain `path`. After MAX_LINES, only their names are shown."""
+    """Render the diff of each file whose name contains `path`. After MAX_LINES lines, only file names are shown."""
     room = MAX_LINES
     for file in files_of(patch):
         if path not in file.name:

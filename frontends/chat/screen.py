@@ -1,7 +1,7 @@
 """The terminal layout: normal scrollback, followed by the live area, the input and a footer.
 
-While the chat is idle, no line above the cursor fills the width, so a terminal that rewraps lines leaves no
-artifacts.
+While the chat is idle, no line above the cursor is as wide as the terminal. This avoids artifacts in terminals that
+rewrap lines when they are resized.
 """
 
 from __future__ import annotations
@@ -67,7 +67,7 @@ class _Output(Vt100_Output):
 
 
 class Screen:
-    """Draws the terminal, and calls `above` and `footer` for each frame. Use it only in the event loop's thread."""
+    """Draws the chat in the terminal, calling `above` and `footer` for each frame. It is not thread-safe."""
 
     def __init__(self, above: Parts, footer: Parts, history: History, completer: Completer) -> None:
         self._above, self._footer = above, footer
@@ -106,7 +106,7 @@ class Screen:
         return self._output.get_size().rows
 
     def print(self, parts: Iterable[RenderableType]) -> None:
-        """Add to the scrollback with the next frame."""
+        """Append `parts` to the scrollback when the next frame is drawn."""
         self._unprinted += parts
         self.refresh()
 
@@ -115,7 +115,10 @@ class Screen:
 
     @asynccontextmanager
     async def handed_over(self) -> AsyncIterator[None]:
-        """Hand the terminal to another program during this block. Anything printed meanwhile appears afterwards."""
+        """Give another program control of the terminal for the duration of the block.
+
+        Anything that the chat prints in the meantime appears afterwards.
+        """
         async with in_terminal():
             self.finish()
             try:

@@ -1,8 +1,8 @@
 """Runs commands in the user's shell.
 
-`!COMMAND` takes over the terminal, and the agent sees none of its output. `!!COMMAND` writes to a pipe, so that
-pagers and progress bars do not garble the output. The user sees that output and is asked whether to send it with the
-next message.
+`!COMMAND` takes over the terminal, and the agent sees none of its output. `!!COMMAND` captures the output, shows it,
+and asks the user whether to send it with the next message. The output is captured through a pipe, so that pagers and
+progress bars do not garble it.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ _QUIET_S = 0.1  # a background process may keep the pipe open, so the reader als
 
 
 class Shell:
-    """Runs the user's shell commands, and keeps attached outputs until the chat exits."""
+    """Runs the user's shell commands, and stores their captured output in temporary files until the chat exits."""
 
     def __init__(self, talk: ChatController) -> None:
         self._talk = talk
@@ -37,7 +37,10 @@ class Shell:
         self._outputs = ExitStack()
 
     async def run(self, line: str) -> None:
-        """Run a line that starts with `!` or `!!`, and report a failure. `!!` alone repeats the last command."""
+        """Run a line that starts with `!` or `!!`, and report a non-zero exit.
+
+        A bare `!!` repeats the last command.
+        """
         talk, captures = self._talk, line.startswith("!!")
         command = (line[2:].strip() or self._last) if captures else line[1:].strip()
         if not command:
@@ -62,7 +65,7 @@ class Shell:
             await talk.follower.look_at_changes()  # the command may have been `git restore`
 
     def close(self) -> None:
-        """Delete the attached outputs."""
+        """Delete the temporary files that contain captured output."""
         self._outputs.close()
 
     async def _offer(self, command: str, output: bytes, ending: str, directory: Path) -> None:

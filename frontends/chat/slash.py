@@ -1,8 +1,9 @@
 """Formats the slash commands that are forwarded to the agent.
 
-Only the agent knows which commands it supports. Its adapter treats an unknown `/health answers 500` as an ordinary
-message, but rejects an unknown name on a line of its own (`mesh.agents.acp.prompts`). So the chat inserts a line
-break after the command name, and a typo never reaches the model.
+Only the agent knows which commands it supports. Its adapter (`mesh.agents.acp.prompts`) treats a line such as
+`/health answers 500` as an ordinary message if `/health` is not a command, but rejects an unknown command name that
+is alone on its line. The chat therefore inserts a line break after the command name, so that a mistyped command is
+rejected instead of being sent to the model.
 """
 
 from __future__ import annotations
@@ -14,18 +15,18 @@ _BROKEN = re.compile(r"\A(/[\w:-]+) \n")
 
 
 def is_slash_command(line: str) -> bool:
-    """Return True if a line begins with the name of a command, known or not."""
+    """Return True if a line starts with a slash command, whether or not the command exists."""
     return _NAME.match(line) is not None
 
 
 def as_sent(line: str) -> str:
-    """Return the prompt for a line that the user has typed."""
+    """Convert a typed line to a prompt, by inserting a line break after the name of a slash command."""
     name, space, rest = line.partition(" ")
     return f"{name} \n{rest}" if space and _NAME.fullmatch(name) else line
 
 
 def as_typed(prompt: str) -> str:
-    """Undo `as_sent`."""
+    """Convert a prompt back to the line that the user typed. This is the inverse of `as_sent`."""
     return _BROKEN.sub(r"\1 ", prompt)
 
 

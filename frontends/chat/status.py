@@ -22,10 +22,10 @@ _REASON = 1000  # characters: more than the node's longest reason, and less than
 
 
 def above(talk: ChatController, unsent: list[str], commands: Sequence[str] = ()) -> Iterator[RenderableType]:
-    """Yield the parts between the scrollback and the input.
+    """Yield the renderables that are shown between the scrollback and the input field.
 
-    `unsent` contains the messages that have not reached the node yet, and `commands` the commands that have not
-    started.
+    `unsent` contains the messages that have not reached the node yet. `commands` contains the queued commands that
+    have not started yet.
     """
     view, follower, turn = talk.view, talk.follower, talk.follower.turn
     words = [text for _, text in follower.sent] + unsent
@@ -44,7 +44,10 @@ def above(talk: ChatController, unsent: list[str], commands: Sequence[str] = ())
 
 
 def footer(talk: ChatController, hint: str) -> Iterator[RenderableType]:
-    """Yield the lines below the input. The important facts come first, since a narrow terminal cuts the rest."""
+    """Yield the lines below the input field.
+
+    Important items come first, since a narrow terminal truncates the line.
+    """
     follower, choices = talk.follower, talk.view.choices
     if hint or choices:
         yield Marked("  ", plain(hint or choices[-1].hint(), "yellow" if hint else "dim", one_line=True))
@@ -68,12 +71,15 @@ def footer(talk: ChatController, hint: str) -> Iterator[RenderableType]:
 
 
 def moves(talk: ChatController) -> bool:
-    """Return True while the screen shows a spinner and a timer."""
+    """Return True if the screen is showing a spinner and a timer, and so needs to be redrawn regularly."""
     return not talk.view.choices and wait_of(talk) is not None
 
 
 def wait_parts(wait: Wait, now: float) -> Iterator[RenderableType]:
-    """Yield the spinner's line, a bar if the progress is known, and the reason. They wrap, so that nothing is cut."""
+    """Yield the spinner line, a progress bar if the progress is known, and the reason for the wait.
+
+    Long lines are wrapped, not truncated.
+    """
     line = plain(wait.text, "bold")
     line.append(f" ({_elapsed(now - wait.since)}{' · esc to interrupt' * wait.is_turn})", "not bold dim")
     yield from (BLANK, Marked(f"{FRAMES[int(now / FRAME_S) % len(FRAMES)]} ", line, "cyan"))

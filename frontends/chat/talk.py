@@ -67,20 +67,23 @@ class ChatController:
 
     @property
     def plans(self) -> bool:
-        """True if the next turn is in plan mode. It lasts until a plan is approved, or the user switches it off."""
+        """True if the next turn is in plan mode.
+
+        Plan mode lasts until a plan is approved or the user turns it off.
+        """
         turn = self.follower.turn
         return self.wishes.plan or (
             turn is not None and turn.get("plan", False) and turn["id"] != self._left_plan_after
         )
 
     def switch_plan(self, on: bool) -> None:
-        """Choose the mode of the next turn."""
+        """Turn plan mode on or off for the next turn."""
         self.wishes.plan = on
         if not on and (turn := self.follower.turn) is not None and turn["ended_ms"]:
             self._left_plan_after = turn["id"]
 
     def chosen(self, name: str) -> str | None:
-        """Return the model or the effort of the next turn, if one was chosen."""
+        """Return the value of the option `name` ("model" or "effort") for the next turn, or None if it is not set."""
         turn = self.follower.turn
         value = self.conversation.options.get(name) or (turn and turn.get(name))
         return str(value) if value else None
@@ -109,13 +112,19 @@ class ChatController:
         return True
 
     async def begin_again(self) -> None:
-        """Redisplay a conversation that a rewind has emptied. It keeps its agent, directory and options."""
+        """Redisplay the conversation after all its turns have been rewound.
+
+        Its agent, directory and options are kept.
+        """
         directory = self.directory or self.wishes.directory
         branch = await in_thread(lambda: branch_in(directory))
         self._open(self.conversation, f"{self.conversation.type}, a new conversation", str(directory), branch)
 
     async def resume(self, id_: str | None) -> bool:
-        """Resume an earlier conversation. Without an ID, the user picks one; return False if none is picked."""
+        """Resume an earlier conversation.
+
+        If `id_` is None, let the user pick one, and return False if they cancel.
+        """
         if (found := id_ or await self._pick()) is None:
             return False
         with self.view.busy("Opening the conversation"):
@@ -142,7 +151,10 @@ class ChatController:
         return True
 
     async def send(self, text: str) -> None:
-        """Send the user's message as the next turn, or to the running one. After a branch switch, ask first."""
+        """Send the user's message as a new turn, or as a steering message if a turn is running.
+
+        If the user has switched git branches since the last turn, first ask which conversation should receive it.
+        """
         await self.send_message(UserMessage(text, is_typed=True))
 
     async def send_message(self, words: UserMessage) -> None:
@@ -161,7 +173,7 @@ class ChatController:
         return None
 
     async def _switch_choices(self, switch: Switch) -> dict[Option, Way]:
-        """Return the choices for continuing after a branch switch, each with the function that opens it."""
+        """Return the menu options to offer after a branch switch, each mapped to the function that carries it out."""
         work = f" with {counted(len(self.follower.changes), 'file')} to apply" * bool(self.follower.changes)
         stays, here = f"the current one stays on {branch_text(switch.was)}{work}", self.wishes.directory
         ways: dict[Option, Way] = {}
@@ -247,7 +259,7 @@ class ChatController:
         conversation.prepare()
 
     async def _pick(self) -> str | None:
-        """Let the user pick a conversation. Those of this directory come first."""
+        """Let the user pick a conversation. Conversations from the current directory are listed first."""
 
         def newest(directory: Path | None) -> dict[str, Option]:
             rows = {}

@@ -1,6 +1,7 @@
 """Renders the events of one turn, split into final scrollback output and parts that are still changing.
 
-`EventView` renders tool calls, to-do lists and waits, as for `task wait`. This module adds Markdown and the dialogue.
+`EventView` renders tool calls, to-do lists and waits, as it does for `task wait`. This module adds Markdown
+rendering, and the questions, plans and messages exchanged with the user.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ _OF_A_STARTED_AGENT = (*_OF_THE_MODEL, "tool_start", "tool_end", "todos", "cost"
 
 
 class Transcript:
-    """Turns the events of one task, in order, into parts for the screen."""
+    """Converts the events of one task, in order, into renderables."""
 
     def __init__(self) -> None:
         self._view = EventView(styled=True, live=True)
@@ -40,7 +41,7 @@ class Transcript:
         self._interrupt_view()
 
     def take(self, event: TaskEvent) -> list[RenderableType]:
-        """Process an event, and return the parts that it completes."""
+        """Process an event, and return the renderables that are now final and can be added to the scrollback."""
         self.has_begun = event["kind"] != "restart" and (self.has_begun or self._is_of_agent(event))
         self.has_check |= event.get("what") == "check"
         if event["kind"] == "said":
@@ -61,7 +62,7 @@ class Transcript:
         return [one["text"] for one in turn.get("words", ()) if not one["said"] or one["id"] in self._unread]
 
     def mark_messages_read(self) -> list[RenderableType]:
-        """Mark the user's unread messages as read, and return the parts that show them."""
+        """Mark the user's pending messages as read by the model, and return the renderables that display them."""
         if not self._unread:
             return []
         self._interrupt_view()
@@ -90,12 +91,14 @@ class Transcript:
         return [*self._end_words(), *parts] if parts or event["kind"] == "tool_start" else []
 
     def close(self) -> list[RenderableType]:
-        """End the turn, and return the parts that are not printed yet."""
+        """End the turn, and return the renderables that have not been printed yet."""
         complete = self._words(self._blocks.add(self._partial))
         return [*complete, *self._end_words(), *map(of_row, self._view.close())]
 
     def changing(self) -> list[RenderableType]:
-        """Return the parts that still change: incomplete text, running calls and the latest thought."""
+        """Return the renderables that may still change: incomplete text, running tool calls and the latest
+        thought.
+        """
         text = self._blocks.open(self._partial)
         words: list[RenderableType] = [BLANK, Marked("  " if self._speaks else "● ", Markdown(text))] if text else []
         rows = self._view.running() + [((f"  {self._thought}", "dim italic"),)] * bool(self._thought)
@@ -116,7 +119,7 @@ class Transcript:
         return parts
 
     def _interrupt_view(self) -> None:
-        """Make the view begin its next rows with a blank row and a title."""
+        """Reset the `EventView` grouping, so that its next rows start with a blank row and a title."""
         self._view.take({"seq": 0, "kind": "text", "text": "…"})
 
 

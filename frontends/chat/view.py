@@ -1,4 +1,4 @@
-"""The state that the parts of the chat share: the scrollback, open choices, and the current wait."""
+"""The display state that the chat's components share: the scrollback, open menus, and the current activity."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ class Transfer:
 
 
 class View:
-    """Prints to the screen, and holds the open choices. Only `soon` may be called from other threads."""
+    """Prints to the screen, and tracks the open menus. Only `soon` may be called from other threads."""
 
     def __init__(self, screen: Screen) -> None:
         self.screen = screen
@@ -78,11 +78,16 @@ class View:
         self.tell(clean(warning), "dim" if warning.code == Code.IGNORED_FILES else "yellow")
 
     def warn_of_files_again(self) -> None:
-        """Allow file warnings to repeat. Without them, the user would assume that a diff or apply is complete."""
+        """Allow warnings about files to be shown again.
+
+        If these warnings stayed suppressed, the user could mistake a partial diff or apply for a complete one.
+        """
         self._of_files.clear()
 
     def give_back(self, text: str) -> None:
-        """Put an undelivered message back into the input field, before the text that is typed there."""
+        """Put an undelivered message back into the input field, in front of any text that the user has typed
+        since.
+        """
         typed = self.screen.input.text
         self.screen.input.document = Document(f"{text}\n{typed}" if typed else text)
 
@@ -92,7 +97,7 @@ class View:
             self._loop.call_soon_threadsafe(call, *arguments)
 
     async def choose(self, choice: Choice) -> list[int] | str:
-        """Wait for the answer. It is empty if the user has closed the choice."""
+        """Show a menu and wait for the user's answer. The answer is empty if the user dismissed the menu."""
         if self.is_closed:
             return []
         self.choices.append(choice)
@@ -121,7 +126,7 @@ class View:
 
 
 class StrayOutput(io.StringIO):
-    """Replaces standard error, because anything that a library prints there would corrupt the screen."""
+    """Replaces standard error while the chat is running, so that output from libraries cannot corrupt the screen."""
 
     def __init__(self, view: View) -> None:
         super().__init__()

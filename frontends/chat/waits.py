@@ -19,7 +19,10 @@ _PERCENT = r"(?:: (100|[0-9]{1,2})%)?"
 
 
 class Wait(NamedTuple):
-    """Something the chat is waiting for. `why` may be long text from another swarm. `share` is the progress (0-1)."""
+    """Something that the chat is waiting for.
+
+    `why` is the reason, which may be long and may come from another swarm. `share` is the progress, from 0 to 1.
+    """
 
     text: str
     since: float

@@ -1,1 +1,1 @@
-"""The command-line interface. `main` lists the commands, and each subpackage contains a group of related ones."""
+"""The command-line interface. `main` lists the commands, and each subpackage implements a group of commands."""

@@ -60,10 +60,10 @@ def node_of(
     restricted: bool = False,
     on_warning: Callable[[Coded], None] | None = None,
 ) -> zenmesh.Client:
-    """Return a client for a home, a URL or a task's socket. Raises ConfigError and UsageError.
+    """Return a client for a home, a URL or a task's socket. Raises ConfigError or UsageError.
 
-    A `restricted` client obeys the user's settings file. Without `on_warning`, warnings are printed to standard
-    error.
+    If `restricted` is true, the client enforces the restrictions in the user's settings file. Warnings are printed to
+    standard error unless `on_warning` is given.
     """
     target = _HomeTransport(option) if is_home(option) and not credentials else option
     return zenmesh.connect(
@@ -94,7 +94,10 @@ def client_of(home: Home, timeout_s: float = TIMEOUT_S) -> zenmesh.Client:
 
 
 def client_to(option: str | None) -> zenmesh.Client:
-    """Return a client for a local home, for operations that are not allowed remotely. Raises like `home_of`."""
+    """Return a client for a local home, for operations that are not allowed remotely.
+
+    Raises the same errors as `home_of`.
+    """
     return zenmesh.Client(_HomeTransport(option), on_warning=warn)
 
 
@@ -151,7 +154,10 @@ def print_json(value: object) -> None:
 
 
 def typed_ticket(text: str) -> str:
-    """Return a ticket argument; `-` reads standard input, which keeps it out of the shell's history and `ps`."""
+    """Return a ticket argument, or read the ticket from standard input if the argument is `-`.
+
+    Using standard input keeps the ticket out of the shell history and `ps` output.
+    """
     from consensus.tickets import MAX_PASTED, parse_ticket
 
     if text != "-":

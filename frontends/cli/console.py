@@ -64,7 +64,7 @@ def yes_or_no(question: str) -> bool:
 
 
 def rich_console() -> Console:
-    """Return a `rich` console. It is imported lazily, since most commands print only a line."""
+    """Return a `rich` console. `rich` is imported lazily, since most commands print only one line."""
     from rich.console import Console
 
     return Console(highlight=False, markup=False, emoji=False)
@@ -104,8 +104,8 @@ def facts(pairs: Mapping[str, object]) -> None:
 def table(columns: Sequence[str], rows: Iterable[Sequence[object]]) -> None:
     """Print a table, with None shown as a dash.
 
-    To fit the terminal, the padding is reduced first, and then long columns wrap. If that would split every word,
-    each row is printed as a paragraph instead.
+    To fit the terminal, the padding is reduced first, and then long columns wrap. If the terminal is still too
+    narrow, each row is printed as a list of names and values.
     """
     cells = [["-" if cell is None else clean(cell) for cell in row] for row in rows]
     widths = [max(map(len, column)) for column in zip(columns, *cells, strict=True)]

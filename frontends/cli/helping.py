@@ -53,8 +53,10 @@ class Group(TyperGroup):
         return super().parse_args(ctx, args)
 
     def format_options(self, ctx: Any, formatter: Any) -> None:
-        """At the top level, list commands in sections: the most common ones, or with --all, every command and
-        option.
+        """Write the command list for `--help`.
+
+        At the top level, commands are grouped into sections. Only the most common commands are listed, unless --all
+        is given.
         """
         if ctx.parent is not None:
             super().format_options(ctx, formatter)
@@ -74,13 +76,13 @@ class Group(TyperGroup):
 
 
 class Command(TyperCommand):
-    """A command whose usage line shows its arguments by name only."""
+    """A command whose usage line shows only the names of its arguments."""
 
     def get_params(self, ctx: Any) -> list[Any]:
         return validated_late(super().get_params(ctx))
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
-        """Reject a repeated --type. The parser would keep the last one, sending the work to the wrong agent."""
+        """Reject a repeated --type. The parser would silently keep the last value and could pick the wrong agent."""
         given = self.make_parser(ctx).parse_args(args=list(args))[2]
         if sum("--type" in one.opts and not one.multiple for one in given) > 1 and not ctx.resilient_parsing:
             ctx.fail("--type cannot be used more than once")
@@ -96,7 +98,10 @@ class Command(TyperCommand):
             _write_section(formatter, title, rows)
 
     def sections(self, ctx: Any) -> dict[str, list[Row]]:
-        """Return the arguments, the options of each group, and then the other options, the common ones last."""
+        """Return the help sections in order: arguments, named option groups, and the remaining options.
+
+        Options that most commands share, such as --home, are listed last.
+        """
         params = self.get_params(ctx)
         arguments = [(_spelled(one), _sentence(one)) for one in params if one.param_type_name == "argument"]
         options = [one for one in params if one.param_type_name == "option" and not one.hidden]
@@ -108,7 +113,7 @@ class Command(TyperCommand):
 
 
 def by_section(names: Iterable[str]) -> dict[str, tuple[str, ...]]:
-    """Return SECTIONS, and a last section with the other commands among `names`."""
+    """Return SECTIONS, plus a final "Other" section for any commands in `names` that are not in a section."""
     placed = {name for section in SECTIONS.values() for name in section}
     return {**SECTIONS, "Other": tuple(name for name in names if name not in placed)}
 
@@ -120,7 +125,7 @@ def _write_section(formatter: Any, title: str, rows: list[Row]) -> None:
 
 
 def _row(option: Any, ctx: Any) -> Row:
-    """Return the row of an option, with sentences in place of the parser's `[default: 3; 2<=x<=16]`."""
+    """Return the help row for an option, with the parser's `[default: 3; 2<=x<=16]` rewritten as sentences."""
     name, text = option.get_help_record(ctx)
     sentences = [_sentence(option)]
     notes = text.removeprefix(sentences[0]).strip().removeprefix("[").removesuffix("]").split("; ")

@@ -1,10 +1,10 @@
 """The `zenmesh` command: the command table, and the single place where failures are converted to exit codes.
 
-Each command is a function with a row in `COMMANDS`. To keep startup fast, only the requested command is imported and
-built, it imports its dependencies when it runs, and only the node itself imports libp2p.
+Each command is a function with an entry in `COMMANDS`. To keep startup fast, only the requested command is imported
+and built, and a command imports its dependencies when it runs. Only the node itself imports libp2p.
 
-Groups are nouns, and verbs mean the same in every group: `list` shows all items, `show` shows one, `cancel` stops
-running work, and `rm` deletes. Commands that change another swarm's membership are under `federation`.
+Group names are nouns, and each verb has the same meaning in every group: `list` shows all items, `show` shows one,
+`cancel` stops running work, and `rm` deletes. Commands that change another swarm's membership are under `federation`.
 """
 
 from __future__ import annotations
@@ -242,11 +242,11 @@ def build(paths: Iterable[str] = COMMANDS) -> typer.Typer:
 
 
 def _no_command() -> None:
-    """Do nothing. No options are accepted before the command name."""
+    """The empty callback for the top level and for command groups, which have no options of their own."""
 
 
 def _asked(given: Sequence[str]) -> str | None:
-    """Return the command that the arguments select, or None if the parser needs all commands, as it does for help."""
+    """Return the command that the arguments select, or None if all commands must be loaded, for example for help."""
     if COMPLETE in os.environ:
         return None
     return next((path for path in (" ".join(given[:2]), *given[:1]) if path in COMMANDS), None)

@@ -1,8 +1,8 @@
-"""The node's process, which `zenmesh run` execs after parsing its options.
+"""The entry point of the node's process, which `zenmesh run` execs after parsing its options.
 
 Parsing a command line loads 10 MB of modules that a node never uses, so `run` replaces itself with a fresh
-interpreter that imports only what a node needs. To the shell, a service manager or `kill`, it remains one process
-with the same PID, streams and exit code.
+interpreter that imports only what a node needs. The PID, streams and exit code are preserved, so the shell, a service
+manager and `kill` all see a single process.
 """
 
 from __future__ import annotations
@@ -71,7 +71,7 @@ def main(order_text: str) -> int:
 
 
 def _crashed(error: Exception, home: Path) -> complaints.FailureReport:
-    """Save the traceback of an internal error, since it may be hard to reproduce."""
+    """Save the traceback of an internal error in the home, and return a failure report that points to it."""
     file = home / CRASH
     happened = "".join(traceback.format_exception(error))
     try:

@@ -1,6 +1,7 @@
 """The named groups in which `--help` lists a command's options, starting with the most common.
 
-Options that are in no group are listed after the groups, so a command with few options does not need a row here.
+Ungrouped options are listed after the groups, so a command with only a few options does not need an entry in this
+module.
 """
 
 from __future__ import annotations

@@ -13,7 +13,7 @@ from wire.errors import UsageError
 
 
 def _note_unused_url(context: typer.Context, home: str | None) -> str | None:
-    """Warn that this command, unlike others, ignores $ZENMESH_URL."""
+    """Warn if $ZENMESH_URL is set, because this command only works on a local home and ignores that variable."""
     if not home and os.environ.get("ZENMESH_URL") and not context.resilient_parsing:
         print("zenmesh: this command acts on the local home and ignores $ZENMESH_URL", file=sys.stderr)
     return home

@@ -89,7 +89,7 @@ def fuzz(
 
 
 def _hunt(plan: Plan, first: int, most: int | None, limit_s: float | None, jobs: int, as_json: bool) -> list[Verdict]:
-    """Run up to `most` seeds or `limit_s` seconds, starting at `first`. Return the verdicts, sorted by seed."""
+    """Run seeds starting at `first`, until `most` have run or `limit_s` has passed. Return the verdicts by seed."""
     from chaos.fuzzing.campaign import campaign
 
     began = time.monotonic()

@@ -221,7 +221,7 @@ def _faults(faults: list[dict[str, Any]]) -> list[str]:
 
 
 def _cores(statuses: Sequence[Mapping[str, Any]]) -> float | None:
-    """Return the average number of cores used by a node's last process, excluding the time spent loading its code."""
+    """Return the average CPU usage of a node's most recent process, in cores, excluding its startup."""
     seen = [status for status in statuses if status["pid"] == statuses[-1]["pid"]]
     if not seen or not (seconds := seen[-1]["uptime_s"] - seen[0]["uptime_s"]):
         return None
@@ -229,7 +229,7 @@ def _cores(statuses: Sequence[Mapping[str, Any]]) -> float | None:
 
 
 def _latencies(result: Result, share: str) -> str:
-    """Return the latency of writes and tasks at this percentile."""
+    """Format the write and task latencies at the percentile `share`."""
     what = {"writes": "readable everywhere", "allocation": "assigned to an agent", "tasks": "done"}
     found = {text: result["latency_ms"][name] for name, text in what.items()}
     return ", ".join(f"{text} after {_time(spread[share])}" for text, spread in found.items() if spread)

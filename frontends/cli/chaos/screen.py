@@ -18,7 +18,10 @@ _LINES = 10  # progress lines in one run without a terminal, if the total is kno
 
 @contextlib.contextmanager
 def meter(total: float | None, as_json: bool) -> Iterator[Show]:
-    """Yield a function that displays the amount done and a message. Without a total, each new message is shown."""
+    """Yield a function that displays progress, given the amount completed and a message.
+
+    If `total` is None, every new message is shown.
+    """
     if as_json:
         yield lambda done, text: None
     elif on_terminal():

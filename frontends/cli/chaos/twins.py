@@ -18,7 +18,10 @@ if TYPE_CHECKING:
 
 
 class Ways(StrEnum):
-    """How often the network may change. It copies `chaos.twins.Grain`, so that other commands need not import it."""
+    """How often the network partition may change.
+
+    This duplicates `chaos.twins.Grain`, so that building the CLI does not import the chaos package.
+    """
 
     VIEW = "view"
     PHASE = "phase"

@@ -34,8 +34,9 @@ def down(home: HomeOption = None, as_json: JsonOption = False) -> None:
 
 
 def up_in_background(home: Home, options: Mapping[str, object], as_json: bool) -> Result:
-    """Save the given options, start the node, wait for the outcome of a pending join, and return the node's
-    status.
+    """Save the given options, start the node in the background, and return its status.
+
+    If a join is pending, wait for its outcome first.
     """
     from frontends.cli.node.start_screen import READY, follow, refusal
 
@@ -55,13 +56,16 @@ def up_in_background(home: Home, options: Mapping[str, object], as_json: bool) -
 
 
 def show_running(home: Home, status: Result, told: str, as_json: bool) -> None:
-    """Print the result of `up` when the node runs in another process, so that there is no start screen."""
+    """Print the result of `up` for a node that runs in another process and therefore shows no start screen."""
     result = {name: status[name] for name in ("pid", "swarm", "peer_id", "addresses", "lifecycle")}
     print_result({"home": str(home.path), **result}, as_json, lambda _: say(told))
 
 
 def _start(home: Home) -> Result:
-    """Start the node unless it is already starting, and wait until it responds. A service uses its saved keys."""
+    """Start the node unless it is already starting, and wait until it responds.
+
+    If the node is installed as a service, start the service, which uses the API keys that were saved for it.
+    """
     process, log, deadline = None, home.path / background.LOG, time.monotonic() + START_S
     if holder_of(home.path) is None:
         if (service := service_of(home.path)).file.exists():

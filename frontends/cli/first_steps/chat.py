@@ -185,7 +185,10 @@ def _takes_only_words(home: str | None, credentials: str | None, type_: str, to:
 
 
 def directory_of(repo: str | None, *, needed: bool) -> Path:
-    """Return `repo` if given, else the root of the current git repository. A resumed conversation needs neither."""
+    """Return `repo` if given, otherwise the root of the current git repository.
+
+    If `needed` is false, as for a resumed conversation, the current directory does not have to be in a repository.
+    """
     from zenmesh.files import DirectoryError
     from zenmesh.files.git import git
 
@@ -235,7 +238,10 @@ def _with_piped(text: str) -> str:
 
 
 def _send(node: Client, chat_options: ConversationOptions, id_: str | None, typed: str) -> str:
-    """Send `typed` and any piped input as a turn, and return its ID. With no text, return the last turn's ID."""
+    """Send `typed` and any piped input as a new turn, and return the turn's ID.
+
+    If there is nothing to send, return the ID of the resumed conversation's last turn.
+    """
     if typed.split() in (["/pr"], ["/pr", "fix"]):
         raise UsageError("/pr works only in an interactive chat: use `zenmesh pr show` or `zenmesh pr fix` instead")
     text = _with_piped(typed)
@@ -263,7 +269,10 @@ def begin(node: Client, wishes: ConversationOptions) -> Conversation:
 
 
 def _warn_of_unsent_files(conversation: Conversation, chat_options: ConversationOptions, typed: str) -> None:
-    """Without prompting, apply the user's earlier answers and warn about files that a chat would offer to send."""
+    """Warn about the files that an interactive chat would offer to send, without prompting.
+
+    Answers that the user gave in earlier interactive chats still apply.
+    """
     from zenmesh.conversation.mentions import include_instructions, missing_files
 
     if conversation.id is not None and conversation.info()["directory"] != str(chat_options.directory):

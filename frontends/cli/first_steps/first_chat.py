@@ -1,6 +1,6 @@
-"""Interactive setup of whatever a first chat is missing: a node, an agent, an API key and a private pool.
+"""Interactive setup for a first chat, which may still need a node, an agent, an API key and a private pool.
 
-This module only prompts. The steps themselves are those of `up --background` and `lend --install`.
+This module only contains the prompts. The actual setup reuses the code of `up --background` and `lend --install`.
 """
 
 from __future__ import annotations
@@ -45,7 +45,10 @@ def offer_node(option: str | None) -> None:
 
 
 def offer_agent(option: str | None, type_: str | None) -> None:
-    """Offer to set up a local coding agent if the user has neither one nor any teammates. Raises ZenmeshError."""
+    """Offer to set up a local coding agent if this swarm has no coding agent and no teammates.
+
+    Raises ZenmeshError.
+    """
     if len(ask(option, "status")["members"]) != 1:
         return
     own = [row for row in ask(option, "agents")["agents"] if row["type"] != CHECKER]
@@ -80,7 +83,7 @@ def offer_agent(option: str | None, type_: str | None) -> None:
 
 
 def _other_port() -> list[str] | None:
-    """Return listen addresses with a free port if the default port is in use, for example by another user."""
+    """Return listen addresses with a free port if the default port is already in use, otherwise None."""
     from bootstrap.home.config import DEFAULT_LISTEN, DEFAULT_PORT
 
     with suppress(OSError), socket.create_server(("", DEFAULT_PORT)):
@@ -110,7 +113,10 @@ def _fetch(name: str) -> None:
 
 
 def _server(api: Api) -> str:
-    """Return the server that the user's own agent is configured for. The key may belong to it, not to the vendor."""
+    """Return the API URL that the user's own agent is configured for, defaulting to the vendor's URL.
+
+    If the user has set a custom URL, the API key may be valid only for that server.
+    """
     variable = next(name for name, value in api.environment.items() if value.startswith("$url"))
     return os.environ.get(variable) or api.url
 

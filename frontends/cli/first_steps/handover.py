@@ -36,7 +36,10 @@ def show_all(outbound: Outbound) -> None:
 
 
 def agreed(node: Client, outbound: Outbound, wishes: ConversationOptions, *, asks: bool) -> bool:
-    """Show what will be sent and to whom, and add it to `wishes`. Return False if the user declines."""
+    """Show what will be sent and to which lenders, and add the imported conversation to `wishes`.
+
+    Returns False if the user declines.
+    """
     offers = _offers(node, outbound, wishes)
     swarms = sorted({offer.swarm for offer in offers})
     receiver = f"{offers[0].type} at {' or '.join(swarms)}"
@@ -52,7 +55,10 @@ def agreed(node: Client, outbound: Outbound, wishes: ConversationOptions, *, ask
 
 
 def _offers(node: Client, outbound: Outbound, chat_options: ConversationOptions) -> list[Offer]:
-    """Return offers that share one type and preset, preferring the local program's own preset."""
+    """Return the offers that can take over the conversation, all with the same agent type and preset.
+
+    Offers for the same coding agent that created the local conversation are preferred.
+    """
     offered = coding_offers(node, chat_options.type, as_list(chat_options.options.get("to")))
     for preset in (outbound.program.preset, *MOVABLE):
         offers = [offer for offer in offered if offer.preset == preset and not offer.works_on]

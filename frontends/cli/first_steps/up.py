@@ -195,10 +195,10 @@ def up_for_chat(home: str | None, listen: list[str] | None) -> None:
 
 
 def _pair_or_found(home: Home, name: str | None, listen: list[str] | None, mdns: bool | None, as_json: bool) -> None:
-    """Join or create a federation if the home has none.
+    """Join or create a federation if the home does not belong to one yet.
 
-    Without a `name`, send a join request to the members listed in config.toml, or else to the LAN member that the
-    user selects.
+    If `name` is not given, send a join request to the members listed in config.toml. If none are listed, let the user
+    select a member on the LAN.
     """
     from bootstrap.identity.founding import found_federation, genesis_of
 
@@ -226,8 +226,9 @@ def _pair_or_found(home: Home, name: str | None, listen: list[str] | None, mdns:
 
 
 def _configured_members(home: Home) -> list[str]:
-    """Return the members listed under `bootstrap` in config.toml, or [] if this node is listed, making it the
-    founder.
+    """Return the members listed under `bootstrap` in config.toml.
+
+    Returns [] if the list includes this node, because this node then creates the federation.
     """
     from bootstrap.home.keyfiles import NODE, read_key
     from bootstrap.home.multiaddrs import parse_typed
@@ -251,7 +252,9 @@ def _print_join_command(status: Result, tell: Tell) -> None:
 
 
 def name_from(text: str, fallback: str) -> str:
-    """Turn a user, host or directory name into a valid zenmesh name. Return `fallback` if nothing is left."""
+    """Convert a user, host or directory name into a valid zenmesh name, or `fallback` if it has no usable
+    characters.
+    """
     plain = unicodedata.normalize("NFKD", text.casefold()).encode("ascii", "ignore").decode()
     return "-".join(re.findall(r"[a-z0-9]+", plain))[:_MAX_NAME].rstrip("-") or fallback
 
@@ -267,7 +270,11 @@ def _default_swarm() -> str:
 def _home(
     option: str | None, swarm: str | None, project: str | None, listen: list[str], mdns: bool | None, tell: Tell
 ) -> Home:
-    """Open or create the home. A new home saves `listen` and `mdns`, so that a later start does not expose more."""
+    """Open or create the home.
+
+    A new home saves `listen` and `mdns` in its configuration, so that a later start without these options does not
+    expose the node more widely.
+    """
     from bootstrap.home.home import Home
     from bootstrap.identity.founding import found_home, rename_swarm
 
@@ -299,7 +306,7 @@ def _look(home: Home, listen: list[str] | None, mdns: bool | None) -> list[Found
 
 
 def _join(home: Home, ticket: Ticket, member: str | None, as_json: bool) -> None:
-    """Join with the ticket. If the swarm is able to leave its current federation, ask the user to confirm that."""
+    """Join a federation with `ticket`. If the swarm already has a federation that it can leave, offer to switch."""
     from bootstrap.identity.founding import genesis_of
     from frontends.cli.node.switching import membership_status, offer_switch, switch_refusal
 
@@ -316,8 +323,8 @@ def _join(home: Home, ticket: Ticket, member: str | None, as_json: bool) -> None
 def _join_at(home: Home, members: list[str], as_json: bool) -> None:
     """Send a join request to these members, unless one is already pending.
 
-    An interactive user first compares the pairing code. Otherwise the node starts immediately and sends the request
-    itself.
+    In an interactive session, the user first confirms the pairing code. In a non-interactive session, the node starts
+    immediately and sends the request itself.
     """
     from bootstrap.identity.founding import genesis_of
     from bootstrap.identity.identity import load_intent
@@ -333,7 +340,7 @@ def _join_at(home: Home, members: list[str], as_json: bool) -> None:
 
 
 def _switch_or_dial(home: Home, federation: str, member: str, as_json: bool) -> None:
-    """Offer to switch federations if the swarm is able to leave its current one."""
+    """Offer to switch to the federation of `member`. If the swarm does not switch, warn that it will only connect."""
     from frontends.cli.node.switching import membership_status, offer_switch
 
     leaving = None

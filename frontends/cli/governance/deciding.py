@@ -74,7 +74,7 @@ class SubmittedProposal:
 
 
 def deadline_of(typed: str | None, wait: bool) -> int:
-    """Return how many seconds a proposal stays open. The default is days, or a minute if the command waits."""
+    """Return how many seconds a proposal stays open. The default is several days, or one minute with `wait`."""
     if typed is not None:
         return int(between("--deadline", typed, "1s", "7d"))
     return _AWAITED_S if wait else DEADLINE_FOR_PEOPLE_S
@@ -116,8 +116,8 @@ def decide_alone(asked: SubmittedProposal, as_json: bool, done: str) -> int:
 def await_decision(asked: SubmittedProposal) -> dict[str, Any]:
     """Wait until the proposal is decided, and return the decision with its proof.
 
-    Raises NoQuorum if the proposal could not be closed by its deadline, and NotRunning if the node has stopped. In
-    that case, the other members can still decide it.
+    Raises NoQuorum if the proposal could not be closed by its deadline. Raises NotRunning if this node stops,
+    although the other members can still decide the proposal.
     """
     if sys.stderr.isatty():
         print(f"proposed {asked.proposal}: waiting for votes. Cast your own with `zenmesh vote`", file=sys.stderr)

@@ -49,7 +49,7 @@ def decision_facts(result: Result, names: Names) -> dict[str, object]:
 
 
 def adoption_text(row: Result) -> str:
-    """Explain that approving a proposal also adopts newer rules. Empty if it does not."""
+    """Return a note saying that approving the proposal also adopts newer protocol rules, or "" if it does not."""
     if not (rules := row.get("adopts_rules")):
         return ""
     from consensus.governance.state import RULES_SINCE
@@ -95,7 +95,10 @@ def details_text(details: Mapping[str, object], names: Names, short: bool) -> st
 
 
 def _named_in(certificate: str) -> str:
-    """Return the swarm named in a certificate, without verifying it. Any other text is returned unchanged."""
+    """Return the swarm and project names from a hex certificate, without verifying it.
+
+    Text that is not a certificate is returned unchanged.
+    """
     from consensus.certificates import peek_cert
 
     try:
@@ -106,7 +109,7 @@ def _named_in(certificate: str) -> str:
 
 
 def names_of_swarms(details: Mapping[str, object]) -> tuple[str, ...]:
-    """Return the keys of `details` whose values may be swarms."""
+    """Return the keys of `details` whose values may be swarm names or IDs."""
     return (*_NAMED, "target") if details.get("kind") == "swarm" else _NAMED
 
 

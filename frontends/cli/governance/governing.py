@@ -233,7 +233,7 @@ def _show_followed(row: Result, names: Names) -> None:
 
 
 def _cells(row: Result, names: Names, short: bool) -> list[object]:
-    """Return the `_COLUMNS` of a proposal or a decision."""
+    """Return the table cells for a proposal or decision, in the order of `_COLUMNS`."""
     tally = (row["tally"][choice] for choice in ("approve", "reject", "abstain", "total"))
     return [row["action"], details_of_row(row, names, short), row["proposer"], *tally]
 

@@ -230,7 +230,7 @@ def _ask(
 
 
 def _decides_alone(node: Client, rows: list[Result], whom: str) -> bool:
-    """Return True if this swarm is the only voter, and the proposal is about another one."""
+    """Return True if this swarm is the only voter, and the proposal concerns a different swarm."""
     me = node.call("status")["swarm_id"]
     return whom != me and [row["swarm_id"] for row in rows if row["weight"]] == [me]
 

@@ -1,7 +1,7 @@
-"""Serves the requests of one Python program, and stops its nodes when that program exits.
+"""Serves the requests of one Python program, and stops that program's nodes when it exits.
 
-The argument is the program's process ID, and standard input is a socket to it. No thread is started, so that nodes
-can be forked.
+The command-line argument is the program's process ID, and standard input is a socket connected to the program. The
+helper starts no threads, so that it can safely fork nodes.
 """
 
 from __future__ import annotations

@@ -18,7 +18,10 @@ _PR_SET_PDEATHSIG = 1
 
 
 def preload_node() -> None:
-    """Import the modules that a node needs. Call this before importing anything that libp2p also imports."""
+    """Import the modules that a node needs.
+
+    Call this before importing anything that libp2p also imports, because some of those modules are replaced by stubs.
+    """
     from mesh.runtime.stubs import import_libp2p_lean
 
     if sys.platform == "linux":
@@ -31,7 +34,7 @@ def preload_node() -> None:
 
 
 def launch_node(command: Sequence[str], **options: Any) -> subprocess.Popen[bytes]:
-    """Start `zenmesh run`, like `subprocess.Popen`. On Linux, the node is killed if the helper is."""
+    """Start `zenmesh run`, like `subprocess.Popen`. On Linux, the node is also killed if the helper is killed."""
     if sys.platform != "linux":  # the system libraries of macOS are not safe to use after a fork
         return subprocess.Popen(command, **options)
     helper, prctl = os.getpid(), ctypes.CDLL(None).prctl
@@ -51,7 +54,7 @@ def launch_node(command: Sequence[str], **options: Any) -> subprocess.Popen[byte
 
 
 def _run_node(home: str) -> int:
-    """Run the node in the child of `Popen`, instead of executing the command."""
+    """Run the node directly in the process that `Popen` has forked, without executing a new program."""
     from frontends.cli.node_process import main
 
     for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGALRM):

@@ -1,4 +1,7 @@
-"""The operations of the helper process. Each imports its own modules, since a helper may serve only one."""
+"""The operations of the helper process.
+
+Each operation imports its modules lazily, since a helper may only ever serve one operation.
+"""
 
 from __future__ import annotations
 

@@ -64,7 +64,7 @@ def _change(option: str | None, swarm: str, *, blocks: bool) -> Blocked:
         inherited = not blocks and _lift_inherited(option, swarm, members)
         if not blocks and not inherited and others == list(config.blocked):
             raise UsageError(f"{name} is not blocked (currently blocked: {', '.join(others) or 'nobody'})")
-        # Keep these, or the block would count as a new one.
+        # Keep the existing entries for this swarm, or the block would count as a new one.
         spellings = [one for one in config.blocked if one not in others]
         blocked = [*others, *dict.fromkeys([*spellings, swarm])] if blocks else others
         file.set_field("blocked", blocked or None)

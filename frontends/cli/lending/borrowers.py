@@ -13,7 +13,7 @@ from wire.errors import NotRunning, UsageError
 
 
 class Members:
-    """The other members according to the running node. Users can refer to each by name or ID."""
+    """The other members of the federation, as reported by the running node, for lookup by name or ID."""
 
     def __init__(self, home: Home) -> None:
         try:

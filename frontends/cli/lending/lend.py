@@ -304,7 +304,10 @@ def _install(home: str | None, preset: str | None) -> None:
 
 
 def _try_hard_work(home: Home, pool: Pool, lent: Lent) -> str:
-    """Test the second model of an agent that chooses between two. Return the failure, or "" on success."""
+    """Test the model that the agent uses for hard tasks, if that differs from the model for short prompts.
+
+    Returns an error message, or "" on success.
+    """
     from frontends.cli.lending.model_trial import model_for_hard_work, try_model
 
     if not model_for_hard_work(pool):

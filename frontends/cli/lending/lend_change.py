@@ -98,8 +98,9 @@ def change_pool(
 ) -> tuple[Pool, Lent]:
     """Add a pool, or update its `given` fields and its borrowers. On error, config.toml is left unchanged.
 
-    `python` is the interpreter and module search path for `module:function`; by default, those of the shell.
-    `trusted` means that all borrowers are the user's own programs, so a new pool is open by default.
+    `python` is the interpreter and module search path for a `module:function` command, and defaults to those of the
+    user's shell. `trusted` means that all borrowers are the user's own programs, so a new pool defaults to an open
+    sandbox.
     """
     if names_function(command := given.get("command", ())):
         if given.get("mode", "lines") != "lines":
@@ -254,7 +255,10 @@ def _checked(file: ConfigFile, table: Mapping[str, Any]) -> tuple[Config, Pool]:
 
 
 def _check_models(pool: Pool, names: Iterable[str]) -> None:
-    """Reject a preset's model aliases if the pool uses the vendor's server. Other servers may use these names."""
+    """Reject model names that are only aliases in the preset's agent, if the pool uses the vendor's API.
+
+    Other servers may use the same names as real model IDs, so they are accepted there.
+    """
     if pool.preset and APIS[pool.model_api].is_vendor(pool.model_url):
         for name in names:
             if any(fnmatchcase(name, alias) for alias in PRESETS[pool.preset].aliases):
@@ -308,9 +312,10 @@ def _warnings(pool: Pool, sandbox: Sandbox) -> Iterator[str]:
 
 
 def _key_warnings(home: Home, pools: Sequence[Pool]) -> Iterator[str]:
-    """Warn about key files in directories visible to closed agents.
+    """Warn about key files in directories that agents in a closed sandbox can read.
 
-    Replacing such a file drops the mount hiding it.
+    The sandbox hides a key file by mounting over it. If the file is replaced, that mount disappears and the new file
+    is exposed.
     """
 
     def real(path: str | Path) -> Path:
@@ -358,7 +363,10 @@ def save_and_reload(home: Home, file: ConfigFile, on_edited: Callable[[list[str]
 
 
 def _unknown_borrower_warnings(home: Home, pool: Pool) -> list[str]:
-    """Warn about borrower names that match no member. A typo would lend to nobody, or to whoever takes that name."""
+    """Warn about borrower names that do not match any member.
+
+    With a mistyped name, the pool would be lent to nobody, or to a swarm that later joins under that name.
+    """
     status = ask(str(home.path), "status")
     of_all_pools = (warning for warning in warnings_in(status) if warning.code == Code.POOL_NAMES_NOBODY)
     return [str(one) for one in of_all_pools if gaps_in("warning", Code.POOL_NAMES_NOBODY, one)[:1] == (pool.type,)]

@@ -17,9 +17,10 @@ from wire.errors import UsageError
 
 
 def token_entry(given: str, indexes: Iterable[str]) -> str:
-    """Return the entry of `index_tokens` for `--index-token`. Raises UsageError.
+    """Convert an `--index-token` value to an `index_tokens` entry. Raises UsageError.
 
-    The entry always names its index, so that the token never follows a later change of `--index`.
+    The entry always includes the index URL, so that the token is not sent to a different index if `--index` changes
+    later.
     """
     kind, _, file = given.partition("=")
     index = next((index for index in indexes if index.startswith(f"{kind}=")), "")
@@ -34,13 +35,19 @@ def token_entry(given: str, indexes: Iterable[str]) -> str:
 
 
 def allowed_indexes(hosts: Collection[str], indexes: Collection[str]) -> list[str]:
-    """Return the user's own indexes that are hosted on `hosts`, skipping the kinds already present in `indexes`."""
+    """Return the user's configured package indexes that are hosted on one of `hosts`.
+
+    An index is skipped if `indexes` already contains one of the same kind.
+    """
     named = {index.partition("=")[0] for index in indexes}
     return [f"{kind}={url}" for kind, url in own_indexes().items() if kind not in named and allows_url(url, hosts)]
 
 
 def index_hints(pool: Pool) -> Iterator[str]:
-    """Suggest `--index` for each of the user's own indexes, if the pool allows its host or the public one."""
+    """Suggest an `--index` option for each of the user's package indexes that the pool does not use yet.
+
+    An index is only suggested if the pool allows its host, or the host of the corresponding public index.
+    """
     named = {index.partition("=")[0] for index in pool.indexes}
     chosen = set(pool.allow_hosts).difference(map(index_host, pool.indexes))
     lacking = [

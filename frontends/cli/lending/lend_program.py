@@ -40,7 +40,7 @@ class Found:
 
 
 def find_preset(preset: Preset) -> Found:
-    """Find a vendor's agent. Raises UsageError, with the command that installs what is missing."""
+    """Locate the coding agent for a preset. Raises UsageError, with the command that installs whatever is missing."""
     if installed := installed_command(preset):
         return find_command(installed)
     program = shutil.which(preset.command[0])
@@ -110,7 +110,10 @@ def _is_runtime(program: str) -> bool:
 
 
 def _package_of(script: str) -> list[str]:
-    """Return a script's path and its `node_modules` directories. Other files beside the script may be private."""
+    """Return a script's path and its `node_modules` directories.
+
+    The rest of the script's directory is not included, because it may contain private files.
+    """
     path = Path(script)
     around = [folder for folder in path.parents if folder.name == "node_modules"]
     beside = [folder / "node_modules" for folder in path.parents if path.suffix in (".js", ".mjs", ".cjs", ".ts")]
@@ -118,7 +121,7 @@ def _package_of(script: str) -> list[str]:
 
 
 def _installation(program: str) -> list[str]:
-    """Return the program to run, followed by the paths that belong to it."""
+    """Return the resolved path of a program, followed by the other paths of its installation that it needs."""
     name, needs = os.path.basename(program), []
     if _PYTHON.fullmatch(name):
         program, *needs = ask_program(program, "-I", "-c", _ASK_PYTHON)

@@ -27,7 +27,10 @@ from zenmesh.project.project_file import FILE
 
 
 def project_fields(table: Mapping[str, Any], given: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the pool's derived `base` and `notify` fields. The base is saved so that it never changes silently."""
+    """Return the pool's derived `base` and `notify` fields.
+
+    The base branch is saved explicitly, so that it does not change when the repository's default branch changes.
+    """
     fields: dict[str, Any] = {}
     source = "works_on" if table.get("works_on") else "knows" if table.get("follow") else ""
     if table.get(source) and not table.get("base"):
@@ -98,7 +101,10 @@ def project_warnings(pool: Pool, sandbox: Sandbox) -> list[str]:
 
 
 def name_warnings(pool: Pool, pools: Iterable[Pool]) -> list[str]:
-    """Warn if another repository or branch uses this pool's project name, since borrowers would find only one."""
+    """Warn if a pool for a different repository or branch has the same project name as this pool.
+
+    Borrowers would find only one of the two projects.
+    """
     return [
         f"{other.type} also uses the project name {pool.project}: choose a different name with --project NAME"
         for other in pools
@@ -108,7 +114,10 @@ def name_warnings(pool: Pool, pools: Iterable[Pool]) -> list[str]:
 
 
 def _excluded_on_disk(top: Path, paths: list[bytes]) -> str:
-    """List the paths that the working tree's ignore files exclude. A pool obeys only those on its base branch."""
+    """List the `paths` that are excluded by the ignore files in the working tree.
+
+    A pool only applies the ignore files committed on its base branch, so these paths are not hidden from borrowers.
+    """
     with suppress(DirectoryError, OSError):  # a bare repository has no working tree
         is_excluded = DirectoryScan(top.resolve(), repo=True, note=False).rules.exclusion()
         return some([shown(path) for path in paths if is_excluded(path)])

@@ -18,7 +18,10 @@ _GIVE_A_MODEL = ("preset", "model_api", "model_url")
 
 
 def with_quota(table: dict[str, Any], before: Mapping[str, Any], given: Mapping[str, Any]) -> dict[str, Any]:
-    """Return `table`, adding the default quota when the pool first gets a model. An explicit limit overrides it."""
+    """Return `table`, with the default quota added if the pool has just been given a model.
+
+    An explicit limit replaces the default quota.
+    """
     had_model, has_model = (any(map(one.get, _GIVE_A_MODEL)) for one in (before, table))
     has_default = all(before.get(name) == value for name, value in DEFAULT_QUOTA.items())
     if has_default and (not has_model or given.keys() & _NAMED):
@@ -57,7 +60,10 @@ def unpriced_models(pool: Pool) -> list[str]:
 
 
 def cache_warnings(prices: Iterable[str]) -> Iterator[str]:
-    """Report the cache rates assumed for prices that omit them. Most of an agent's input is read from the cache."""
+    """For each price that omits cache rates, report the rates that will be assumed.
+
+    These rates matter because most of an agent's input is read from the cache.
+    """
     for price in (named_price(text) for text in prices if text.rpartition("=")[2].count(",") == 1):
         if price.input:
             yield (

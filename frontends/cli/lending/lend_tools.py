@@ -36,7 +36,10 @@ def try_tools(home: Home, config: Config, pool: Pool) -> Iterator[str]:
 
 
 def environment_warnings(pool: Pool, earlier: Sequence[str]) -> Iterator[str]:
-    """Warn about each environment that new tools expose, or prompt if interactive. Raises UsageError if declined."""
+    """Warn if a newly added tool exposes its whole environment, such as a virtual environment, to tasks.
+
+    In an interactive session, ask for confirmation instead, and raise UsageError if the user declines.
+    """
     known = needs_of(map(os.path.expanduser, earlier)).places
     for place in needs_of(map(os.path.expanduser, pool.tools)).places:
         if place in known or not is_environment(place):
@@ -51,7 +54,10 @@ def environment_warnings(pool: Pool, earlier: Sequence[str]) -> Iterator[str]:
 
 
 def read_warnings(paths: Sequence[str]) -> Iterator[str]:
-    """Warn about `--read` directories that contain tokens, or shims or a rustup that may fail in the sandbox."""
+    """Warn about `--read` directories that contain tokens, version manager shims or rustup.
+
+    Tokens would be exposed to borrowers. Shims and rustup may not work in the sandbox.
+    """
     for path in map(Path, paths):
         if any(os.path.exists(path / name) for name in ("rustup", "bin/rustup")) and not rustup_home(paths):
             yield f"--read {path}: rustup will not find a toolchain in the sandbox. Use --tool cargo instead"

@@ -1,4 +1,4 @@
-"""Test a pool's program in its sandbox before lending it. The test has no gateway, so it uses no tokens."""
+"""Tests a pool's program in its sandbox before it is lent. The test has no model access, so it uses no tokens."""
 
 from __future__ import annotations
 
@@ -77,7 +77,10 @@ def _failed(why: str) -> UsageError:
 
 
 def run_in_sandbox(home: Home, config: Config, pool: Pool, instead: tuple[str, ...], patience_s: float) -> TrialRun:
-    """Run the pool's agent in its sandbox, or the command `instead` if given, for at most `patience_s` seconds."""
+    """Run the pool's agent in its sandbox for at most `patience_s` seconds.
+
+    If `instead` is not empty, that command is run in place of the agent.
+    """
     orders = b'{"op": "check"}\n' if pool.mode is Mode.ACP and not instead else b""
     status = None
     with trial(home, config, pool.type, instead) as (command, environment):

@@ -132,7 +132,10 @@ def _show_runs(result: Result) -> None:
 
 
 def _listed(run: Result, kind: str, mark: str = "") -> list[str] | None:
-    """Format a list, ending with the number of items that were not stored. Continuation lines are indented."""
+    """Format a run's list of `kind`, followed by the number of additional items that were not stored.
+
+    Continuation lines are indented.
+    """
     texts = run.get(kind, ())
     lines = [line for text in texts for line in (mark + text).expandtabs(4).replace("\n", "\n  ").split("\n")]
     if (more := run.get("counts", {}).get(kind, 0) - len(texts)) > 0:

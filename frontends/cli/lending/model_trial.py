@@ -1,8 +1,9 @@
-"""Test a pool's model with one short turn, for `lend --try` and `doctor --models`. No running node is required.
+"""Tests a pool's model with one short turn, for `lend --try` and `doctor --models`. No running node is required.
 
-A coding agent runs the turn itself, in its sandbox, so the server receives the same requests as for a borrower's
-task. The input format of other programs is unknown, so their pools are tested with the smallest valid API request.
-`lent update` tests a new agent version in the same way, with a scripted model in place of the server.
+A coding agent runs the turn itself, in its sandbox, so the model server receives the same requests as for a
+borrower's task. For any other program, the input format is unknown, so the pool is tested by sending the smallest
+valid API request. `lent update` tests a new agent version in the same way, with a scripted model in place of the
+server.
 """
 
 from __future__ import annotations
@@ -91,9 +92,7 @@ class Tried:
 
 
 def model_for_hard_work(pool: Pool) -> str:
-    """Return the model that the pool's agent uses for hard tasks, if it would use a different one for a short
-    prompt.
-    """
+    """Return the model that the pool's agent uses for hard tasks, or "" if it uses the same model for all tasks."""
     return PRESETS[pool.preset].trial_model if pool.preset and not pool.models else ""
 
 
@@ -113,7 +112,10 @@ def try_model(home: Home, config: Config, type_: str, *, as_hard_work: bool = Tr
 
 
 def try_agent(home: Home, config: Config, type_: str) -> str:
-    """Check that a coding agent runs a scripted model's command, with no key or hosts. Return the failure, or ""."""
+    """Check that a coding agent executes a command requested by a scripted model. Return the error, or "".
+
+    The agent runs without an API key or network access.
+    """
     sandbox = sandbox_of(home, config)
     pool = next(pool for pool in pools_of(home, config, sandbox) if pool.type == type_)
     pool = replace(pool, key_file="", key_env="", model_headers=(), allow_hosts=(), indexes=(), index_tokens=())

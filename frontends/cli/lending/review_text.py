@@ -1,4 +1,7 @@
-"""Prints reviews for the project's owner. Text from others is indented, so it cannot imitate zenmesh's output."""
+"""Prints reviews for the project's owner.
+
+Text written by borrowers and agents is indented, so that it cannot be mistaken for zenmesh's own output.
+"""
 
 from __future__ import annotations
 

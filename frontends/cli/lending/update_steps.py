@@ -1,4 +1,4 @@
-"""The steps of `zenmesh lent update`. Each downloads a version, tests it, and only then writes config.toml."""
+"""The steps of `zenmesh lent update`. Each step downloads and tests a version before it writes config.toml."""
 
 from __future__ import annotations
 
@@ -42,7 +42,10 @@ class Updated(TypedDict):
 
 
 def update_all(home: Home, type_: str | None, agent: str | None, prices: str | None) -> Updated:
-    """Update to the given versions, skipping any that is None. Raises UsageError before anything is downloaded."""
+    """Update the agents and the prices to the given versions. A version of None skips that update.
+
+    Invalid arguments raise UsageError before anything is downloaded.
+    """
     for option, version in (("--agent", agent), ("--prices", prices)):
         if version is not None and version != LATEST and not agents.VERSION.fullmatch(version):
             raise UsageError(f"{option} {version}: expected a version such as 1.2.3, or {LATEST}")
@@ -62,7 +65,10 @@ def update_all(home: Home, type_: str | None, agent: str | None, prices: str | N
 
 @contextmanager
 def _step(type_: str | None, package: str, before: str) -> Iterator[Update]:
-    """Yield a step's result row. An error is recorded as its `problem`, so that the other steps can continue."""
+    """Yield the result row for one update step.
+
+    An error in the block is recorded in the row's `problem` field, so that the remaining steps can continue.
+    """
     row = Update(type=type_, package=package, before=before, version=before, problem=None, notes=[])
     try:
         yield row
@@ -128,7 +134,7 @@ def _update_agent(home: Home, pool: Pool, wanted: str) -> Update:
 
 
 def _switch(home: Home, pool: Pool, preset: Preset, old: agents.Installation) -> None:
-    """Switch a pool to this version of its agent if it passes the test. Raises ZenmeshError."""
+    """Test the agent version in `preset`, and switch the pool to it if the test passes. Raises ZenmeshError."""
     found = find_command(
         [*(agents.installed_command(replace(preset, command=preset.command[:1])) or ()), *old.arguments]
     )

@@ -1,4 +1,7 @@
-"""Prints a month's usage as CSV: one row for each side, swarm, type and model, so that each column adds up."""
+"""Prints a month's usage as CSV, with one row per side (lent or borrowed), swarm, agent type and model.
+
+There are no subtotal rows, so each column can be summed directly.
+"""
 
 from __future__ import annotations
 
@@ -28,7 +31,8 @@ def print_csv(result: Result) -> None:
 
 
 def escape_csv_formula(name: str) -> str:
-    """Prefix an apostrophe to text that does not start with a letter, or a spreadsheet may read a formula or
-    number.
+    """Prefix an apostrophe to text that does not start with a letter.
+
+    This prevents a spreadsheet from interpreting the text as a formula or a number.
     """
     return _NO_WORD.sub("'", clean(name))

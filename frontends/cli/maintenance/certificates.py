@@ -52,9 +52,10 @@ def reissue(
     backups: Callable[[Result, str], list[Backup]],
     until_ms: int | None = None,
 ) -> Result:
-    """Sign and submit a certificate with these backups, and return this swarm's updated member row.
+    """Sign and submit a new certificate for this swarm, and return the swarm's updated member row.
 
-    Without `until_ms`, the certificate is valid for a year. It never expires before the one that it replaces.
+    `backups` returns the backups to list in the certificate. The certificate is valid until `until_ms`, or for a year
+    by default, and never expires before the certificate that it replaces.
     """
     from bootstrap.identity.backups import certified, root_key
     from mesh.runtime import clock

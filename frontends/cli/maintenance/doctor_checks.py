@@ -1,7 +1,8 @@
 """The checks of `zenmesh doctor`. Each is a function that inspects one thing without modifying it.
 
-A check that raises an error is reported as failed. If the node is running, the checks read its status for information
-that only it has (clock offsets to peers, read-only state, addresses). Otherwise they try to bind its ports.
+A check that raises an error is reported as failed. If the node is running, the checks use its status for information
+that only the node has (clock offsets to peers, read-only state, addresses). If the node is not running, they test
+whether its ports can be bound.
 """
 
 from __future__ import annotations
@@ -93,7 +94,7 @@ class _Subject:
 
 
 def examine(path: Path, *, models: bool = False) -> list[Check]:
-    """Run all checks on the home at `path`. With `models`, also run those that cost tokens."""
+    """Run all checks on the home at `path`. If `models` is true, also test the models, which costs tokens."""
     home = Home(path)
     try:
         home.check_format()
@@ -171,7 +172,11 @@ def _join_advice(subject: _Subject) -> str:
 
 
 def _secret(subject: _Subject) -> Iterator[Check]:
-    """Check the secret file. Prefer a running node's report: it may use --secret-file, or run as another user."""
+    """Check the fleet's secret file.
+
+    If the node is running, its own report is used, because it may have been started with --secret-file or as another
+    user.
+    """
     if subject.status is None:
         warnings = SecretFile(subject.home.config().secret_file).warnings()
     else:
@@ -216,7 +221,10 @@ def _disk(subject: _Subject) -> Iterator[Check]:
 
 
 def _disk_speed(subject: _Subject) -> Iterator[Check]:
-    """Time a write now, since the node may be stopped or stuck. Earlier slow writes come from the node's status."""
+    """Check for a slow disk by timing a test write, which works even if the node is stopped or stuck.
+
+    Recent slow writes in the node's status are reported too.
+    """
     advice = f"the node cannot respond during a write, which looks like a network problem: {SLOW_DISK_ADVICE}"
     if _sync_s(subject.home) >= SLOW_S and (again := _sync_s(subject.home)) >= SLOW_S:
         yield Check(name="disk", state=State.FAILED, found=f"a single write takes {again:.1f} s", advice=advice)
@@ -251,7 +259,11 @@ def _node(subject: _Subject) -> Iterator[Check]:
 
 
 def _clones(subject: _Subject) -> Iterator[Check]:
-    """Warn about clones. Any member or LAN host can claim that one exists, so this must not fail a health check."""
+    """Report other nodes that appear to be using this node's identity.
+
+    This is only a warning, because any member or LAN host can make that claim, and must not be able to fail a health
+    check.
+    """
     for clone in (subject.status or {}).get("clones", ()):
         yield Check(name="clone", state=State.WARNING, found=clone["reason"], advice=CLONE_ADVICE)
 
@@ -281,7 +293,7 @@ def _quorum(subject: _Subject) -> Iterator[Check]:
 
 
 def _with_root_key(home: Home, arguments: str) -> str:
-    """Return a command that needs the root key, with the options that make it work for this home."""
+    """Format a suggested command that requires the root key, adding --root-key and --home if they are needed."""
     command = f"zenmesh {arguments}"
     if not has_key(home.keys, ROOT):
         command += " --root-key FILE"
@@ -318,7 +330,7 @@ def _agents(subject: _Subject) -> Iterator[Check]:
 
 
 def _pool(subject: _Subject, pool: Pool) -> Check:
-    """Check a pool. Only the running node can report whether its agents start and whether a cluster has capacity."""
+    """Check a pool. Agent startup and Ray cluster capacity can only be checked while the node is running."""
     found, on_ray = f"{pool.count} of type {pool.type}", pool.engine is Engine.RAY
     rows = _ask(subject.home, "agents")["agents"] if subject.status else []
     rows = [row for row in rows if row["type"] == pool.type]
@@ -338,7 +350,10 @@ def _pool(subject: _Subject, pool: Pool) -> Check:
 
 
 def _images(subject: _Subject) -> Iterator[Check]:
-    """Check the pools that allow images. Prefer a running node's report on whether the required programs exist."""
+    """Check the pools that allow container images.
+
+    If the node is running, its own report on whether the required programs are installed is used.
+    """
     running = {row["type"]: row["images"] for row in (subject.status or {}).get("pools", ()) if "images" in row}
     stored = stored_in(subject.home.agents / ".private" / IMAGES).values()
     for pool in (pool for pool in subject.home.config().agents if pool.images):

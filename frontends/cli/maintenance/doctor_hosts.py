@@ -1,4 +1,4 @@
-"""The `zenmesh doctor` checks for egress to allowed hosts, run with the node's environment variables."""
+"""The `zenmesh doctor` checks that agents can reach their allowed hosts, using the node's environment variables."""
 
 from __future__ import annotations
 

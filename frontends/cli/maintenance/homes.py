@@ -83,7 +83,7 @@ def init(
 
 
 def _kept_profile(home: Home, profile: str, listen: list[str] | None) -> str:
-    """Return the new home's profile. Warn if an existing config.toml overrides an option."""
+    """Return the new home's profile. Warn if an existing config.toml overrides --profile or --listen."""
     from bootstrap.home.config import override
 
     config = home.config()

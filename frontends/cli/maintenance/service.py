@@ -146,7 +146,11 @@ def save_options(home: Home, settings: Mapping[str, object]) -> bool:
 
 
 def _start(service: Service, home: Home) -> None:
-    """Install and start the service. A new service that fails to start is removed, or it would restart forever."""
+    """Install and start the service.
+
+    If a newly installed service fails to start, it is removed, because the service manager would otherwise restart it
+    forever.
+    """
     from bootstrap.home.format import holder_of
     from bootstrap.system.service_variables import FILE, named_by_pools, save_variables, saved_names
 
@@ -198,7 +202,7 @@ def _described(service: Service) -> dict[str, object]:
 
 
 def _command(name: str, result: Result) -> str:
-    """Return the command line for this service. Only the default home needs no --home."""
+    """Return a `zenmesh service` command for this service, with --home unless it belongs to the default home."""
     home = "" if result["name"] == "zenmesh" else f" --home {shlex.quote(result['home'])}"
     return f"`zenmesh service {name}{home}`"
 

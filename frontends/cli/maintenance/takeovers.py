@@ -1,7 +1,7 @@
-"""`takeover request`, `sign` and `submit`: recover a federation whose creator was lost before transferring
-governance.
+"""`takeover request`, `sign` and `submit`: recover a federation that has lost its creator.
 
-`request` and `submit` require a running node. `sign` does not, so that it can run wherever the root key is stored.
+A takeover is needed if the creator was lost before it transferred governance to the members. `request` and `submit`
+require a running node. `sign` does not, so that it can run wherever the root key is stored.
 """
 
 from __future__ import annotations

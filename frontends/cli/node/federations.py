@@ -160,7 +160,10 @@ def admit(
 
 
 def _waits(status: Result, swarm: str, code: str | None) -> bool:
-    """Return True if the node lists this request. If not, there is no need to prompt before the node rejects it."""
+    """Return True if the node has a pending request from `swarm`, with the pairing code `code` if given.
+
+    If there is no such request, the node will reject the command, so there is no point in prompting the user.
+    """
     if code is not None:
         return any(
             (one["swarm"], one["code"]) == (swarm, "".join(code.split())) for one in status.get("pairings", ())
@@ -169,9 +172,9 @@ def _waits(status: Result, swarm: str, code: str | None) -> bool:
 
 
 def _always_runs(status: Result, machine: str) -> bool | None:
-    """Ask whether a machine should get a vote.
+    """Ask whether a machine is always on, and should therefore get a vote.
 
-    Return None if non-interactive, or if this swarm cannot grant votes.
+    Returns None without asking if the session is not interactive, or if this swarm cannot grant votes.
     """
     own = (one for one in status.get("without_vote", ()) if one["swarm"] == status["swarm"])
     if not can_ask() or status["read_only"] or any(one.get("intended") for one in own):
@@ -448,7 +451,7 @@ def _hand_to_node(home: Home, operation: Join) -> dict[str, Any]:
 
 
 def _await_join(client: Client) -> dict[str, Any] | None:
-    """Poll for the outcome of a join, and return the last one seen. Raises Rejected."""
+    """Poll the node for the outcome of a join. On timeout, return the last state seen. Raises Rejected."""
     last: dict[str, Any] | None = None
     deadline = time.monotonic() + _ANSWER_S
     while time.monotonic() < deadline:

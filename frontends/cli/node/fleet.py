@@ -85,7 +85,7 @@ def _show_replaced(result: Result) -> None:
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
 class Line:
-    """The fleet's command-line options, under their config.toml names. None keeps the configured value."""
+    """The fleet options from the command line, named as in config.toml. None means that the option was not given."""
 
     secret_file: str | None
     expect: int | None

@@ -26,7 +26,11 @@ def health_text(health: dict[str, Any] | None, now_ms: float) -> str | None:
 
 
 def quorum_remedy(status: Mapping[str, Any]) -> str:
-    """Return advice for restoring the quorum. A node with a slow disk misses responses even on a healthy network."""
+    """Return advice for restoring the quorum.
+
+    If this node has a slow disk, that is reported first, because it causes missed responses even on a healthy
+    network.
+    """
     if status.get("slow_sync_s"):
         return "start by fixing this node's slow disk"
     return str(status["quorum"]["remedy"])

@@ -76,7 +76,11 @@ def run(
 
 
 def _join_by_address(home: Home, addresses: list[str]) -> None:
-    """Act like `join --peer`. Pairing is skipped, as it would delay a node to which a script may pass a ticket."""
+    """Save a pending join to one of `addresses`, as `join --peer` does.
+
+    Pairing is not attempted, because it would delay the node's startup, and a script may be about to pass the node a
+    ticket.
+    """
     from bootstrap.home.config import override
     from bootstrap.identity.founding import save_pending_join
     from mesh.protocol.commands import Join
@@ -211,7 +215,7 @@ def _details(status: Result) -> dict[str, object]:
 
 
 def _government(status: Result) -> str | None:
-    """Describe who governs, and the state of consensus if the queens do."""
+    """Describe who governs the federation. Under queen governance, also describe the state of consensus."""
     consensus = status.get("consensus")
     if consensus is None:
         return None

@@ -73,7 +73,7 @@ def notify_command(name: str, typed: str) -> list[str]:
 
 
 def _try(home: Home, words: Sequence[str]) -> None:
-    """Run the command as the node does, but show its errors."""
+    """Run the notify command with a test notification, as the node would, and show any errors."""
     from bootstrap.daemon.notifier import TIMEOUT_S
     from mesh.protocol.work.notify_io import notification
     from zenmesh import OperationFailed

@@ -30,7 +30,10 @@ MAX_LISTED = 12
 
 
 def can_ask_user() -> bool:
-    """Return True if this is an interactive foreground job. A background job would be suspended on reading input."""
+    """Return True if this process is an interactive foreground job.
+
+    A background job must not prompt, because the shell would suspend it when it reads from the terminal.
+    """
     if not (sys.stdin.isatty() and sys.stdout.isatty()):
         return False
     with suppress(OSError):
@@ -52,7 +55,10 @@ def members_nearby() -> list[Found]:
 
 
 def offer(members: Sequence[Found]) -> Found | None:
-    """Let the user pick a member to join through. None, also returned on timeout, means create a new federation."""
+    """Let the user pick a member to join through.
+
+    Return None on timeout, or if they choose to create a federation.
+    """
     if len(members) > 1:
         question = "Which member should receive your join request? Enter a number, or 0 to create a new federation:"
         return _choose(members, question, OFFER_S)
@@ -107,9 +113,10 @@ def find_member(home: Home, whom: str) -> tuple[PeerId, tuple[str, ...]]:
 
 
 def join_at(home: Home, members: Sequence[str]) -> Join:
-    """Return a join request for the first address that responds, pairing first if its federation requires a ticket.
+    """Return a join operation for the first of `members` that responds.
 
-    If none responds, the returned request leaves these steps to the node, which retries indefinitely.
+    If that member's federation requires a ticket, pair with the member first to obtain one. If no member responds,
+    the returned operation tells the node to perform these steps itself, retrying indefinitely.
     """
     from bootstrap.client.visits import federation_of
 
@@ -133,10 +140,10 @@ def join_at(home: Home, members: Sequence[str]) -> Join:
 
 
 def pair_at(home: Home, member: str, root_key: Path | None = None) -> Ticket:
-    """Pair with the member at this address.
+    """Pair with the member at this address, and return the ticket that it issues.
 
-    The address contains the member's peer ID, so no other machine can respond, and a script does not need to confirm
-    the code.
+    The address contains the member's peer ID, so no other machine can impersonate the member. A non-interactive
+    caller therefore does not have to confirm the pairing code.
     """
     address, _, peer = member.rpartition("/p2p/")
     return pair(home, PeerId(peer), [address], confirms=can_ask_user(), root_key=root_key)
@@ -145,7 +152,9 @@ def pair_at(home: Home, member: str, root_key: Path | None = None) -> Ticket:
 def pair(
     home: Home, peer: PeerId, addresses: Sequence[str], *, confirms: bool = True, root_key: Path | None = None
 ) -> Ticket:
-    """Obtain a ticket from a member after it has confirmed the code. With `confirms`, the user must confirm it too.
+    """Obtain a ticket from a member once it has confirmed the pairing code.
+
+    If `confirms` is true, the local user must confirm the code too.
 
     Raises:
         Rejected: either side declined.

@@ -144,7 +144,10 @@ def _announced(hosts: list[str], port: str) -> tuple[str, ...]:
 
 
 def _show(result: Result, relays: list[RelayAddress]) -> None:
-    """Print the relay's address. The token is printed only to a terminal, because other output ends up in logs."""
+    """Print the relay's address.
+
+    The token is printed only to a terminal, because redirected output ends up in logs.
+    """
     from mesh.protocol.peers.reach import Reach, widest
 
     say(f"The relay is running at {', '.join(relay.name for relay in relays) or 'no address'}.")

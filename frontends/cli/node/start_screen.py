@@ -152,10 +152,11 @@ def refusal(status: Result) -> str | None:
 
 
 def follow(look: Callable[[], Result], tell: Callable[[str], None], *, until_ready: bool) -> Result:
-    """Print the startup progress of a node in another process until it has tried its relays. Return its last status.
+    """Print the startup progress of a node that runs in another process, and return its last status.
 
-    With `until_ready`, also wait until the node is ready or its join request is rejected. The wait has a timeout. A
-    pairing code is printed to standard error, so that the user sees it regardless of `tell`.
+    This waits until the node has tried to connect to each of its relays. With `until_ready`, it also waits until the
+    node is ready or its join request is rejected. The wait has a timeout. A pairing code is always printed to
+    standard error, so that the user sees it even if `tell` discards its messages.
     """
     story, deadline = StatusDiffer(), time.monotonic() + _FOLLOW_S
     told_code = None

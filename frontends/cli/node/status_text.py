@@ -42,7 +42,7 @@ _DOING = {
 
 @dataclass(frozen=True, slots=True)
 class Activity:
-    """A node's agents and open tasks. The `status` operation returns only their counts."""
+    """The details of a node's agents and open tasks, for which the `status` operation only returns counts."""
 
     agents: Sequence[Result] = ()
     offers: Sequence[Result] = ()
@@ -52,7 +52,10 @@ class Activity:
 
 
 def activity_of(node: Client) -> Activity:
-    """Fetch the node's activity. A node outside a federation has none, and an old node cannot list it."""
+    """Fetch the node's agents and open tasks.
+
+    The result is empty if the node has no federation, and has no tasks if the node is too old to list them.
+    """
 
     def tasks(state: str, limit: int) -> list[Result]:
         return list(node.call("task/list", {"state": state, "limit": limit, "results": False})["tasks"])
@@ -200,7 +203,9 @@ def _agents(activity: Activity) -> list[str]:
 
 
 def _terms(status: Result, activity: Activity) -> Iterator[str]:
-    """Explain whose API key is billed if there is a choice, and who to ask if nobody lends to this swarm."""
+    """Yield notes on borrowing: whose API key is billed if several swarms offer a type, and whom to ask for
+    access.
+    """
     for type_ in dict.fromkeys(row["type"] for row in activity.agents if row.get("coding_agent")):
         if lenders := [offer["swarm"] for offer in activity.offers if offer["type"] == type_]:
             yield payer_text(type_, lenders)

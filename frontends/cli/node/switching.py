@@ -43,8 +43,8 @@ _GONE = ("LEFT", "EXPELLED")
 def membership_status(home: Home, *, abandon: bool = False, with_all: bool = False) -> MembershipStatus | None:
     """Return the swarm's membership status, or None if it has no federation. Raises Rejected if it cannot leave.
 
-    `with_all` means that all members are leaving, as when a fleet has accidentally created two federations. The
-    swarm's vote is then no longer needed.
+    `with_all` means that all members are leaving, for example because a fleet has accidentally created two
+    federations. In that case the remaining members do not depend on this swarm's vote.
     """
     if (genesis := genesis_of(home)) is None:
         return None
@@ -84,7 +84,7 @@ def _status_from_node(home: Home, genesis: Genesis, *, abandon: bool) -> Members
 
 
 def switch_refusal(home: Home, leaving: MembershipStatus) -> Rejected:
-    """Return the error for a join that would leave the current federation without the user requesting a switch."""
+    """Return the error to raise when a user tries to join another federation without passing --switch."""
     return Rejected(
         f"this home already belongs to the federation {leaving.genesis.name!r}. To switch to another, run `zenmesh"
         f" join --switch -{home_option(home.path)}` and paste a ticket, or replace the - with a member's address"
@@ -129,7 +129,7 @@ def announce_switch(home: Home, leaving: MembershipStatus) -> None:
 
 
 def print_who_pays(home: Home) -> None:
-    """Print who pays for each of this swarm's coding agents, now that it has teammates."""
+    """Print who pays for each of this swarm's coding agents, after the swarm has joined a team's federation."""
     for pool in home.config().agents:
         if pool.coding_agent:
             say(f"In this federation, {payer_text(pool.type)}.")
@@ -138,7 +138,7 @@ def print_who_pays(home: Home) -> None:
 def switch(
     home: Home, leaving: MembershipStatus, ticket: Ticket, root: SigningKey, tell: Callable[[str], None]
 ) -> None:
-    """Get this swarm admitted with the ticket, and only then remove it from its current federation."""
+    """Use the ticket to get this swarm admitted to the new federation, and only then leave the current federation."""
     from bootstrap.client.visits import get_admitted  # an ordinary join does not need the networking modules
 
     if ticket.federation == leaving.genesis.federation_id:

@@ -43,7 +43,7 @@ def warn_of_exposed_paths(home: str | None, top: Path, settings: Result) -> None
 
 
 def _tools(settings: Result) -> list[str]:
-    """Return the tools that must come from this machine. An image provides its own."""
+    """Return the project's tools that must be installed on this machine. With an image, there are none."""
     return [] if settings.get("image") else list(settings.get("tools", ()))
 
 

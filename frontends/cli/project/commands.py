@@ -156,7 +156,10 @@ def _show_outcome(task: Task, settings: Result) -> None:
 
 
 def _type_at(node: Client, swarm: str) -> str:
-    """Return the type of a lender's only coding agent, or else of its only agent. Raises UsageError."""
+    """Return the agent type to use on the lender `swarm`. Raises UsageError if there is no single choice.
+
+    This is the lender's only coding agent type or, if it offers no coding agents, its only agent type.
+    """
     end = time.monotonic() + STARTING_S  # either node may just have started
     while not (types := _types_at(node, swarm)) and time.monotonic() < end:
         time.sleep(LOOK_S)

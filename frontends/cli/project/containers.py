@@ -36,7 +36,7 @@ class Container:
 
 
 def container_in(here: Directory) -> Container:
-    """Return the project's dev container, or the first of several."""
+    """Return the project's dev container. If the project has several, return the first."""
     others = sorted(str(path.relative_to(here.path)) for path in here.path.glob(".devcontainer/*/devcontainer.json"))
     if not (file := next(filter(here.has, (*devcontainer.PLACES, *others)), "")):
         return Container()
@@ -80,9 +80,9 @@ def _commands(value: object) -> Iterator[str]:
 
 
 def _in_subshell(command: str) -> str:
-    """Use a subshell if a command could alter or exit the setup shell.
+    """Wrap a command in a subshell if it could modify or exit the shell that runs the setup.
 
-    A dev container starts one shell per command.
+    A dev container runs each command in its own shell, whereas the generated setup runs all commands in one.
     """
     if not _CHANGES_SHELL.search(command):
         return command
@@ -112,7 +112,10 @@ def _base_image(beside: Directory, settings: dict[str, Any], missing: list[str])
 
 
 def _service(compose: str, name: str) -> dict[str, Any]:
-    """Return a service's plain `key: value` lines at any depth. A suggestion does not need a full YAML parser."""
+    """Return the simple `key: value` pairs of a Compose service, at any nesting depth.
+
+    Regular expressions are used in place of a YAML parser, because the result is only a suggestion.
+    """
     blocks = re.findall(rf"(?m)^( +){re.escape(name)}:.*\n((?:\1 .*\n|[ \r]*(?:#.*)?\n)*)", compose + "\n")
     # Take the least indented match, since `depends_on` may also name the service.
     _, block = min(blocks, default=("", ""))
@@ -120,7 +123,10 @@ def _service(compose: str, name: str) -> dict[str, Any]:
 
 
 def _stage(dockerfile: str, given: dict[str, Any], target: str) -> tuple[str, int]:
-    """Return the base image of the stage `target`, or of the last one, and the number of steps on top of it."""
+    """Return the base image of a Dockerfile stage, and the number of build steps on top of that image.
+
+    The stage is `target` if it exists, and otherwise the last stage.
+    """
     stages, name, arguments = {"": ("", 0)}, "", dict(given)
     dockerfile = _HERE_DOCUMENT.sub("<<", dockerfile)
     for verb, rest in re.findall(r"(?im)^ *(ARG|FROM|RUN|COPY|ADD|ENV) +(\S.*)", re.sub(r"\\\r?\n", " ", dockerfile)):

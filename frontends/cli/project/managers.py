@@ -1,7 +1,7 @@
 """Detects a directory's package managers from their files, and provides their usual commands.
 
-The files are only read, and any of them may be malformed. Only plain names and versions from them are ever included
-in a command.
+The files are only read, and any of them may be malformed. Only simple package names and versions from those files are
+ever included in a command.
 """
 
 from __future__ import annotations
@@ -149,7 +149,10 @@ def _node(here: Directory) -> Manager | None:
 
 
 def _package_of(here: Directory, tool: str, is_classic: bool) -> str:
-    """Return the npm package for the project's package manager version. Node.js 25 and later have no Corepack."""
+    """Return the npm package that provides the project's version of the package manager `tool`.
+
+    The package manager is installed with npm because Node.js 25 and later do not include Corepack.
+    """
     pinned = _pinned(here, tool)
     if tool == "pnpm":
         lock = here.text("pnpm-lock.yaml")
