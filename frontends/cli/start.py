@@ -1,7 +1,7 @@
 """Loads and runs a command or a node, without a traceback on Ctrl-C.
 
-While modules are loading, which is most of a command's run time, Ctrl-C terminates the process with the default
-signal handler. After that, the command handles it.
+While modules are loading, which is most of a command's run time, Ctrl-C terminates the process through the default
+signal handler. Once loading is complete, the command handles Ctrl-C itself.
 """
 
 from __future__ import annotations

@@ -10,7 +10,7 @@ from typing import Any
 
 
 class _Value:
-    """Returns plain strings and defaults unchanged, and lets typer convert any other value."""
+    """Wraps a parameter's converter, to return plain strings and defaults unchanged without calling Pydantic."""
 
     def __init__(self, usual: Callable[[], Any]) -> None:
         self._usual = usual
@@ -32,7 +32,7 @@ class _Value:
 
 
 def validated_late(parameters: list[Any]) -> list[Any]:
-    """Change the parameters so that Pydantic validates only values other than plain text."""
+    """Patch `parameters` so that Pydantic is only used for values that need validation, and return them."""
     for parameter in parameters:
         if not isinstance(parameter.get_runtime_param, _Value):
             parameter.get_runtime_param = _Value(parameter.get_runtime_param)

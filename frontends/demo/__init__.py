@@ -1,1 +1,4 @@
-"""`zenmesh demo`: real nodes on this machine. `story` runs it; the other modules are its agents and its data."""
+"""`zenmesh demo`: runs a federation of real nodes on this machine.
+
+The `story` module drives the demo. The other modules provide its agents and sample data.
+"""

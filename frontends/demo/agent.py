@@ -1,8 +1,8 @@
-"""A JSON-lines agent that indexes text files. The demo does not start it, but its names are stable.
+"""A JSON-lines agent that indexes text files. The demo no longer uses it, but it is kept for compatibility.
 
 The result contains the file, line and word counts, the most common long words, and the index's SHA-256, so that two
-runs can be compared. The agent caches each file's words in its working directory until the task is done. After a
-migration, it resumes with the next file.
+runs can be compared. The agent caches each file's words in its working directory until the task is done, so after a
+migration it resumes with the next file.
 """
 
 from __future__ import annotations
@@ -27,7 +27,10 @@ Lines = list[list[str]]  # the words of each line of a file
 
 
 def index(directory: Path, tell: Callable[[float, str], None], kept: Path | None = None) -> dict[str, object]:
-    """Index all files below `directory`. `tell` receives the progress, and `kept` caches each file's words."""
+    """Index all files under `directory`.
+
+    `tell` is called with the progress. `kept` is a directory in which each file's words are cached.
+    """
     files = sorted(path for path in directory.rglob("*") if path.is_file())
     places: dict[str, list[tuple[str, int]]] = {}
     counts: Counter[str] = Counter()
@@ -67,7 +70,7 @@ def _words_of(path: Path, kept: Path | None) -> Lines:
 
 
 def main() -> None:
-    """Run the node's tasks until it closes stdin."""
+    """Run tasks until the node closes stdin."""
     tasks: queue.Queue[dict[str, Any] | None] = queue.Queue()
     draining = threading.Event()
 

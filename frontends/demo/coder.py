@@ -1,7 +1,7 @@
-"""The demo's coding agent. It implements the Agent Client Protocol and follows a script instead of a model.
+"""The demo's coding agent. It implements the Agent Client Protocol, and follows a script instead of using a model.
 
-Its commands, edits, commits and questions are real. Its history is a file in its home directory, as with other coding
-agents. It runs in the closed sandbox, so it only imports the standard library.
+Its commands, edits, commits and questions are real. Like other coding agents, it stores its history in a file in its
+home directory. It only imports the standard library, because it runs in the closed sandbox.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ class _Cancelled(Exception):
 
 
 def answer(prompt: str) -> None:
-    """Run one turn of the script. The request is the prompt's last line: the node's notes come before it."""
+    """Run one turn of the script. The user's request is the last line of `prompt`, after any notes from the node."""
     request = prompt.splitlines()[-1]
     earlier = HISTORY.read_text().splitlines() if HISTORY.exists() else []
     with HISTORY.open("a") as history:
@@ -182,7 +182,7 @@ def _send(**message: object) -> None:
 
 
 def main() -> None:
-    """Answer the client until it closes the input."""
+    """Serve ACP requests until the client closes standard input."""
     for call in map(json.loads, sys.stdin):
         match call["method"]:
             case "initialize":

@@ -1,7 +1,7 @@
-"""The agents of `demo --web`. A `formatter` changes single quotes to double; a `reviewer` finds long functions.
+"""The agents of `demo --web`: a `formatter` that converts single quotes, and a `reviewer` that finds long functions.
 
-Both do real work on Python files, without a model. They pause after each file, so that the user can watch and migrate
-them.
+Both do real work on Python files, without a model. They pause after each file, so that the user has time to watch and
+migrate them.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ _LONG_LINES = 40
 
 
 def format_quotes(path: Path) -> list[str]:
-    """Change single quotes to double quotes in simple strings. Return one sentence for each change."""
+    """Change single quotes to double quotes in simple strings. Return a description of each change."""
     with path.open(encoding="utf-8") as file:
         lines = list(file)
     changed = []
@@ -33,7 +33,7 @@ def format_quotes(path: Path) -> list[str]:
 
 
 def find_long_functions(path: Path) -> list[str]:
-    """Return one sentence for each long function."""
+    """Return a description of each long function in the file."""
     return [
         f"line {node.lineno}: {node.name} has {length} lines"
         for node in ast.walk(ast.parse(path.read_bytes()))
@@ -46,7 +46,10 @@ JOBS = {"formatter": format_quotes, "reviewer": find_long_functions}
 
 @agent()
 def editor(task: Task) -> dict[str, int]:
-    """Do the job of this agent's type on each file, or on the task's text if it has no files. Count the findings."""
+    """Format or review each Python file in the task, and return the number of findings per file.
+
+    If the task has no files, its text is processed as a file.
+    """
     if not any(task.dir.glob("*.py")):
         (task.dir / "input.py").write_text(str(task.input), encoding="utf-8")
     files = sorted(task.dir.glob("*.py"))

@@ -1,7 +1,7 @@
 """The demo's main scenario: a lent agent fixes a test, migrates, asks another project, and survives a crash.
 
-The agent and a few options depend on what is installed. Without a sandbox, no swarm can offer a project, so that step
-is skipped. The other steps are the same on every machine.
+The choice of agent and a few options depend on what is installed. Offering a project requires a sandbox, so that step
+is skipped if there is none. The other steps are the same on every machine.
 """
 
 from __future__ import annotations

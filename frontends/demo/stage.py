@@ -62,7 +62,10 @@ class Story:
                     self.say(text)
 
     def start(self, swarm: Swarm, line: str, *, status: int = 0) -> Generator[str]:
-        """Show a command at the first iteration, and yield the lines of its output. Closing kills the command."""
+        """Show a command, run it, and yield its output line by line.
+
+        The command starts when iteration begins, and is killed if the generator is closed.
+        """
         self.say(f"{swarm.name}$ {line}", bold=True)
         yield from _output(swarm, line, status)
 
@@ -111,7 +114,7 @@ def _own_environment(directory: Path) -> Iterator[None]:
 
 
 def missing() -> list[str]:
-    """List the requirements of a coding agent that this machine lacks, each with its remedy."""
+    """List the requirements for running a coding agent that this machine does not meet, each with a suggested fix."""
     sandbox = find_sandbox()
     remedy = sandbox_remedy(sandbox.problem, is_installed=sandbox.is_installed, reloads=False)
     return [f"{sandbox.problem}: {remedy}"] * bool(sandbox.problem) + [NO_GIT] * (not shutil.which("git"))

@@ -1,7 +1,7 @@
 """A JSON-lines agent that makes the same edits as `coder.py`, for machines where coding agents cannot run.
 
-It may run without a sandbox, and `demo --keep` leaves it available to borrowers. So it rejects all files except the
-demo's own, and never runs a borrower's commands.
+This agent may run without a sandbox, and `demo --keep` leaves it available to borrowers. For safety, it therefore
+rejects all files except the demo's own, and never runs a borrower's commands.
 """
 
 from __future__ import annotations

@@ -40,9 +40,10 @@ def run_demo(count: int, keep: bool, *, aloud: bool) -> dict[str, Any]:
 
 
 def run_web_demo(count: int, keep: bool, *, aloud: bool, ready: Callable[[dict[str, Any]], None]) -> None:
-    """Keep the swarms busy and serve two web UIs until a signal arrives. `ready` is called with the login links.
+    """Run tasks continuously and serve two web UIs until a signal arrives. `ready` is called with the login links.
 
-    The first swarm runs a plan. The second owns the service that the plan changes, and the user reviews the change.
+    The first swarm runs a plan. The second swarm owns the service that the plan changes, and the user reviews that
+    change in its web UI.
     """
     story = Story(aloud)
     if not shutil.which("git"):
@@ -89,7 +90,10 @@ def _prepare_plan(story: Story, swarms: list[Swarm]) -> bool:
 
 
 def _follow_plan(story: Story, bob: Swarm, alice: Swarm) -> Iterator[None]:
-    """Poll the plan once per iteration. Run it again if it fails or is cancelled. Show the branches at its end."""
+    """Poll the plan once per iteration, and rerun it if it fails or is cancelled.
+
+    When it is done, show its branches.
+    """
     while (state := bob.ask("plan/show", name=projects.PLAN).get("state")) != "DONE":
         if state in ("FAILED", "CANCELLED"):
             yield from [None] * AGAIN_TURNS

@@ -1,7 +1,7 @@
 """The bridge's main loop. Each round reads the state of the hive and the node, and syncs the differences.
 
-Only the request journal carries state between rounds. So the bridge, the node and the hive can each stop at any time,
-and a write that the hive overwrote is repeated.
+Only the request journal carries state between rounds, so the bridge, the node and the hive can each stop at any time.
+If the hive overwrites something that the bridge wrote, the next round writes it again.
 """
 
 from __future__ import annotations
@@ -132,7 +132,10 @@ class Bridge:
 
     @contextmanager
     def _part(self) -> Iterator[None]:
-        """Turn an error in one part of a round into a warning, so that the others run. NotRunning ends the round."""
+        """Turn an error in one part of a round into a warning, so that the remaining parts still run.
+
+        NotRunning is not caught, and ends the round.
+        """
         try:
             yield
         except NotRunning:

@@ -1,4 +1,6 @@
-"""Reads and writes a hive's files safely while its own programs, unaware of the bridge, are using them."""
+"""Reads and writes a hive's files safely while the hive's own programs, which do not know about the bridge, use
+them.
+"""
 
 from __future__ import annotations
 
@@ -28,10 +30,10 @@ class UnknownSchema(UsageError):
 
 @contextmanager
 def database(path: Path) -> Iterator[sqlite3.Connection]:
-    """Open an existing database for a short time.
+    """Open an existing SQLite database for one short transaction.
 
-    Readers open it for writing too: only then does SQLite remove the `-wal` file when it closes. Without its native
-    addon, ruflo refuses to work while that file exists.
+    The database is opened read-write even for reading, because SQLite only removes the `-wal` file when a read-write
+    connection closes. A leftover `-wal` file would stop ruflo from working if its native addon is missing.
     """
     try:
         with closing(sqlite3.connect(f"{path.as_uri()}?mode=rw", uri=True, timeout=_LOCK_WAIT_S)) as db, db:
@@ -71,9 +73,11 @@ def read_json(path: Path, kind: type[T]) -> T:
 
 
 def replace_if_unchanged(path: Path, old: bytes | None, new: bytes) -> None:
-    """Replace a file that claude-flow rewrites in place and without a lock. If both write, claude-flow wins.
+    """Replace a file's contents with `new`, unless they have changed from `old`.
 
-    The old file keeps a hard link during the swap. If claude-flow wrote to it meanwhile, the old file is restored.
+    claude-flow rewrites the file in place without a lock, and its write takes precedence in a race. To detect such a
+    write, a hard link to the old file is kept during the swap. If claude-flow wrote to the old file in the meantime,
+    that file is restored.
     """
     path = path.resolve()
     path.parent.mkdir(exist_ok=True)

@@ -47,7 +47,10 @@ class Hive(ABC):
     stores: Sequence[Store]
 
     def entries(self) -> list[Entry]:
-        """Return the entries that the hive itself stored, oldest first. For duplicate keys, the last one wins."""
+        """Return the entries that the hive stored, excluding those written by the bridge, oldest first.
+
+        For duplicate keys, the last entry wins.
+        """
         found = [entry for store in self.stores for entry in store.entries() or () if not entry.ours]
         found.sort(key=lambda entry: entry.written_ms)
         newest = {entry.place: entry for entry in found}  # ruflo stores in both of its files, but deletes in one
@@ -59,11 +62,14 @@ class Hive(ABC):
 
     @abstractmethod
     def workers(self) -> list[Worker]:
-        """List the agents, without the queen."""
+        """List the hive's agents, excluding its queen."""
 
     @abstractmethod
     def consensus(self, proposal: str, ballots: Mapping[str, str]) -> Choice | None:
-        """Return what the hive decided on a proposal. `ballots` is the namespace of votes."""
+        """Return the hive's decision on a proposal, or None.
+
+        `ballots` contains the votes stored in the hive's memory.
+        """
 
 
 class _Defaults(Struct, rename="camel"):
@@ -136,7 +142,11 @@ class ClaudeFlow(Hive):
         return _CHOICES.get(row[0]) if row else None
 
     def _counted(self, proposal: str, ballots: Mapping[str, str]) -> Choice | None:
-        """Count the ballots by the hive's rule. claude-flow 2 has no vote command; its `daa_consensus` is random."""
+        """Count the ballots according to the hive's consensus rule.
+
+        The bridge has to count them itself, because claude-flow 2 has no vote command and its `daa_consensus` tool
+        returns a random result.
+        """
         config = self._config()
         rule = config.consensus or _Rule(config.defaults.consensus_algorithm)
         votes, voters = [], 0

@@ -1,4 +1,7 @@
-"""Records the outcome of each request in the node's home. Its lock limits each node to one bridge."""
+"""Records the outcome of each hive request in the node's home.
+
+The journal is locked while it is open, which ensures that only one bridge runs per node.
+"""
 
 from __future__ import annotations
 
@@ -42,9 +45,10 @@ class Journal:
         self._execute("INSERT OR REPLACE INTO answers VALUES (?, ?)", id_, json.dumps(answer))
 
     def prune(self, stored: Iterable[str], now: float) -> None:
-        """Forget requests that have been missing from `stored` for KEEP_S.
+        """Delete the answers to requests that have been absent from `stored` for KEEP_S.
 
-        The others are kept, because a stored request would run again if its answer were forgotten.
+        Answers to requests that the hive still stores are kept, because those requests would otherwise be executed
+        again.
         """
         self._execute("INSERT OR IGNORE INTO deleted SELECT id, ? FROM answers", now)
         self._execute("DELETE FROM deleted WHERE id IN (SELECT value FROM json_each(?))", json.dumps(list(stored)))

@@ -1,8 +1,8 @@
 """Executes the requests that the hive stores in its memory, each exactly once.
 
-A request's ID is the hash of its key and text. It is recorded as BEGUN in the journal before it is sent to the node.
-After a crash in that state, a task is recovered by its key and a plan by its name. The other operations have no
-idempotency key, so they are not repeated, and their outcome is reported to the hive as unknown.
+A request's ID is the hash of its key and text. The request is recorded as BEGUN in the journal before it is sent to
+the node. After a crash in that state, a task is recovered by its idempotency key and a plan by its name. Other
+operations have no idempotency key, so they are not repeated, and their outcome is reported to the hive as unknown.
 """
 
 from __future__ import annotations
@@ -110,7 +110,7 @@ class Propose(_Request):
 
 
 class Requests:
-    """Turns requests into calls to the node, and follows their tasks."""
+    """Converts the hive's requests into calls to the node, and tracks the resulting tasks."""
 
     def __init__(
         self, node: Client, journal: Journal, directory: Path, may_propose: bool, say: Callable[[str], None]
@@ -189,7 +189,11 @@ class Requests:
         return PlanFile(self._directory / id_, {"name": id_, "steps": steps, **budget})
 
     def _answer_of(self, task: Task) -> Answer:
-        """Build a task's answer. A task that changes a lender's project is RUNNING until the owner has decided."""
+        """Build the response to the hive for a task.
+
+        A task that changes a lender's project is reported as RUNNING until the project's owner has reviewed the
+        change.
+        """
         if not task.info.get("works_on"):
             return _answer_of(task)
         found = self._node.call("task/review", {"task": task.id, "wait_s": 0})
@@ -233,7 +237,10 @@ class Requests:
         raise UsageError("a hive can only submit proposals if it was attached with --vote")
 
     def _own_task(self, id_: str) -> Task:
-        """Return a task only if this hive submitted it. The user's other tasks may contain other repositories."""
+        """Return the task with this ID. Raises UsageError if this hive did not submit it.
+
+        The hive must not access the user's other tasks, which may contain other repositories.
+        """
         task = self._node.task(id_)
         if self._journal.get(task.info["key"]) is None:
             raise UsageError(f"this hive did not submit task {id_}")
@@ -254,7 +261,10 @@ def _parse(text: str) -> _Request:
 
 
 def _answer_of(task: Task, most: int = MAX_RESULT) -> Answer:
-    """Build the answer with state and result first, because `claude-flow memory query` shows only 100 characters."""
+    """Build the response to the hive for a task.
+
+    The state and result come first, because `claude-flow memory query` shows only the first 100 characters.
+    """
     info = task.info
     answer: Answer = {"state": info["state"]}
     if info["state"] == "DONE":

@@ -55,7 +55,7 @@ class Sharing:
         return {entry for entry in stored if entry.key in done}
 
     def fetch(self, status: Status) -> dict[Place, object]:
-        """Return the global namespace, and the namespaces of the other members."""
+        """Return the entries of the global namespace and of the other members' shared namespaces."""
         values = {(GLOBAL, key): value for key, value in self._read(status, None).items()}
         for swarm in (member["swarm"] for member in status["members"] if member["swarm"] != status["swarm"]):
             for path, value in self._read(status, swarm).items():

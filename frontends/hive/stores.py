@@ -83,7 +83,10 @@ class Store(ABC):
         self._entries: list[Entry] | None = None
 
     def entries(self) -> list[Entry] | None:
-        """Return the entries, or None if the hive has not created this store. Reads the file only after a change."""
+        """Return the entries, or None if the hive has not created this store.
+
+        They are cached until the file changes.
+        """
         stamp = []
         for path in (self.path, Path(f"{self.path.resolve()}-wal")):
             with suppress(FileNotFoundError):
@@ -94,7 +97,10 @@ class Store(ABC):
         return self._entries
 
     def mirror(self, wanted: Values, taken: Collection[Entry] = ()) -> None:
-        """Update the bridge's entries to match `wanted`. Keep the hive's own entries, except those in `taken`."""
+        """Update the entries that the bridge owns to match `wanted`.
+
+        The hive's own entries are kept, except for those in `taken`, which are removed.
+        """
         entries = self.entries()
         if entries is not None and any(_changes(entries, wanted, taken)):
             self._write(wanted, taken)
@@ -157,7 +163,10 @@ ENTRIES_3 = Schema(
 
 
 class SqlStore(Store):
-    """A SQLite table that the hive created. The bridge changes rows in one transaction, and never the schema."""
+    """A SQLite table that the hive created.
+
+    The bridge updates rows in one transaction, and never alters the schema.
+    """
 
     def __init__(self, path: Path, shared: Sequence[str], schema: Schema) -> None:
         super().__init__(path, shared)
@@ -200,7 +209,7 @@ class _JsonEntry(msgspec.Struct):
 
 
 class JsonStore(Store):
-    """claude-flow's file with a list of entries for each namespace. The bridge creates it if it is missing."""
+    """claude-flow's JSON memory file, which has a list of entries per namespace. The bridge creates it if needed."""
 
     def _read(self) -> list[Entry]:
         return self._select(parse(self.path, read_bytes(self.path), dict[str, list[Any]]))

@@ -34,7 +34,10 @@ class Consent(BaseModel):
 
 
 def request_change(call: Call, as_tool: AsTool) -> Callable[..., Awaitable[str]]:
-    """Return the tool. `call` sends an operation for the user, and `as_tool` runs a blocking function as a tool."""
+    """Build the `request_change` tool.
+
+    `call` sends an API operation on behalf of the user. `as_tool` wraps a blocking function as an async tool.
+    """
 
     def question_for(project: str, request: str) -> str:
         return str(call("project/request", {"project": project, "text": request}).get("question", ""))

@@ -73,7 +73,10 @@ def make_server(target: str | None, credentials: str | None, root: Path, no_sett
 
 
 def _call_for_user(node: Client, conversation: str, no_settings: bool, operation: str, fields: Json) -> Json:
-    """Send a `ProjectTools` call with the user's restrictions applied. Lent agents use their task's instead."""
+    """Send a `ProjectTools` call to the node, with the restrictions from the user's settings file applied.
+
+    Lent agents do not use this function. Their calls are limited by their task's restrictions.
+    """
     if operation == "project/request":
         fields = fields | {"allowed": changeable(ignored=no_settings)}
     elif (only := askable(ignored=no_settings)) is not None:
@@ -85,7 +88,10 @@ def _call_for_user(node: Client, conversation: str, no_settings: bool, operation
 
 
 def _tool(method: Callable[..., str]) -> Callable[..., Awaitable[str]]:
-    """Wrap a tool to run in a thread. Errors and warnings are also quoted, as they contain untrusted names."""
+    """Wrap a tool so that it runs in a thread.
+
+    Errors and warnings are quoted in the same way as results, because they may contain untrusted names.
+    """
 
     @functools.wraps(method)
     async def call(**arguments: object) -> str:

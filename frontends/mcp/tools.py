@@ -291,7 +291,10 @@ class Tools:
         return "Done."
 
     def _own_turn(self, name: str) -> Task:
-        """Return a task, if its files and those of the last turn were sent from here. A new turn reuses them."""
+        """Return a task, after checking that its files and those of its last turn were sent from this directory.
+
+        A new turn would send the same files again, so it must not reach a repository outside this directory.
+        """
         task = self._node.task(name)
         turns = [task]
         with suppress(UsageError):  # an older node, or a task that is not part of a conversation
@@ -344,7 +347,7 @@ def _submitted(task: Task) -> str:
 
 
 def _page_of(patch: bytes, offset: int) -> str:
-    """Quote one page of a diff, and list the files that remain."""
+    """Return one page of a diff as quoted text, followed by the names of the files that are not fully shown yet."""
     files = [(file.name, file.text) for file in files_of(patch)]
     whole = "".join(text for _, text in files)
     end = offset + len(whole[offset : offset + MAX_BYTES].encode()[:MAX_BYTES].decode(errors="ignore"))

@@ -1,1 +1,1 @@
-"""Human-readable text shared by the CLI and the chat. Nothing here prints or prompts."""
+"""Text formatting shared by the CLI and the chat. This package never prints or prompts."""

@@ -46,7 +46,7 @@ class FailureReport:
 
 
 def failure_report(error: Exception) -> FailureReport:
-    """Return the report for `error`. An unexpected error is raised again if $ZENMESH_DEBUG is set."""
+    """Return the failure report for `error`. If $ZENMESH_DEBUG is set, an unexpected error is re-raised."""
     match error:
         case ConfigError(field=field, value=value, rule=rule) if field.startswith("/"):
             return FailureReport(
@@ -78,7 +78,7 @@ def _cwd_is_removed() -> bool:
 
 
 def is_expected_error(error: Exception) -> bool:
-    """Return True if `error` is an expected kind of failure. Any other is a bug in zenmesh."""
+    """Return True if `error` is an expected kind of failure. Any other exception indicates a bug in zenmesh."""
     return isinstance(error, ZenmeshError | OSError)
 
 

@@ -47,8 +47,8 @@ class _Call:
 class EventView:
     """Consumes one task's events in order, and returns the rows to print.
 
-    `styled` rows are for a terminal. With `live`, a tool call is returned by `running` until it ends, and is printed
-    only then.
+    If `styled` is true, the rows are formatted for a terminal. If `live` is true, a tool call is not printed until it
+    ends. Until then, its rows are available from `running`.
     """
 
     def __init__(self, *, styled: bool, live: bool = False) -> None:
@@ -179,8 +179,10 @@ class EventView:
             yield from ((("> " if self._styled else f"[{kind}] ", "cyan"), (line, "cyan")) for line in lines)
 
     def _asked(self, event: TaskEvent) -> Iterator[Row]:
-        """Show a question to another project in full, since it was sent to another team, and the start of its
-        answer.
+        """Yield the rows for a question to another project, or for its answer.
+
+        A question is shown in full, so that the user sees everything that was sent to another team. A long answer is
+        truncated.
         """
         lines = event["text"].splitlines()
         yield from self._begin(event["seq"])
@@ -206,7 +208,7 @@ class EventView:
             del self._waits[what]
 
     def _head(self, name: str, call: _Call, colour: str) -> Iterator[Row]:
-        """Yield the title of a call, unless the last row belongs to that call."""
+        """Yield the title of a tool call, unless the previous row already belongs to that call."""
         if self._block != ("call", name):
             yield from self._begin(("call", name))
             first, *more = call.command.strip().split("\n")
@@ -266,7 +268,10 @@ def asked_title(event: TaskEvent) -> str:
 
 
 def is_note(event: TaskEvent) -> bool:
-    """Return True if the lender's node wrote this line. Notes on omitted files are shown later, with the changes."""
+    """Return True if the event is a note from the lender's node that should be shown immediately.
+
+    Notes about omitted files are excluded, because they are shown later with the changes.
+    """
     note = note_in(event["text"]) if event["kind"] == "stderr" else None
     return note is not None and note.code not in OF_FILES
 

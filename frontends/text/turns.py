@@ -59,9 +59,9 @@ def review_text(task: Mapping[str, Any]) -> str | None:
 
 
 def review_lines(task: Mapping[str, Any]) -> list[str] | None:
-    """Return the review's state, the owner's comment and warnings.
+    """Return lines with the review's state, the owner's comment and any warnings, or None if there is no review.
 
-    The comment is quoted so it cannot spoof a state.
+    The comment is quoted, so that it cannot be mistaken for a status line.
     """
     if (text := review_text(task)) is None:
         return None
@@ -75,7 +75,7 @@ def review_lines(task: Mapping[str, Any]) -> list[str] | None:
 
 
 def answered_text(task: Mapping[str, Any]) -> str:
-    """Describe who answered a question, and about which commit."""
+    """Describe which swarm answered a question, and which commit the answer is based on."""
     about = f" about commit {commit_text(commit)}" if (commit := task.get("commit")) else ""
     return f"{task['swarm']} answered{about}"
 

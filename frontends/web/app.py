@@ -67,9 +67,9 @@ _MEDIA_TYPES = {".html": "text/html", ".js": "text/javascript", ".css": "text/cs
 
 
 def page_files() -> dict[str, tuple[bytes, str]]:
-    """Map each web UI file's URL to its content and media type.
+    """Map the URL of each web UI file to its content and media type.
 
-    They are preloaded, so requests never hit the disk.
+    The files are loaded once at startup, so serving them never touches the disk.
     """
     stored = {
         "/" if file.name == "index.html" else f"/page/{file.name}": (file.read_bytes(), media_type)
@@ -137,7 +137,7 @@ class App:
             return
 
     def _check_site(self, request: Request) -> None:
-        """Refuse cross-site requests and unknown host names. Any port is accepted, so that SSH tunnels work."""
+        """Reject cross-site requests and unknown host names. Any port is accepted, so that SSH tunnels work."""
         host = request.headers.get("host", "").lower()
         name, _, port = host.rpartition(":")
         if (name if port.isdecimal() else host).strip("[]") not in self._hosts:
@@ -202,7 +202,10 @@ def _restricted(node: Client, body: bytes) -> bytes:
 
 
 def _check_next_turn(node: Client, body: bytes) -> None:
-    """Raise Rejected where `Task.say` would. The node cannot read the user's file rules, so they are checked here."""
+    """Check that a message may start a new turn, and raise Rejected in the same cases as `Task.say`.
+
+    The web server performs this check because the node cannot read the user's ignore rules.
+    """
     try:
         task = node.task(json.loads(body)["task"])
     except (ValueError, RecursionError, LookupError, TypeError, UsageError):

@@ -1,7 +1,7 @@
-"""Syntax highlighting for the web UI, as element trees.
+"""Syntax highlighting for the web UI, returned as element trees.
 
-A lexer can take minutes on crafted input, blocking all other threads. So whole files are highlighted in a child
-process, and shown as plain text if it times out.
+A lexer can take minutes on crafted input, and would block all other threads in that time. Whole files are therefore
+highlighted in a child process, and are shown as plain text if that process times out.
 """
 
 from __future__ import annotations

@@ -37,7 +37,10 @@ _LOGGER = logging.getLogger("zenmesh.web")
 
 
 def tls_context(grants: Grants, hosts: Iterable[str]) -> ssl.SSLContext:
-    """Return a context with a fresh certificate for `hosts`, which accepts only clients of this swarm."""
+    """Return a TLS server context with a fresh certificate for `hosts`.
+
+    The context only accepts client certificates that were issued by this swarm's certificate authority.
+    """
     authority = grants.authority()
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.verify_mode = ssl.CERT_REQUIRED
@@ -50,7 +53,10 @@ def tls_context(grants: Grants, hosts: Iterable[str]) -> ssl.SSLContext:
 
 
 class _Connection(TCPServer):
-    """A connection that ends when the client disconnects. Hypercorn's would hold a slot until its idle timeout."""
+    """A Hypercorn connection that ends as soon as the client disconnects.
+
+    Hypercorn's own class would keep occupying a connection slot until the idle timeout.
+    """
 
     async def _read_data(self) -> None:
         await super()._read_data()
@@ -75,7 +81,7 @@ class Connections:
         self._slots = trio.CapacityLimiter(MAX_CONNECTIONS)
 
     async def handle(self, stream: trio.SocketStream) -> None:
-        """Serve one connection to its end. Never raises."""
+        """Serve one connection until it closes. Never raises."""
         try:
             accepted = await self._accept(stream)
             if accepted is not None and self._slots.available_tokens:

@@ -104,14 +104,14 @@ class ReviewDiff(Diff):
 
 
 def diff(node: Client, body: bytes) -> Diff:
-    """Answer `task/diff`. Blocks. Raises ZenmeshError."""
+    """Handle a `task/diff` request. This call blocks. Raises ZenmeshError."""
     request, warnings = _decode(body, GetDiff, f'{OPERATION} expects {{"task": ID}}'), list[str]()
     patch = Client(node, reconnect_s=0, on_warning=warnings.append).task(request.task).diff(limit=MAX_DIFF + 1)
     return _shown(patch, warnings)
 
 
 def review_diff(node: Client, body: bytes) -> ReviewDiff:
-    """Answer `review/diff`. Blocks. Raises ZenmeshError."""
+    """Handle a `review/diff` request. This call blocks. Raises ZenmeshError."""
     request, warnings = _decode(body, GetReviewDiff, f'{OF_REVIEW} expects {{"review": ID}}'), list[str]()
     review = node.review(request.review)
     if (proposal := Proposal.of_review(review, session_of(node).chunks(), warnings.append)) is None:
@@ -124,7 +124,7 @@ def review_diff(node: Client, body: bytes) -> ReviewDiff:
 
 
 def review_files(node: Client, body: bytes) -> ReviewFiles:
-    """Answer `review/files`. Blocks. Raises ZenmeshError."""
+    """Handle a `review/files` request. This call blocks. Raises ZenmeshError."""
     request = _decode(body, GetReviewFiles, 'review/files expects {"review": ID, "paths": [[OLD, NEW]]}')
     review = {**node.review(request.review), "commit_count": 0}
     if (proposal := Proposal.of_review(review, session_of(node).chunks(), lambda _: None)) is None:
@@ -138,7 +138,7 @@ def review_files(node: Client, body: bytes) -> ReviewFiles:
 
 
 def size(node: Client, body: bytes) -> Size:
-    """Answer `task/size`. Blocks. Raises ZenmeshError."""
+    """Handle a `task/size` request. This call blocks. Raises ZenmeshError."""
     request = _decode(body, GetSize, 'task/size expects {"task": ID}')
     task = Client(node, reconnect_s=0, on_warning=lambda _: None).task(request.task)
     sent, runs = task.info.get("sent_files"), task.info["ended_ms"] is None

@@ -1,13 +1,13 @@
-"""Authenticates the requests to the web server.
+"""Authenticates requests to the web server.
 
 | who | logs in with | its tokens are bound to |
 |---|---|---|
 | a program or browser over TLS | the certificate of a grant | that certificate (RFC 8705) |
 | the owner's browser on loopback | a single-use link | this process |
 
-Every operation requires a JWT. A browser cannot send one when it loads the web UI's files, so it gets a cookie for
-those. Browsers send a cookie to every port of a host, so the cookie grants nothing else. To get tokens, the owner's
-browser also needs a key, which the web UI keeps in its own origin's storage.
+Every operation requires a JWT. A browser cannot send a JWT when it loads the web UI's static files, so it gets a
+cookie for those files. The cookie grants nothing else, because browsers send a cookie to every port of a host. To
+obtain tokens, the owner's browser also needs a key, which the web UI keeps in its own origin's storage.
 """
 
 from __future__ import annotations
@@ -70,7 +70,10 @@ class Logins:
         return response
 
     def issue(self, request: Request) -> Token:
-        """Return a new token. A token cannot be used to get another."""
+        """Issue a new token to a client with a valid certificate or browser login.
+
+        An existing token cannot be used to obtain a new one.
+        """
         grant = self._grant(request)
         if grant is None and not (self._has_cookie(request) and _same(_bearer(request), self._page_key)):
             raise _unauthorized(f"you are not logged in: {_HOW}")
@@ -81,7 +84,7 @@ class Logins:
         return {"access_token": token, "token_type": "Bearer", "expires_in": self._token_s, "scope": scope}
 
     def require(self, request: Request, needed: Scope) -> Scope:
-        """Refuse a request whose token does not allow `needed`. Return the token's scope."""
+        """Return the scope of the request's token. Raises HTTPException unless that scope includes `needed`."""
         grant, claims = self._grant(request), self._claims(request)
         if claims["cnf"] != self._binding(grant):
             raise _unauthorized("this token belongs to another certificate or login")
@@ -92,13 +95,13 @@ class Logins:
         return Scope(claims["scope"])
 
     def require_for_page(self, request: Request) -> None:
-        """Refuse a request that has neither the cookie nor a token."""
+        """Reject a request for a web UI file unless it has the login cookie or a valid token."""
         self._grant(request)
         if not self._has_cookie(request):
             self.require(request, Scope.READ)
 
     def _grant(self, request: Request) -> Grant | None:
-        """Return the grant of the connection's certificate, or None without TLS."""
+        """Return the grant for the connection's client certificate, or None if the connection does not use TLS."""
         if request.state.certificate is None:
             return None
         grant = self._grants.of_certificate(request.state.certificate)

@@ -2,8 +2,9 @@
 
 HTML in the source is shown as text. Links must use http or https, and images become links.
 
-Rendering Markdown hides some text: URLs, titles, extra table cells and overly nested content. A reviewer must see all
-of it. So `parse_completely` writes URLs out, and shows the source of any block that would still lose a character.
+Rendering Markdown normally hides some text: URLs, titles, extra table cells and overly nested content. A reviewer
+must see all of that text, so `parse_completely` displays URLs explicitly, and shows the raw source of any block that
+would still lose a character.
 """
 
 from __future__ import annotations
@@ -52,7 +53,7 @@ class Documents(TypedDict):
 
 
 def documents(body: bytes) -> Documents:
-    """Answer the request in `body`. Raises UsageError."""
+    """Handle a `markdown` request. Raises UsageError if `body` is invalid."""
     try:
         request = msgspec.json.decode(body, type=ParseMarkdown)
     except (msgspec.MsgspecError, UnicodeDecodeError) as error:
@@ -66,7 +67,7 @@ def parse(text: str) -> list[Tree]:
 
 
 def parse_completely(text: str) -> list[Tree]:
-    """Parse Markdown so that nothing of it is hidden."""
+    """Parse Markdown like `parse`, but ensure that all text in the source remains visible."""
     lines = [_visible(line.removesuffix("\r")) for line in text.split("\n")]
     tokens = _COMPLETE_PARSER.parse("\n".join(lines))
     starts = [(place, token.map[0]) for place, token in enumerate(tokens) if token.map and not token.level]
@@ -83,7 +84,7 @@ def _visible(line: str) -> str:
 
 
 def _written_out(tokens: Iterable[Token]) -> Iterator[Token]:
-    """Add the targets of links, the languages of code, and the numbers of items as they are written."""
+    """Add tokens that display link targets and code block languages, and keep list item numbers as written."""
     target = ""
     for token in tokens:
         if token.type in ("link_open", "image"):
@@ -151,7 +152,7 @@ def _leaf(token: Token) -> Tree:
 
 
 def _link(url: str) -> list[Any]:
-    """Return a link element whose tooltip is its URL. Other targets than http(s), such as paths, become text."""
+    """Return a link element with its URL as the tooltip. A target that is not an http(s) URL becomes plain text."""
     if not _WEB.match(url):
         return ["span", {}]
     return ["a", {"href": url, "title": url, "target": "_blank", "rel": "noopener noreferrer"}]

@@ -1,6 +1,7 @@
-"""Prevents clients with the `read` scope from changing anything.
+"""Prevents clients with the `read` scope from changing any state.
 
-Some reads have side effects: a fetched result may be evicted, and an agent waits for an attached client's answers.
+Some read operations have side effects. Fetching a result allows the node to evict it, and attaching to a task makes
+its agent wait for the client's answers.
 """
 
 from __future__ import annotations

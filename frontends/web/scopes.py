@@ -1,7 +1,8 @@
 """The operations that the web server exposes, and the scope that each requires.
 
-An operation that is not listed is never served, regardless of the token. Never add one that accepts a local path,
-configures a program to run, or signs tickets or certificates: those are restricted to the control socket.
+An operation that is not listed is never served, regardless of the token. Never add an operation that accepts a local
+path, configures a program to run, or signs tickets or certificates. Such operations are restricted to the control
+socket.
 """
 
 from __future__ import annotations

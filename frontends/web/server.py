@@ -30,10 +30,11 @@ async def serve(
     started: Callable[[str, str], None],
     link_used: Callable[[str], None],
 ) -> None:
-    """Serve until SIGINT or SIGTERM.
+    """Run the web server until SIGINT or SIGTERM.
 
-    `started` is called with the login link and the API's URL, and `link_used` with each replacement link. Raises
-    UsageError for a malformed `listen` or name, and ConfigError or Busy if the address cannot be bound.
+    `started` is called with the login link and the API's URL. Each time a login link is used, `link_used` is called
+    with the new link that replaces it. Raises UsageError if `listen` or a name is malformed, and ConfigError or Busy
+    if the address cannot be bound.
     """
     host, port = _parse_listen(listen)
     names = [_parse_host("--name", name) for name in names]

@@ -24,5 +24,5 @@ class WaitingList(TypedDict):
 
 
 def answer(node: Client, body: bytes) -> WaitingList:
-    """Answer `conversation/waiting`. Blocks. Raises ZenmeshError."""
+    """Handle a `conversation/waiting` request. This call blocks. Raises ZenmeshError."""
     return {"waiting": waiting(Client(node, reconnect_s=0, on_warning=lambda _: None))}

@@ -101,8 +101,9 @@ def propose(top: Path, on_image: bool = False) -> Proposal:
 
 
 def _parts(top: Path) -> Iterator[_Part]:
-    """Yield the package managers at the root, then those for other languages one level down, such as in
-    `frontend`.
+    """Yield the package managers found in the project root, and then those in its immediate subdirectories.
+
+    A subdirectory, such as `frontend`, is only included for languages that the root does not use.
     """
     at_top = dict(managers_in(Directory(top)))
     yield from (_Part(".", manager) for manager in at_top.values())
@@ -145,7 +146,7 @@ def _variables(env: dict[str, str]) -> str:
 
 
 def _image(container: Container, tools: list[str], is_chosen: bool) -> str:
-    """Return the lines about the dev container. The project runs without its image unless `is_chosen` is set."""
+    """Return the `image` setting and its comments for the dev container. The image is only enabled if `is_chosen`."""
     if not container.file:
         return ""
     if is_chosen:

@@ -225,7 +225,7 @@ def _purpose(pool: Result) -> list[str | None]:
 
 
 def _choices(pool: Result) -> list[str | None]:
-    """Describe the choices that a coding agent offers, and the abilities that it lacks."""
+    """Return the table row for a coding agent pool: its models, its effort levels and its unsupported features."""
     lacks = [text for ability, text in _ABILITIES.items() if ability not in pool["abilities"]]
     models, efforts = (
         (" ".join(pool[f"{what}s"]) or "any") if what in pool["abilities"] else None for what in ("model", "effort")

@@ -69,9 +69,9 @@ def _terms(window: Result) -> list[str]:
 
 
 def _length_s(window: Result) -> int:
-    """Return a window's length.
+    """Return the length of a booking window in seconds.
 
-    Long windows are rounded to minutes, as they may be slightly shorter than requested.
+    Long windows are rounded to whole minutes, because the booked window may be slightly shorter than requested.
     """
     seconds = (window["ends_ms"] - window["starts_ms"]) / 1000
     return int(round(seconds) if seconds < 600 else 60 * round(seconds / 60))

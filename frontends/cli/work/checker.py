@@ -34,7 +34,10 @@ _DOWNLOAD = re.compile(
 
 
 def warn_of_checker(home: str | None, tasks: Sequence[tuple[Path, Result]]) -> None:
-    """Warn if the local sandbox lacks what the checks of `tasks` need. A node on another machine is skipped."""
+    """Warn if the local sandbox is missing something that the checks of `tasks` need.
+
+    Does nothing if the node runs on another machine.
+    """
     if not (tasks and is_home(home)):
         return
     with suppress(ZenmeshError):  # the tasks are already submitted, so this must not fail the command
@@ -71,7 +74,10 @@ def _warn_of_programs() -> None:
 
 
 def lacks_of(pool: Pool | None, setup: str, check: str, services: Sequence[Result] = ()) -> Iterator[str]:
-    """Yield the `lend` options that the checker pool needs for these commands. None means the built-in pool."""
+    """Yield the `lend` options that the checker pool still needs in order to run these commands.
+
+    `pool` is None if the built-in checker pool is used.
+    """
     from mesh.agents.sandbox.program import PYTHON
     from mesh.agents.sandbox.sandbox import is_below
     from mesh.agents.sandbox.system import SYSTEM

@@ -161,7 +161,10 @@ def _either(shared: bool, swarm: str | None) -> None:
 
 
 def _element(text: str) -> object:
-    """Parse `text` as JSON if possible, else return it. Raises UsageError if it looks like an option."""
+    """Parse `text` as JSON if possible, and otherwise treat it as a string.
+
+    Raises UsageError if it looks like a command-line option.
+    """
     try:
         return parsed(text)
     except UsageError:

@@ -71,7 +71,10 @@ def _load(file: Path | None) -> str | None:
 
 
 def _save(file: Path | None, cursor: str) -> None:
-    """Flush the output, and then save the cursor. In this order, a crash can repeat a message but not lose one."""
+    """Flush the output, and then save the cursor. This order ensures that a crash never loses a message.
+
+    A crash between the two steps can only cause a message to be printed again.
+    """
     sys.stdout.flush()
     if file is not None:
         try:

@@ -177,7 +177,7 @@ def _keeps_base(bar: Bar, change: str) -> bool:
 
 
 def _checked_here(file: PlanFile, plan: Result) -> list[tuple[Path, Result]]:
-    """Return the repository and fields of each step whose check has yet to run in this node's sandbox."""
+    """Return the repository and fields of each step whose check will still be run in this node's sandbox."""
     open_ = [step for step in plan["steps"] if step["state"] != "DONE"]
     names = {step["name"] for step in open_}
     merged = {need for step in open_ if step["merge"] for need in step["needs"]}
@@ -189,7 +189,7 @@ def _checked_here(file: PlanFile, plan: Result) -> list[tuple[Path, Result]]:
 
 
 def _tell_reuse(plan: Result) -> None:
-    """List the steps that are reused from the last run, and explain why each of the others is rerun."""
+    """List the steps that are reused from the last run, and explain why each remaining step is run again."""
     new, causes = set(plan["new"]), dict[str, list[str]]()
     if kept := [step["name"] for step in plan["steps"] if step["name"] not in new]:
         count = f"{len(kept):,} of {len(plan['steps']):,}"
@@ -297,7 +297,7 @@ def _show_with_advice(plan: Result, file: str = "FILE") -> None:
 
 
 def _advise(plan: Result, file: str) -> None:
-    """Print the next steps. The command that creates the branches also reruns any failed steps."""
+    """Print the commands to run next. The same command both creates the branches and reruns any failed steps."""
     sys.stdout.flush()
     has_files, counts = any(step["origin"] for step in plan["steps"]), plan["counts"]
     command = f"`zenmesh plan run {shlex.quote(file)} --wait{' --keep-base' * has_files}`"

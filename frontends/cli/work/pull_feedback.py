@@ -1,4 +1,4 @@
-"""`pr show` and `pr fix`: the chat's `/pr` and `/pr fix` for a script. They ask no question."""
+"""`pr show` and `pr fix`: non-interactive equivalents of the chat's `/pr` and `/pr fix`, for use in scripts."""
 
 from __future__ import annotations
 
@@ -211,7 +211,10 @@ class _CommittingPublisher(pulls.Publisher):
 
 
 def _check_push(status: PullRequestStatus, publisher: pulls.Publisher | None) -> None:
-    """Report before the turn what would stop the push after it. Without --pr, that is only a warning."""
+    """Check, before the turn starts, for problems that would prevent pushing its result.
+
+    With --pr, such a problem is an error. Without --pr, it is only a warning.
+    """
     from zenmesh.conversation.pulls.hook import has_hook
     from zenmesh.conversation.pulls.pushing import check_push
 
@@ -245,7 +248,10 @@ def _options(type_: str | None, options: TaskOptions, no_settings: bool) -> Conv
 
 
 def _conversation(node: Client, options: ConversationOptions, id_: str | None) -> Conversation:
-    """Return the conversation used to find the pull request: the named one, the last one here, or an empty one."""
+    """Return the conversation through which to look up the pull request.
+
+    This is the conversation `id_` if given, otherwise the latest conversation in this directory, otherwise a new one.
+    """
     if id_ is not None:
         return options.resumed(node, id_)
     if any(next(iter(node.conversations(directory=place)), None) for place in {Path.cwd(), options.directory}):
@@ -256,7 +262,11 @@ def _conversation(node: Client, options: ConversationOptions, id_: str | None) -
 def _conversation_for(
     status: PullRequestStatus, node: Client, options: ConversationOptions, found_by: Conversation, id_: str | None
 ) -> Conversation:
-    """Return the conversation for the fix: the named one, the pull request's own, or a new one."""
+    """Return the conversation in which to run the fix.
+
+    This is the conversation `id_` if given, otherwise the conversation that belongs to the pull request, otherwise a
+    new one.
+    """
     from frontends.cli.first_steps.chat import begin
     from zenmesh.conversation.feedback import belongs_to
     from zenmesh.conversation.pulls.notes import PullRequestRecord

@@ -1,6 +1,6 @@
-"""The `--pr` options, the confirmation before a push, and the output.
+"""Implements the `--pr` options: their validation, the confirmation prompt before a push, and the output.
 
-The logic is in `zenmesh.conversation.pulls`.
+The pull request logic itself is in `zenmesh.conversation.pulls`.
 """
 
 from __future__ import annotations
@@ -57,7 +57,7 @@ class Publisher:
     def of(
         cls, pr: bool, branch: str | None, base: str | None, allow: Sequence[str] | None, draft: bool = False
     ) -> Publisher | None:
-        """Validate the options. Return None without `--pr`."""
+        """Validate the `--pr` options and return a publisher, or None if `--pr` was not given."""
         if not pr:
             if base is not None or allow or draft:
                 raise UsageError("--pr-draft, --pr-base and --pr-allow require --pr")
@@ -70,7 +70,10 @@ class Publisher:
         return cls(PullRequestOptions(branch, base, prompts=_has_user(), draft=draft), allowed)
 
     def check_task(self, turn: Task | None, repo: StrPath | None, *, may_exist: bool = False) -> None:
-        """With `may_exist`, the task and its branch may already exist, so the branch name is not checked."""
+        """Check that a pull request can be opened for a task's result.
+
+        If `may_exist` is true, the task and its branch may already exist, so the branch name is not checked.
+        """
         from zenmesh.conversation.pulls import sources
         from zenmesh.conversation.pulls.destination import PullRequestOptions
 
@@ -129,7 +132,10 @@ class Publisher:
         return sources.plan_branches(plan)
 
     def plan(self, plan: Plan, file: PlanFile, branches: dict[str, Branch]) -> dict[str, PullRequest]:
-        """Return the pull requests by directory. Nothing is pushed until all of them are approved."""
+        """Open a plan's pull requests, and return them by directory.
+
+        Nothing is pushed until the user approves all.
+        """
         from zenmesh.conversation.pulls import sources
         from zenmesh.conversation.pulls.destination import PullRequestEnded
         from zenmesh.conversation.pulls.pull import Pull
@@ -202,7 +208,11 @@ def _agrees() -> bool:
 
 @contextmanager
 def explained(again: str = "", place: Path | None = None) -> Iterator[None]:
-    """Add the repository, or the command that retries without another turn, to an error message."""
+    """Add context to any ZenmeshError raised in the block.
+
+    `place` is the repository that the error concerns. `again` is the command that retries the operation without
+    running another turn.
+    """
     from zenmesh.conversation.pulls.destination import PullRequestEnded
 
     try:

@@ -19,7 +19,10 @@ if TYPE_CHECKING:
 
 
 def check_branch(name: str, repo: StrPath | None, turn: Task | None) -> None:
-    """Fail before a task starts if its branch cannot be created. `turn` is a task in the conversation, if any."""
+    """Check that the branch `name` can be created, so that the command fails before the task starts.
+
+    `turn` is an existing task in the same conversation, if there is one.
+    """
     from zenmesh import files
     from zenmesh.files.borrower import origins
 

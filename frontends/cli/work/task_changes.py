@@ -150,7 +150,10 @@ def has_changes(task: Task) -> bool:
 
 
 def _show_proposed(task: Task, as_json: bool) -> None:
-    """Print the change to a lender's project, which arrives only as text."""
+    """Print the diff of a task that changes a lender's project.
+
+    The borrower receives only the diff, not the files.
+    """
     if not task.info["ended_ms"]:
         raise UsageError(
             f"task {task.id[:8]} has not finished, so its diff is not available yet: wait for it to finish"
@@ -224,7 +227,8 @@ def _rows(changes: Iterable[Change]) -> list[Result]:
 def show_patch(patch: bytes, *, exact: bool = True) -> None:
     """Print a patch.
 
-    With `exact`, a pipe receives the raw bytes. A terminal gets colours and no hidden characters.
+    If `exact` is true and the output is not a terminal, the raw bytes are written. On a terminal, the patch is
+    coloured and invisible characters are escaped.
     """
     if not patch:
         warn("the agent made no changes")

@@ -63,7 +63,11 @@ def _tests(one: Result) -> str | None:
 
 
 def _why(one: Result, has_logs: bool) -> str:
-    """Explain a verdict neutrally. A check may fail only locally because it is flaky or needs the lender's tools."""
+    """Explain the verdict on one attempt.
+
+    The wording does not accuse the lender, because a check that passed on the lender can fail locally if it is flaky
+    or needs the lender's tools.
+    """
     is_refuted = one["verdict"] == "failed" and one["lender_says_passed"]
     parts = ["its lender reported that it passed" * bool(is_refuted), one["why"]]
     if has_logs and one["why"] and one["checks"] and one["verdict"] != "no_result":

@@ -82,9 +82,10 @@ def annotation(name: str) -> Any:
 
 
 def with_task_options(command: Callable[..., int]) -> Callable[..., int]:
-    """Expand a command's `options` parameter into the task settings that it supports but does not declare itself.
+    """Decorate a command to replace its `options` parameter with one parameter per supported task setting.
 
-    This is needed because Typer has no reusable option groups.
+    Settings that the command already declares are skipped. This is needed because Typer has no reusable option
+    groups.
     """
     own = inspect.signature(command, eval_str=True).parameters
     group = {

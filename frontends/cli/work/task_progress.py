@@ -1,4 +1,4 @@
-"""The progress of a `task` command on standard error: a bar on a terminal, and the agent's events."""
+"""Shows the progress of a `task` command on standard error: a progress bar on a terminal, and the agent's events."""
 
 from __future__ import annotations
 
@@ -64,7 +64,7 @@ class Bar:
         self.show(f"files: {done / 1e6:,.1f} MB", done, total or None)
 
     def close(self) -> None:
-        """Remove the bar permanently."""
+        """Remove the bar, and ignore any later calls to `show`."""
         self._wanted = False
         self.hide()
 
@@ -98,8 +98,8 @@ def _start(above: Callable[[], list[Row]]) -> Progress:
 def follow(task: Task, quiet: bool, silent_s: float, attached: bool = False) -> str:
     """Show a task's progress until it ends, and return the agent's last response as it was displayed.
 
-    Without a terminal, if the task is still queued after `silent_s`, each reason is printed once. With `attached`,
-    the user is prompted to answer the agent's questions.
+    If there is no terminal and the task is still queued after `silent_s` seconds, each distinct reason for the wait
+    is printed once. If `attached` is true, the user is prompted to answer the agent's questions.
     """
     began, told, terminal = time.monotonic(), None, sys.stderr.isatty()
     last_words = LatestResponse()
@@ -159,7 +159,10 @@ def _print_plain(rows: list[Row]) -> None:
 
 
 def has_live_output(task: Task) -> bool:
-    """Return True if the node can stream task events. Older nodes cannot, and their task rows lack `attempts`."""
+    """Return True if the node can stream task events.
+
+    Older nodes cannot. They are detected by the missing `attempts` field in their task rows.
+    """
     return "attempts" in task.info
 
 

@@ -94,7 +94,7 @@ def _read(task: Task, question: TaskEvent, prompt: str) -> str:
 
 
 def has_keyboard() -> bool:
-    """Return True if this is the terminal's foreground job. A background job is suspended when it reads input."""
+    """Return True if this process is the terminal's foreground job, and so can read input without being suspended."""
     try:
         return os.tcgetpgrp(sys.stdin.fileno()) == os.getpgrp()
     except (OSError, ValueError, AttributeError):

@@ -20,7 +20,7 @@ def print_review_status(task: Result) -> None:
 
 
 def check_own_files(task: Task) -> None:
-    """Raise UsageError for a task that changes a lender's project."""
+    """Raise UsageError if the task changes a lender's project, and so has no changes to apply to the user's files."""
     if task.info.get("works_on"):
         short, owner = task.id[:8], task.info["swarm"] or "its lender"
         raise UsageError(

@@ -26,7 +26,10 @@ BRIEF = 60  # characters in a list
 
 
 def show_result(task: Task) -> None:
-    """Print a task's result: text without control characters, or JSON. Warn if it differs from the raw output."""
+    """Print a task's result as JSON, or as text with control characters replaced.
+
+    Prints a warning if the displayed result differs from the agent's raw output.
+    """
     value = task.result()
     if isinstance(value, str):
         with redirect_stdout(io.StringIO()) as page:
@@ -54,7 +57,7 @@ def _matches_output(output: bytes, shown: str, value: object) -> bool:
 
 
 def show_failure(task: Result, with_output: bool) -> None:
-    """Print why a task has no result to standard error."""
+    """Print the reason why a task failed or was cancelled to standard error."""
     short = task["id"][:8]
     if with_output and task.get("output"):
         with redirect_stdout(sys.stderr):

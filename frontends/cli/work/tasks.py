@@ -49,7 +49,10 @@ PAGE = 50  # the default page size on a terminal
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _Delivery:
-    """The actions to take once a task has finished. They are validated up front, not after hours of work."""
+    """What to do with a task's result once it has finished.
+
+    These options are validated up front, so that a mistake is not discovered after hours of work.
+    """
 
     out: Path | None
     apply: bool
@@ -228,7 +231,10 @@ def wait(
 
 
 def _deliver_review(node: Client, turn: Task, delivery: _Delivery, bar: Bar) -> int:
-    """Print each turn until the owner's final decision; return the exit code. --json and --raw print one turn."""
+    """Print each turn until the project's owner makes a final decision, and return the exit code.
+
+    With --json or --raw, only the last turn is printed.
+    """
     while not (delivery.as_json or delivery.raw):
         _deliver(turn, delivery, bar, None, hints=False)
         if (review := turn.info.get("review")) and review["state"] == "waiting":
@@ -254,7 +260,10 @@ def deliver(turn: Task, *, apply: bool, publisher: pulls.Publisher | None, as_js
 
 
 def deliver_turns(node: Client, turn: Task, as_json: bool) -> int:
-    """Print the turn that received a message, and the next one if the message was too late. Return the exit code."""
+    """Wait for the turn that received a message, print it, and return the exit code.
+
+    If the message arrived too late for that turn and started a new one, the new turn is printed too.
+    """
     delivery = _Delivery(out=None, apply=False, branch=None, raw=False, quiet=False, as_json=as_json)
     while as_json and (later := turn.wait().get("next_turn")):  # only one object is printed
         turn = node.task(later)
@@ -426,7 +435,10 @@ def rm(
 
 
 def _unapplied(node: Client, filters: Result) -> list[str]:
-    """List unapplied work that the `task/rm` filters may match. Only the node can evaluate the `fetched` filter."""
+    """List the conversations with unapplied changes that `task/rm` may delete with these filters.
+
+    The list may include too many, because the `fetched` filter can only be evaluated by the node.
+    """
     ended_by_ms = (time.time() - filters.get("older_than_s", 0)) * 1000
     return [
         f"{work['id'][:8]}  {row['title']}"
@@ -444,7 +456,10 @@ def _id_of(node: Client, task: str) -> str:
 
 
 def _unless_logged(events: list[TaskEvent], task: Task) -> list[TaskEvent]:
-    """Return `events`, or [] if the task is a plain program with a log, which also includes the lender's notes."""
+    """Return `events`, or [] if the task's log should be shown in their place.
+
+    The log is preferred for a plain program, because it also includes the lender's notes.
+    """
     return (
         events
         if any(event["kind"] in ("tool_start", "todos", "said", "question", "plan") for event in events)
@@ -519,7 +534,10 @@ def _deliver(task: Task, delivery: _Delivery, bar: Bar, sent_from: str | None, *
 
 
 def _on_screen(result: object, last_words: str) -> bool:
-    """Return True if the result was just shown as the agent's last message, and stdout and stderr are one file."""
+    """Return True if printing the result would duplicate output that the user has just seen.
+
+    This is the case if the result was shown as the agent's last message, and stdout and stderr go to the same place.
+    """
     return (
         streams.share_a_file()
         and isinstance(result, str)

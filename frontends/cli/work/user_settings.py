@@ -21,9 +21,9 @@ NoSettingsOption = Annotated[
 
 
 def offer_personal(settings: UserSettings | None, check: Callable[[], object] = lambda: None) -> None:
-    """Ask interactively which personal files may be sent, unless the settings already specify that.
+    """Ask the user which personal files may be sent, unless the settings file already specifies them.
 
-    `check` runs before the prompt, and raises an error if no task could be sent anyway.
+    `check` is called before the prompt. It should raise an error if no task could be sent anyway.
     """
     if settings is None or "personal" in settings.values:
         return

@@ -18,9 +18,10 @@ TITLE = 40  # characters
 
 
 def waiting_at(node: Client) -> list[Waiting]:
-    """Fetch the items waiting for the user, ignoring errors.
+    """Fetch the items that are waiting for the user, or return [] on any error.
 
-    `status` must still work for an old node, a node without a federation, and a node with a corrupt archive.
+    Errors are ignored because `status` must still work for an old node, a node without a federation, and a node with
+    a corrupt archive.
     """
     from zenmesh.conversation.waiting import waiting
 
@@ -31,7 +32,7 @@ def waiting_at(node: Client) -> list[Waiting]:
 
 
 def waiting_lines(items: Sequence[Waiting]) -> list[str]:
-    """Return one line for each of the first items, with its time and its command."""
+    """Return one line for each of the first `MAX_SHOWN` items, with its time and the command to act on it."""
     lines = [_line(item) for item in items[:MAX_SHOWN]]
     if len(items) > MAX_SHOWN:
         lines.append(f"and {len(items) - MAX_SHOWN} more: see `zenmesh conversation list`")
