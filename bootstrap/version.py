@@ -20,10 +20,10 @@ def commit() -> str | None:
     package = Path(__file__).parent
     if not (noted := (package / "commit.txt").read_text().strip()).startswith("$"):
         return noted
-    if not (package.parent / ".git").exists():  # git would answer for a repository further up
+    if not (package.parent / ".git").exists():  # otherwise git could report the commit of an enclosing repository
         return None
     command = ["git", "-C", str(package), "describe", "--always", "--abbrev=12", "--dirty", "--exclude=*"]
-    # In a hook, git's variables name the hook's repository.
+    # Inside a git hook, the GIT_* variables point to the hook's repository.
     environment = {name: value for name, value in os.environ.items() if not name.startswith("GIT_")}
     try:
         ran = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, text=True, env=environment)

@@ -403,7 +403,7 @@ class Daemon:
 
     def _upgrade(self, joined: Joined) -> tuple[Machine, list[Effect]]:
         """Save the membership in the home after admission, and replace the joiner with the node."""
-        if joined.certificate:  # a backup has no certificate of its own: its queen's certificate lists it
+        if joined.certificate:  # a backup is listed in its queen's certificate and has none of its own
             self._home.write_certificate(joined.certificate)
         if joined.anchor is not None:
             self._home.write_anchor(joined.anchor)

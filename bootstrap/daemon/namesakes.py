@@ -20,7 +20,8 @@ from wire.time import SECOND, Instant
 from zenmesh.codes import Code, Coded
 
 MOST = 4
-_KEPT = int(2 * RECALL_S) * SECOND  # mDNS reports a peer again after half this time, as long as its records are valid
+# Twice the interval at which mDNS reports a peer again while its records are valid.
+_KEPT = int(2 * RECALL_S) * SECOND
 
 
 class Namesakes:

@@ -43,7 +43,7 @@ def code_version(pool: Pool) -> str:
         return ""
     paths = [*(Path(word) for word in pool.command if os.path.isabs(word) and os.path.isfile(word))]
     paths += _importable(pool.command)
-    # A closed sandbox exposes the script, but not the files next to it.
+    # Include the files next to the script, except in a closed sandbox, which does not expose them.
     if not pool.confined and (index := script_of(pool.command)) is not None:
         script = Path(pool.command[index])
         if script.suffix in _SOURCES:

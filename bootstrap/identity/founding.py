@@ -229,7 +229,7 @@ def rename_swarm(home: Home, name: str) -> None:
     check_name("swarm", name)
     with home.lock():
         _refuse_member(home)
-        root_of(home, rule=JOINING)  # it signs the new name
+        root_of(home, rule=JOINING)  # the root key is needed later to certify the new name
         if "swarm" in read_fields(home.config_file):
             with editing(home.config_file) as file:
                 file.set_field("swarm", name)

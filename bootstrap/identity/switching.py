@@ -41,7 +41,8 @@ from wire.errors import ConfigError, Rejected
 from wire.ids import FederationId, swarm_id_of
 from wire.keys import SigningKey
 
-# Fields of the pending join. Older nodes only recognize the first, so they never partially apply other switches.
+# Fields of the pending join. Older nodes only recognize `leaves`, so they never partially apply other kinds of
+# switch.
 _LEAVES = "leaves"  # the federation to leave, provided that this swarm is still its only member
 _ABANDONS = "abandons"  # the federation to leave unconditionally; the swarm keeps its own entries
 _GENESIS, _CERTIFICATE = "genesis", "certificate"

@@ -41,7 +41,7 @@ _COMPLETE = "complete"
 _SHOWN_LINES = 6
 # pip's error for an invalid proxy URL includes the credentials.
 _LOGIN = re.compile(r"://[^\s/:]*:(?!\d+/)\S*@|://[^\s/]+@")
-# The library's threads can crash the interpreter as it exits, so the script does not wait for that.
+# The library's threads can crash the interpreter during shutdown, so the script exits without a normal shutdown.
 _FETCH_NODE = """
 import asyncio, os, sys
 scratch, wanted, prefix = sys.argv[1:]

@@ -98,7 +98,8 @@ class Installation:
 
     def _wait_for_agents(self, home: Path) -> None:
         node = self._nodes().get(home)
-        if node is None or node.environment not in self._old:  # an earlier script has replaced the node's files
+        # An older install script has already replaced this node's files.
+        if node is None or node.environment not in self._old:
             return
         if _busy_agents(home):
             waiting = f"Waiting up to {TURNS_S / 60:.0f} minutes for the agents in {home} to finish their turns."

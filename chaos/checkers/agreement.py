@@ -42,7 +42,7 @@ class Agreement(Checker):
                 if self._hashes.setdefault(place, row.hash) != row.hash:
                     if place in self._spread or not owner.rotten:
                         yield f"{owner.name} wrote two batches with sequence number {row.seq}"
-                    self._hashes[place] = row.hash  # the first batch was corrupted before it was replicated
+                    self._hashes[place] = row.hash  # the earlier batch was corrupted on disk before it was replicated
                 if process.host is not owner:
                     self._spread[place] = None
             if row.flag is Flag.LIVE:

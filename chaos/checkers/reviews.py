@@ -86,7 +86,7 @@ class Reviewed(Checker):
         requesters = world.instances(review.draft.borrower)
         replaced = any(was_replaced(world, one) for one in requesters)
         if before.id != review.id and (replaced or not all(map(honest, requesters))):
-            before = review  # a twin or a new queen sends a task again whose result the other has acknowledged
+            before = review  # a twin or a new queen resubmitted a task whose result was already acknowledged
         before = replace(before, draft=replace(before.draft, borrower=review.draft.borrower)) if replaced else before
         erased = (host.peer, review.draft.borrower) in self._parted and review.draft.changes is None
         if before.id != review.id or (before.draft != review.draft and not erased):

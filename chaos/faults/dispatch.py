@@ -111,7 +111,8 @@ def heal(world: World, core: Sequence[Host]) -> None:
     for host in core:
         if host.process is None:
             world.start(host)
-        elif host.process.paused or host.process.inbox:  # or new events would overtake those that lag
+        # Drain the inbox, or new events would overtake the delayed ones.
+        elif host.process.paused or host.process.inbox:
             host.process.resume()
 
 

@@ -55,7 +55,8 @@ class Scenario(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     backups: tuple[str, ...] = ()  # with `govern`: queens with a backup (`spares_of`); listed twice: two backups
     # hosts, and the seconds until their certificates expire
     expire_s: tuple[tuple[str, Annotated[int, Meta(ge=0)]], ...] = ()
-    checkpoint_every: Annotated[int, Meta(ge=1)] = 100  # in blocks; a node 1.25 times as far behind uses state sync
+    # In blocks; a node that is 1.25 times this far behind uses state sync.
+    checkpoint_every: Annotated[int, Meta(ge=1)] = 100
     agents: tuple[str, ...] = ()  # hosts that lend agents to all
     costly: tuple[str, ...] = ()  # hosts whose agents cost COST; the others are free
     coders: tuple[str, ...] = ()  # hosts that lend coding agents to all

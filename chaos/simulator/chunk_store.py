@@ -71,7 +71,8 @@ class SimulatedChunks:
                     delta = pack_delta(root, bases, self._store) if bases else None
                 return ChunkRead(peer=peer, root=root, name=name, data=self._read(root, name), delta=delta)
             case DeleteChunks():
-                return ChunksDeleted()  # the store's clock stands still, so every chunk would count as in use
+                # Nothing is deleted: the store's clock is frozen, so every chunk counts as in use.
+                return ChunksDeleted()
         return None
 
     def _read(self, root: bytes, name: bytes) -> bytes | None:

@@ -108,7 +108,8 @@ def may_decide(running: Collection[SwarmId], membership: Membership) -> bool:
     """
     counted = [m for m in membership.members() if m.state not in (MemberState.LEARNER, MemberState.QUARANTINED)]
     weights = {member.swarm: member.certified_weight for member in counted}
-    while max(weights.values()) > (cap := max(1, (sum(weights.values()) - 1) // 3)):  # nobody has a third
+    # Cap the weights so that no member has a third of the total.
+    while max(weights.values()) > (cap := max(1, (sum(weights.values()) - 1) // 3)):
         weights = {swarm: min(weight, cap) for swarm, weight in weights.items()}
     few = membership.peak <= 3 and membership.setting is QuorumSetting.AUTO
     needed = least(QuorumName.MAJORITY if few else QuorumName.TWO_THIRDS, sum(weights.values()))

@@ -90,7 +90,7 @@ class SimulatedRelay:
         self._start()
         for client in list(self._clients.values()):
             self._disconnect(client.process.host.peer)
-            self._attack(client)  # before any member is back
+            self._attack(client)  # attack before any member has reconnected
 
     def _repeat(self, client: _Client) -> None:
         if client.process.alive:

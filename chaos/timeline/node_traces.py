@@ -48,7 +48,7 @@ def records(traced: Traces, begin: int, names: Mapping[str, str]) -> Iterator[Tr
         elif kind == "received" and other and (sent := under_way[other, lane, line["crc"]]):
             yield TraceRecord(
                 at, lane, Kind.ARRIVED, (sent.pop(), other)
-            )  # the latest: an equal earlier one may be lost
+            )  # match the latest send: an identical earlier message may have been lost
         elif kind == "published":
             yield TraceRecord(
                 at, lane, Kind.PUBLISHED, (f"{line['crc']:08x}", line["topic"], line["type"], line["bytes"])

@@ -29,7 +29,8 @@ MENU_S = 0.2  # Zed drops an update that comes too soon after the answer that op
 _CAPABILITIES = {
     "loadSession": True,
     "promptCapabilities": {"image": True, "embeddedContext": True},
-    "sessionCapabilities": {"list": {}},  # no `close`: it must cancel the turn, and Zed sends it on exit
+    # `close` is not advertised: Zed sends it on exit, and it would have to cancel the turn.
+    "sessionCapabilities": {"list": {}},
 }
 
 

@@ -37,7 +37,8 @@ class Turns:
     async def replay(self, turn: Task) -> None:
         """Show the events that a turn has produced so far, without waiting for more."""
         view = self._view(turn)
-        read = partial(turn.typed_events, follow=False, attached=turn.info["state"] in ENDED)  # so it counts as read
+        # Attaching marks a finished turn as read.
+        read = partial(turn.typed_events, follow=False, attached=turn.info["state"] in ENDED)
         while events := await in_thread(lambda: list(read(after=view.after))):
             for event in events:
                 view.take(event, replay=True)

@@ -123,7 +123,7 @@ class Screen:
             self.finish()
             try:
                 yield
-            finally:  # a row of spaces wraps only if the program has left its last line open
+            finally:  # print a row of spaces, which wraps only if the program's last line has no newline
                 self._output.write_raw(f"{' ' * self._output.get_size().columns}\r\x1b[K")
 
     def finish(self) -> None:

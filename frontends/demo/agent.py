@@ -1,4 +1,4 @@
-"""A JSON-lines agent that indexes text files. The demo no longer uses it, but it is kept for compatibility.
+"""A JSON-lines agent that indexes text files. The demo does not use it, but it is kept for compatibility.
 
 The result contains the file, line and word counts, the most common long words, and the index's SHA-256, so that two
 runs can be compared. The agent caches each file's words in its working directory until the task is done, so after a

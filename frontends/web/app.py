@@ -122,7 +122,7 @@ class App:
                 MutableHeaders(scope=message).update(HEADERS)
             await send(message)
 
-        connection["app"] = self  # so that the router raises its 404 and 405
+        connection["app"] = self  # makes the router raise its 404 and 405 errors instead of responding
         request = Request(connection)
         try:
             self._check_site(request)

@@ -34,7 +34,8 @@ _LANGUAGES = frozenset({
     "bash", "c", "cpp", "csharp", "css", "diff", "go", "html", "java", "javascript", "js", "json", "jsx", "kotlin",
     "php", "py", "python", "ruby", "rust", "sh", "shell", "sql", "swift", "toml", "ts", "tsx", "typescript", "yaml",
 })  # fmt: skip
-# Without references, every line belongs to a block. Their definitions are the usual way to write a hidden comment.
+# Link references are disabled, so that every line belongs to a block. Reference definitions are the usual way to hide
+# a comment in Markdown.
 _COMPLETE_PARSER = MarkdownIt("commonmark", {"html": False}).enable(["table", "strikethrough"]).disable("reference")
 _SYNTAX = re.compile(r"[\s!-/:-@\[-`{-~]+")  # blanks and ASCII's punctuation
 

@@ -86,7 +86,7 @@ class PortMapper:
             await _unmap(self._router)  # works only from the old address; otherwise the mapping expires
             self._router, self._outside_port = None, 0
         routers = [protocol(route, port) for protocol in self._protocols]
-        if last := self._router:  # prefer the previous protocol: another one would create a second mapping
+        if last := self._router:  # try the previous protocol first, since switching would create a second mapping
             routers = [last, *sorted(routers, key=lambda router: router.protocol != last.protocol)]
         refusals = []
         for router in routers:

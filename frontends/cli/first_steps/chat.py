@@ -135,7 +135,8 @@ def chat(
                 offer_agent(home, next(iter(types), None))
         if not only_words:
             offer_personal(settings, lambda: connect().status())
-    options["checks"] = "always" if check and not is_interactive else "changes"  # a script relies on the exit code
+    # Scripts rely on the exit code, so always run the check.
+    options["checks"] = "always" if check and not is_interactive else "changes"
     if to:  # --to overrides the blocks that exist now, but not later ones
         options["despite_block"] = connect().status().get("blocked", [])
     chat_options = ConversationOptions(

@@ -150,7 +150,8 @@ def upgrade(home: NodeOption = None, as_json: JsonOption = False, credentials: C
     if is_behind(status := node.status()):
         raise node_too_old("the latest protocol rules")
     consensus = status.get("consensus")
-    if consensus and (rules := consensus["protocol_version"]) >= RULES:  # the earlier voters were a quorum
+    # The voters that adopted these rules were a quorum.
+    if consensus and (rules := consensus["protocol_version"]) >= RULES:
         told = f"The federation already uses the latest protocol rules (version {rules})."
         print_result({"protocol_version": rules}, as_json, lambda _: say(told))
         return 0

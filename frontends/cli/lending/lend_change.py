@@ -121,7 +121,7 @@ def change_pool(
             new |= {"command": list(BUILT_IN.command), "runs_code": True, "max_duration_s": BUILT_IN.max_duration_s}
             new |= {"lend_to": []}
         if "preset" in given or given.get("mode") == "acp":
-            # A chat with an unanswered question occupies one agent, and an idle agent has no process.
+            # Use two agents, because a chat with an unanswered question occupies one. An idle agent costs no process.
             new["count"] = 2
         before = file.pool(type_)
         for name, added in {"allow_hosts": more.hosts, "tools": more.tools}.items() if more else ():

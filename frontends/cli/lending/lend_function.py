@@ -1,4 +1,4 @@
-"""Turn `module:function` into a pool's command, by finding the directories that the function imports from."""
+"""Converts `module:function` into a pool's command, by finding the directories that the function imports from."""
 
 from __future__ import annotations
 

@@ -266,7 +266,7 @@ def invite(
         )
         if "id" in result:  # older nodes do not track tickets
             print(f"(to revoke it, run `zenmesh ticket revoke {result['id'][:8]}`)", file=sys.stderr)
-    # An interactive user is piping the ticket.
+    # Standard output is a pipe but a user is present, and was not asked about the vote.
     if vote is None and not as_json and sys.stderr.isatty() and result["votes"]:
         print("(the new swarm will get a vote: add --no-vote for a laptop)", file=sys.stderr)
     for note in () if as_json else _notes(result):

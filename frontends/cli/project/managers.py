@@ -99,7 +99,8 @@ def _python(here: Directory) -> Manager | None:
         more = " --all-packages" * bool(here.table("pyproject.toml", "tool", "uv", "workspace"))
         more += f" --group {group}" * (group != "dev") if group else f" --extra {extra}" * bool(extra)
         return Manager("uv.lock", f"uv sync --frozen{more}", tests("uv run --no-sync python", "uv.lock"), ("uv",))
-    poetry = "POETRY_VIRTUALENVS_IN_PROJECT=1 poetry install"  # a venv in the cache directory would outlive its setup
+    # A venv in Poetry's cache directory would outlive the setup that created it.
+    poetry = "POETRY_VIRTUALENVS_IN_PROJECT=1 poetry install"
     for lock, tool, setup in (
         ("poetry.lock", "poetry", poetry + f" --extras {extra}" * bool(extra)),
         ("pdm.lock", "pdm", "pdm sync" + f" --group {extra}" * bool(extra)),
@@ -159,7 +160,8 @@ def _package_of(here: Directory, tool: str, is_classic: bool) -> str:
         if locked := _LOCKED_PNPM.search(lock):
             return f"pnpm@{locked[1]}"
         form = re.search(r"lockfileVersion: '?(\d+)", lock)
-        newest = "11" if lock.startswith("---") else "10"  # version 10 would drop the first of its two documents
+        # Pnpm 10 would drop the first of the lock file's two YAML documents.
+        newest = "11" if lock.startswith("---") else "10"
         return shlex.quote(f"pnpm@{pinned or _PNPMS.get(form[1] if form else '', newest)}")
     if tool == "npm":
         return pinned and shlex.quote(f"npm@{pinned}")

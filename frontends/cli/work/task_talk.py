@@ -89,7 +89,7 @@ def answer(
     if question and len(fields := question.get("fields", [])) == 1 and text and not answers:
         answers, text = {fields[0]["name"]: chosen(fields[0], text)}, None
     if question and question["id"].startswith(CONSENT) and not (named or reject or (_is_no(answers) and not approve)):
-        # It may not be the question that the user read.
+        # Require the ID, because the open question may not be the one that the user read.
         asked = "\n".join(line for line, _ in question_lines(question))
         raise UsageError(
             f"this answer requires --question with the question's ID:\n{asked}\n{how_to_answer(last.info)}"
