@@ -61,9 +61,7 @@ class Installation:
                     self._restart_in_background(home, node.process)
 
     def remove_unused(self) -> None:
-        """Remove the old versions that are no longer in use, and report each process that still runs an old
-        version.
-        """
+        """Remove unused old versions, and report each process that is still running an old version."""
         left = list(running_from(self._old))
         pids = {one.process.pid for one in left}
         for one in left:

@@ -49,9 +49,7 @@ class Fenced(Checker):
 
     @staticmethod
     def _beyond(world: World, process: Running, rows: Sequence[Row]) -> Iterator[str]:
-        """Report logs that extend past the end of their term, according to the reference chain at this node's
-        height.
-        """
+        """Report logs that extend past the end of their term, as known at this node's chain height."""
         height = min(process.node.context.chain.height, world.ledger.height)
         everyone = world.ledger.state(height).membership.everyone
         for row in rows:

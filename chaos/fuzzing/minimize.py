@@ -132,9 +132,7 @@ class Minimizer:
             self._breaks(closed=tuple(one for one in self.best.closed if one != host))
 
     def _sooner(self) -> None:
-        """Try shortening the run by removing idle time before the first action, and after the last action or
-        violation.
-        """
+        """Try shortening the run by removing idle time at its start and end."""
         first = min((action.at_ms for action in self.best.actions), default=0)
         for lead in (lead for lead in LEADS_MS if lead < first):
             moved = tuple(replace(action, at_ms=action.at_ms - first + lead) for action in self.best.actions)

@@ -66,9 +66,7 @@ def missing() -> str | None:
 
 
 def sweep(run: int | None = None) -> None:
-    """Remove the namespaces left by dead processes or by the process with PID `run`, and kill all processes in
-    them.
-    """
+    """Remove namespaces left by dead processes or by the PID `run`, killing all processes in them."""
     for file in _NAMESPACES.glob("zm*"):
         maker = re.fullmatch(_NAME, file.name)
         if maker is None or (int(maker[1]) != run and Path("/proc", maker[1]).exists()):

@@ -388,9 +388,7 @@ class Links:
         self._world.later(ADDRESS_POLL, notice)
 
     def healed(self, source: Host, target: Host) -> None:
-        """Reopen the link from `source` to `target`: deliver the waiting messages, and close half-open
-        connections.
-        """
+        """Handle a reopened link: deliver the waiting messages, and close half-open connections."""
         connection = self.of(source).get(target.peer)
         if connection is not None and connection.other(source) is target:
             for channel, message, number in connection.waiting.pop(source.name, ()):
@@ -427,9 +425,7 @@ class Links:
             self._world.later(way.delay, lambda: self._end(target, connection, reason))
 
     def _close_relayed(self, carrier: Host, carried: Connection, end: Host) -> None:
-        """Notify the host `end` that a relayed connection has closed, because `carrier` lost its link to the other
-        host.
-        """
+        """Tell the host `end` that a relayed connection closed because `carrier` lost the other host."""
         way, link = self.conditions(carrier, end), self.of(carrier).get(end.peer)
         if way.open and link in carried.below and link.other(carrier) is end:
             self._world.later(way.delay, lambda: self._end(end, carried, "its carrier lost the other end"))

@@ -206,9 +206,7 @@ class _Exploration:
         return state
 
     def _exchange(self, state: State, pattern: DeliveryPattern) -> State:
-        """Deliver the in-flight messages that `pattern` allows, and return the new state with the replies in
-        flight.
-        """
+        """Deliver the in-flight messages that `pattern` allows, and return the resulting state."""
         states, letters = state
         self._now += MILLISECOND
         heard: list[list[Input]] = [[] for _ in states]

@@ -55,9 +55,7 @@ def _read(world: World, subscriber: Subscriber, pause: int) -> None:
 
 
 def caught_up(world: World, core: Sequence[Host]) -> bool:
-    """Return True if every subscriber on a host in `core` has been idle for a second, with no new data on its
-    node.
-    """
+    """Return True if all subscribers in `core` have been idle for a second, with no new data on their nodes."""
     return all(
         one.version == one.host.process.node.context.replica.version and world.now > one.idle_since + SECOND
         for one in world.subscribers

@@ -96,9 +96,7 @@ class Transcript:
         return [*complete, *self._end_words(), *map(of_row, self._view.close())]
 
     def changing(self) -> list[RenderableType]:
-        """Return the renderables that may still change: incomplete text, running tool calls and the latest
-        thought.
-        """
+        """Return the renderables that may still change: partial text, running calls and the latest thought."""
         text = self._blocks.open(self._partial)
         words: list[RenderableType] = [BLANK, Marked("  " if self._speaks else "● ", Markdown(text))] if text else []
         rows = self._view.running() + [((f"  {self._thought}", "dim italic"),)] * bool(self._thought)

@@ -85,9 +85,7 @@ class View:
         self._of_files.clear()
 
     def give_back(self, text: str) -> None:
-        """Put an undelivered message back into the input field, in front of any text that the user has typed
-        since.
-        """
+        """Put an undelivered message back into the input field, before any text that is already there."""
         typed = self.screen.input.text
         self.screen.input.document = Document(f"{text}\n{typed}" if typed else text)
 

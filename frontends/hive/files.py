@@ -1,6 +1,4 @@
-"""Reads and writes a hive's files safely while the hive's own programs, which do not know about the bridge, use
-them.
-"""
+"""Reads and writes a hive's files safely while the hive's own programs are using them."""
 
 from __future__ import annotations
 

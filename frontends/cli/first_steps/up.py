@@ -252,9 +252,7 @@ def _print_join_command(status: Result, tell: Tell) -> None:
 
 
 def name_from(text: str, fallback: str) -> str:
-    """Convert a user, host or directory name into a valid zenmesh name, or `fallback` if it has no usable
-    characters.
-    """
+    """Convert a user, host or directory name into a valid zenmesh name. Return `fallback` if that fails."""
     plain = unicodedata.normalize("NFKD", text.casefold()).encode("ascii", "ignore").decode()
     return "-".join(re.findall(r"[a-z0-9]+", plain))[:_MAX_NAME].rstrip("-") or fallback
 

@@ -203,9 +203,7 @@ def _agents(activity: Activity) -> list[str]:
 
 
 def _terms(status: Result, activity: Activity) -> Iterator[str]:
-    """Yield notes on borrowing: whose API key is billed if several swarms offer a type, and whom to ask for
-    access.
-    """
+    """Yield notes on whose API key is billed if several swarms offer a type, and whom to ask for access."""
     for type_ in dict.fromkeys(row["type"] for row in activity.agents if row.get("coding_agent")):
         if lenders := [offer["swarm"] for offer in activity.offers if offer["type"] == type_]:
             yield payer_text(type_, lenders)
