@@ -10,17 +10,26 @@ A deferred proposal's ID ends with `ID_SUFFIX`, and its adoption's ID is the bit
 
 from __future__ import annotations
 
+from msgspec.structs import replace
+
 from consensus.governance.actions import SetProtocolVersion, read_details
-from consensus.governance.proposals import Proposal, ProposalId, Subject, open_proposal
+from consensus.governance.proposals import Proposal, ProposalBody, ProposalId, Subject, open_proposal
 from consensus.governance.state import CUSTOM_ACTIONS, GovernanceState
 from consensus.governance.tally import Status
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.notices import OwnEntryWanted
+from wire import cbor
 from wire.errors import RemoteError, UsageError
+from wire.ids import sha256
 
 COLLECTION = "proposals"
 ID_SUFFIX = bytes.fromhex("defe44ed")
 ADOPTION = "set_protocol_version"
+
+
+def id_for(body: ProposalBody) -> ProposalId:
+    """Derive a deferred proposal's ID from its content, so that the proposer cannot replace it under the same ID."""
+    return sha256(cbor.encode_struct(replace(body, proposal=bytes(16))))[:12] + ID_SUFFIX
 
 
 def paired_id(proposal: ProposalId) -> ProposalId:
@@ -64,6 +73,8 @@ def deferred_by(context: Context, adoption: Proposal) -> Proposal | None:
         found, _ = open_proposal(entry.value, context.federation, context.verify)
         read_details(found.body.subject, found.body.action, found.body.details)
     except (RemoteError, UsageError):
+        return None
+    if found.id != id_for(found.body):
         return None
     return found if (found.id, found.proposer, found.body.subject, found.body.deadline_ms) == expected else None
 

@@ -220,7 +220,7 @@ class Voting(Service):
         """Publish a custom action in this swarm's log, and then propose the rules that it needs."""
         context = self._context
         body = self._draft(Subject.CUSTOM, command.action, command.details, command.deadline_s, now)
-        body = replace(body, proposal=body.proposal[: -len(deferred.ID_SUFFIX)] + deferred.ID_SUFFIX)
+        body = replace(body, proposal=deferred.id_for(body))
         adoption = replace(
             body,
             proposal=deferred.paired_id(body.proposal),
@@ -307,15 +307,17 @@ class Voting(Service):
     def _on_vote(self, request_id: int, command: Vote, now: Instant, out: Outbox) -> None:
         handle = reply_immediately(self.vote)
         handle = handle if command.keep else after_roll_call(self._context, handle)
+        self._await_log(
+            request_id, lambda: self._is_readable(command.proposal), partial(handle, request_id, command), now, out
+        )
 
-        def is_readable() -> bool:
-            return all(
-                deferred.deferred_by(self._context, one)
-                for one in self._known()
-                if deferred.is_adoption(one) and deferred.public_id(one).hex().startswith(command.proposal)
-            )
-
-        self._await_log(request_id, is_readable, partial(handle, request_id, command), now, out)
+    def _is_readable(self, prefix: str) -> bool:
+        """Return False if a deferred proposal with this ID prefix is missing from its proposer's log, or invalid."""
+        return all(
+            deferred.deferred_by(self._context, one)
+            for one in self._known()
+            if deferred.is_adoption(one) and deferred.public_id(one).hex().startswith(prefix)
+        )
 
     def vote(self, command: Vote, now: Instant, out: Outbox) -> Outcome:
         """Cast the operator's vote on an open proposal. Repeating the same vote resends the ballot."""
@@ -508,6 +510,8 @@ class Voting(Service):
 
         The two differ only for a deferred proposal, where the vote is on its adoption. Raises UsageError.
         """
+        if beginning and not self._is_readable(beginning):  # another proposal must not receive the vote instead
+            raise UsageError(f"proposal {beginning!r} is missing from its proposer's log, or was altered there")
         pairs = [(one, one) for one in self._known()]
         pairs += [(one, shown) for one in self._known() if (shown := deferred.deferred_by(self._context, one))]
         found = [(one, shown) for one, shown in pairs if beginning and shown.id.hex().startswith(beginning)]

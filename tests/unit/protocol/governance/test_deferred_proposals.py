@@ -5,11 +5,15 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
-from consensus.governance.proposals import Choice
+from consensus.governance.proposals import Choice, seal_proposal
+from crdt.ops import Op, OpKind
 from mesh.protocol.commands import GetDecisions, GetProposals, Propose, Vote
 from mesh.protocol.governance import deferred
 from mesh.protocol.governance.voting import Voting
+from mesh.protocol.outbox import Outbox
+from mesh.protocol.replication.writer import Writer
 from tests.support.governed import propose, refused, result, sim_of, status
 from tests.support.small_swarms import SimFederation
 from wire.time import SECOND
@@ -142,3 +146,25 @@ def test_built_in_actions_accept_swarm_names() -> None:
         "no federation member is named 'betta'" in refused(propose(sim, "alpha", "set_policy", swarm="betta")).message
     )
     assert ask(sim, "alpha", deploy({"swarm": "beta"}, wait=True))["details"] == {"swarm": "beta"}
+
+
+@pytest.mark.matrix
+@pytest.mark.parametrize("where", ["log", "chain"])
+def test_a_proposer_cannot_replace_the_action_that_a_voter_has_read(where: str) -> None:
+    sim = sim_of(2, None)
+    proposal = ask(sim, "alpha", deploy())["proposal"]
+    sim.world.run(SECOND)
+    assert ask(sim, "beta", GetProposals())["proposals"][0]["details"] == V2
+    alpha = sim.node("alpha")
+    (adoption,) = alpha.context.chain.standing.open.values()
+    body = deferred.deferred_by(alpha.context, adoption.proposal).body
+    if where == "log":
+        swapped = seal_proposal(replace(body, details=b'{"version":"v3"}'), alpha.context.me.queen_key)
+    else:
+        swapped, other = b"withdrawn", replace(adoption.proposal.body, proposal=body.proposal)
+        alpha.services.find(Voting)._submit(other, sim.world.now, Outbox())
+    alpha.services.find(Writer).write([Op("proposals", proposal, OpKind.PUT, swapped, ())], sim.world.now, Outbox())
+    sim.world.run(20 * SECOND)
+    assert sim.node("beta").context.replica.get(body.proposer, "proposals", proposal).value == swapped
+    vote = Vote(proposal=proposal, choice="approve")
+    assert "no vote was cast" in refused(sim.world.ask(sim["beta"], vote, limit=60 * SECOND)).message
