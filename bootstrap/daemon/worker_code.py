@@ -51,6 +51,9 @@ def code_version(pool: Pool) -> str:
     if os.path.isabs(pool.command[0]):
         paths += Path(pool.command[0]).parent.parent.glob("lib/python*/site-packages")
     paths += map(Path, pool.readable)
+    if not pool.confined:  # any directory may be a namespace package; these come last because they may be large
+        directories = map(Path, function_of(pool.command)[1])
+        paths += (path for one in directories for path in _children(one) if _may_be_package(path))
     stamps = (stamp for path in dict.fromkeys(paths) for stamp in _stamps(path, is_named=True))
     return hashlib.sha256(os.fsencode("".join(islice(stamps, MAX_ENTRIES)))).hexdigest()[:16]
 
@@ -62,6 +65,10 @@ def _importable(command: Sequence[str]) -> Iterator[Path]:
         for path in _children(Path(directory)):
             if path.suffix in _MODULES or path.name == top or os.path.isfile(path / "__init__.py"):
                 yield path
+
+
+def _may_be_package(path: Path) -> bool:
+    return path.name.isidentifier() and os.path.isdir(path)
 
 
 def _has_code(directory: Path) -> bool:
@@ -101,7 +108,7 @@ def _without_secrets(path: Path) -> list[Path]:
     """Return `[path]` if it contains no secrets or hidden files. Otherwise, return the safe paths inside it."""
     from zenmesh.files.borrower.secret_files import looks_secret
 
-    if path.name.startswith("."):
+    if path.name.startswith(".") or os.path.exists(path / "keys/node.key"):  # the home of any node
         return []
     if not os.path.isdir(path):
         with suppress(OSError):

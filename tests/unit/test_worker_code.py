@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from bootstrap.daemon.worker_code import code_version
+from bootstrap.daemon.worker_code import FUNCTION_AGENT, code_version, importable_paths
 from mesh.protocol.agent_io import Mode, Pool
 
 
@@ -39,3 +39,22 @@ def test_only_code_changes_the_version(tmp_path: Path, file: str, is_code: bool)
     write(file, "edited")
     assert (code_version(pool) != before) == is_code
     assert not code_version(replace(pool, mode=Mode.ONCE))
+
+
+def function_pool(directory: Path, *files: str) -> Pool:
+    for name in files:
+        (directory / name).parent.mkdir(parents=True, exist_ok=True)
+        (directory / name).touch()
+    return Pool(type="work", command=("python", *FUNCTION_AGENT, "app:work", str(directory)), mode=Mode.LINES)
+
+
+def test_editing_a_namespace_package_changes_the_version(tmp_path: Path) -> None:
+    pool = function_pool(tmp_path, "app.py", "utils/helper.py")
+    before = code_version(pool)
+    (tmp_path / "utils/helper.py").write_text("edited")
+    assert code_version(pool) != before
+
+
+def test_a_home_inside_a_package_is_not_exposed(tmp_path: Path) -> None:
+    pool = function_pool(tmp_path, "app/__init__.py", "app/state/keys/node.key", "app/state/tasks.db")
+    assert importable_paths(pool.command) == [str(tmp_path / "app/__init__.py")]
