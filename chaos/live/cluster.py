@@ -24,6 +24,7 @@ from chaos.live.timeline import StoryStep
 from chaos.live.user_traces import lines_of
 from chaos.live.writers import Writer
 from wire.errors import ZenmeshError
+from zenmesh.codes import Code
 
 PATIENCE_S = 90.0  # the timeout of every wait; many nodes on a small machine are slow
 POLL_S = 0.1
@@ -350,7 +351,7 @@ def has_its_agents(swarm: Swarm, type_: str = "") -> bool:
     rows = swarm.ask("agents").get("agents")
     rows = rows and [row for row in rows if type_ in ("", row["type"])]
     for row in rows or ():
-        if row.get("problem"):
+        if row.get("problem") and row.get("problem_code") not in (Code.AGENT_STARTING, Code.AGENT_RESTARTING):
             raise Stuck(f"agent {row['agent']} on {swarm.name} failed to start: {row['problem']}")
     return rows is not None and all(row["state"] != "starting" for row in rows)
 

@@ -22,6 +22,7 @@ from wire.errors import Busy, UsageError
 
 MARKER = ".local-federation"  # lists the swarms. It is locked while they are running
 OFFER_S = 5.0  # how long `lend` waits for the other nodes to learn of a pool
+REPLACE_S = 10.0  # how long a replaced agent may still show the failure of its predecessor
 
 
 @contextmanager
@@ -51,8 +52,17 @@ def local_cluster(
         yield cluster
 
 
-def wait_for_pool(cluster: LiveCluster, lender: str, pool: Pool) -> None:
+def problems_of(cluster: LiveCluster, lender: str, type_: str) -> set[str]:
+    """Return the current problems of a swarm's agents of one type."""
+    rows = cluster.swarm(lender).ask("agents").get("agents", ())
+    return {row["problem"] for row in rows if row["type"] == type_ and row["problem"]}
+
+
+def wait_for_pool(cluster: LiveCluster, lender: str, pool: Pool, earlier_problems: set[str]) -> None:
     """Wait until a pool's agents have started and its borrowers can see it. Raises Stuck if an agent cannot start."""
+    deadline = time.monotonic() + REPLACE_S
+    while earlier_problems & problems_of(cluster, lender, pool.type) and time.monotonic() < deadline:
+        time.sleep(STARTUP_POLL_S)
     swarm, deadline = cluster.swarm(lender), time.monotonic() + PATIENCE_S
     while swarm in cluster.awake and not has_its_agents(swarm, pool.type):
         if time.monotonic() > deadline:

@@ -99,6 +99,22 @@ def test_edited_code_runs_after_the_current_task(mesh: zenmesh.LocalFederation, 
     assert "version" not in [pool["type"] for pool in search.agents()["pools"]]
 
 
+def test_lend_replaces_an_idle_worker_and_a_broken_one(mesh: zenmesh.LocalFederation, project: Path) -> None:
+    search, shop = mesh.nodes
+    search.lend("idle", "workers:version")
+    (project / "release.py").write_text("NAME = 'v2'")
+    assert search.lend("idle", "workers:version")["code_changed"] == ["idle"]
+
+    (project / "release.py").write_text("raise ValueError('broken')")
+    search.call("agents/reload")
+    rows = (row for _ in patiently(60) for row in search.agents()["agents"] if row["type"] == "idle")
+    assert any(row["problem"] and row["problem_code"] != "agent_restarting" for row in rows)
+    (project / "fixed.py").write_text("def version(task): return 'v3'")
+    search.lend("idle", "fixed:version")
+    assert shop.submit("idle").result(60) == "v3"
+    search.stop_lending("idle")
+
+
 @pytest.mark.sandbox
 def test_the_cli_exposes_only_code_to_a_closed_function(mesh: zenmesh.LocalFederation, project: Path) -> None:
     for name in (".env", "notes.txt", "data/orders.csv", "app/__init__.py", "app/prompt.txt", "app/prod.env"):
@@ -126,6 +142,15 @@ def test_a_function_that_cannot_be_imported_is_not_lent(
     with pytest.raises(zenmesh.UsageError, match=message):
         mesh["search"].lend("broken", worker)
     assert "broken" not in (mesh.directory / "search/config.toml").read_text()
+
+
+def test_lend_warns_about_a_variable_that_was_set_after_the_start(
+    mesh: zenmesh.LocalFederation, project: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setenv("LATE_KEY", "value")
+    mesh["search"].lend("late", "workers:version", env=["LATE_KEY", "PATH"])
+    mesh["search"].stop_lending("late")
+    assert ["LATE_KEY" in message for message in caplog.messages] == [True]
 
 
 def test_a_notebook_function_and_a_remote_node_are_refused(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:

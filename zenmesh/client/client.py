@@ -476,7 +476,7 @@ class Client:
         settings |= without_none(**{name: lending.as_list(value) for name, value in lists.items()})
         settings |= without_none(command=worker and lending.command_of(worker), count=count, closed=closed)
         lent = lending.change_pool(self._home, self._helper, type, settings)
-        for warning in warnings_in(lent):
+        for warning in (*warnings_in(lent), *lending.environment_warnings(self._helper, lent["pool"])):
             self._session.warn(warning)
         return lent
 

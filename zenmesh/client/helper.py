@@ -39,6 +39,7 @@ class Helper:
                 stdout=subprocess.DEVNULL,
                 start_new_session=True,
             )
+        self.environment = dict(os.environ)  # as inherited by the helper and its nodes
         self._lock = threading.Lock()
         self._received = b""
         self._number = 0

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import closing
 from pathlib import Path
 from typing import Any
@@ -29,6 +29,13 @@ def change_pool(
         return helper.call("stop_lending", home=home, type_=type)
     search = [os.path.abspath(directory) for directory in sys.path]
     return helper.call("lend", home=home, type_=type, given=settings, cwd=os.getcwd(), search=search)
+
+
+def environment_warnings(helper: Helper | None, pool: Mapping[str, Any]) -> Iterator[str]:
+    """Warn about a pool's environment variables that have changed since the local federation started."""
+    for name in pool.get("environment", ()):
+        if helper is not None and helper.environment.get(name) != os.environ.get(name):
+            yield f"agents will not see the current value of {name}: set it before starting the local federation"
 
 
 def command_of(worker: Worker) -> Sequence[str]:

@@ -38,7 +38,7 @@ class Operations:
 
     def lend(self, home: str, type_: str, given: dict[str, Any], cwd: str, search: list[str]) -> Lent:
         """Add or update a pool, as `zenmesh lend` does in the directory `cwd`."""
-        from chaos.live.local import wait_for_pool
+        from chaos.live.local import problems_of, wait_for_pool
         from frontends.cli.asking import home_of
         from frontends.cli.lending.lend_change import change_pool
 
@@ -47,9 +47,10 @@ class Operations:
         if "readable" in given:
             given["readable"] = list(map(_absolute, given["readable"]))
         is_local = self._cluster is not None
+        problems = set() if self._cluster is None else problems_of(self._cluster, Path(home).name, type_)
         pool, lent = change_pool(home_of(home), type_, given, python=(sys.executable, search), trusted=is_local)
         if self._cluster is not None:
-            wait_for_pool(self._cluster, Path(home).name, pool)
+            wait_for_pool(self._cluster, Path(home).name, pool, problems)
         return lent
 
     def stop_lending(self, home: str, type_: str) -> Lent:
