@@ -175,7 +175,7 @@ def test_a_clean_merge_is_checked_and_goes_to_an_agent_if_it_fails(cli, shop, tm
     assert (merge["state"], merge["swarm"]) == (state, swarm), "a shell cannot run the prompt of a merge"
     (own,) = cli.json("task", "list", "--parent", merge["task"])["tasks"]
     assert (own["swarm"], own["state"]) == ("bob", state)
-    why = f"assigned to an agent because its check failed: see `zenmesh task logs {own['id'][:8]}`"
+    why = f"the merge was assigned to an agent because its check failed: see `zenmesh task logs {own['id'][:8]}`"
     assert merge["warnings"] == [why] * (state == "FAILED")
 
 
