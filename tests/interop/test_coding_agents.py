@@ -110,7 +110,7 @@ def test_the_commands_of_the_manual_work(swarms, model, tmp_path, monkeypatch):
     assert expert["result"].count("cancel") == 1
 
 
-def test_a_prompt_and_a_hook_find_nothing_of_the_lender_or_of_others(swarms, model, tmp_path):
+def test_prompts_and_hooks_cannot_read_data_of_the_lender_or_other_borrowers(swarms, model, tmp_path):
     alice, bob, carol = swarms
     (decoy := tmp_path / "decoy").write_text("a-decoy-of-alice")
     lend_preset(alice, model, "claude", "--to", "carol")

@@ -118,7 +118,7 @@ def test_missing_or_broken_bubblewrap_is_reported(tmp_path: Path, monkeypatch: p
     assert find_sandbox() == Sandbox(problem="bubblewrap failed to run: no namespaces")
 
 
-async def test_a_closed_agent_writes_to_its_own_mounts_only(tmp_path: Path) -> None:
+async def test_sandboxed_agent_can_write_only_to_its_own_mounts(tmp_path: Path) -> None:
     own = "/task /out /home/agent /agent /tmp /dev/shm"
     others = "/ /dev /etc /etc/hosts /usr /home /run/zenmesh /run/python/zenmesh /proc/sys/kernel/core_pattern"
     async with working(tmp_path, shell(closed=True), sandbox=bubblewrap(tmp_path)) as driver:
@@ -130,7 +130,7 @@ async def test_a_closed_agent_writes_to_its_own_mounts_only(tmp_path: Path) -> N
 
 @pytest.mark.smoke
 @pytest.mark.parametrize("closed", [False, True])
-async def test_no_pool_reads_a_key_file_or_the_home(tmp_path: Path, closed: bool) -> None:
+async def test_pools_cannot_read_key_files_or_the_node_home(tmp_path: Path, closed: bool) -> None:
     """Keys and the home stay hidden even if `readable` exposes their parent directory through a symlink."""
     user, link = tmp_path / "user", tmp_path / "link"
     home, key = user / "node", user / "model.key"
@@ -154,7 +154,7 @@ async def test_a_key_file_that_is_replaced_is_hidden_again(tmp_path: Path) -> No
 
 
 @pytest.mark.parametrize("closed", [False, True])
-async def test_no_agent_sees_the_files_or_sockets_of_another(tmp_path: Path, closed: bool) -> None:
+async def test_agents_cannot_see_each_others_files_or_sockets(tmp_path: Path, closed: bool) -> None:
     """A standby process is isolated too. When it takes over, it gets only the files of its own agent."""
     pools = shell(Mode.LINES, standby=1, count=2, closed=closed), shell(type="other")
     work = "/proc/$PPID/cwd"
@@ -173,7 +173,7 @@ async def test_an_agent_that_is_not_closed_renames_between_its_directories(tmp_p
 
 
 @pytest.mark.smoke
-async def test_a_closed_pool_never_runs_without_its_sandbox(tmp_path: Path) -> None:
+async def test_sandboxed_pool_never_runs_without_its_sandbox(tmp_path: Path) -> None:
     sandbox = Sandbox(problem="bubblewrap is not installed", is_installed=False)
     async with working(tmp_path, shell(closed=True), sandbox=sandbox) as driver:
         assert "install bubblewrap" in (await driver.heard(AgentGone)).reason
@@ -209,7 +209,7 @@ async def test_key_changed_during_a_task_stays_hidden(tmp_path: Path, closed: bo
         assert (await driver.ended(run)).value == b'"waits"'
 
 
-async def test_a_closed_agent_has_no_kernel_keyring(tmp_path: Path) -> None:
+async def test_sandboxed_agent_has_no_kernel_keyring(tmp_path: Path) -> None:
     """Namespaces do not hide the lender's keyring, so keyctl is blocked. The test asks only for a thread keyring."""
     keyctl = {"x86_64": 250, "aarch64": 219}.get(platform.machine()) or pytest.skip("an unknown processor")
     code = f"import ctypes; print(ctypes.CDLL(None).syscall({keyctl}, 0, -1, 1))"

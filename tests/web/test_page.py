@@ -209,7 +209,7 @@ def test_a_newcomers_request_is_shown_with_its_code(scene: Scene) -> None:
     expect(scene.page.get_by_text(command)).to_have_count(0)
 
 
-def test_markup_stays_text_and_every_view_fits_a_phone(scene: Scene, tmp_path: Path) -> None:
+def test_markup_is_escaped_and_every_view_fits_a_phone_screen(scene: Scene, tmp_path: Path) -> None:
     page, text = scene.page, MARKUP + "W" * 60
     done, failed = scene.submit(text, repo=repository(tmp_path, FILES), key=text), scene.submit(f"fail {text}")
     scene.alice.call("shared/put", {"key": text, "value": ["<u>value", 2**63 - 1]})

@@ -160,7 +160,7 @@ def test_the_table_names_real_operations_and_keeps_the_local_ones_out() -> None:
 
 
 @pytest.mark.smoke
-def test_tls_takes_only_certificates_of_this_swarm(server: Server, tmp_path: Path) -> None:
+def test_tls_accepts_only_this_swarms_certificates(server: Server, tmp_path: Path) -> None:
     ours, foreign = server.grant("handshake"), tmp_path / "foreign.pem"
     Grants(machine(tmp_path, "alpha").home).add("handshake", Scope.ADMIN, timedelta(days=1), foreign)
     for own in (None, foreign):
@@ -173,7 +173,7 @@ def test_tls_takes_only_certificates_of_this_swarm(server: Server, tmp_path: Pat
         node.call("status")
 
 
-def test_a_name_that_is_granted_again_does_not_revive_its_old_file(server: Server) -> None:
+def test_regranting_a_name_does_not_revalidate_its_old_credential_file(server: Server) -> None:
     old = server.grant("again")
     old = old.rename(old.with_suffix(".old"))
     assert old.stat().st_mode & 0o777 == 0o600
@@ -361,7 +361,7 @@ def test_a_wait_outlives_its_token_and_the_server(server: Server) -> None:
 
 
 @pytest.mark.netns
-def test_another_host_needs_tls_and_a_certificate(server: Server) -> None:
+def test_remote_access_requires_tls_and_a_certificate(server: Server) -> None:
     file = str(server.grant("neighbour", "read"))
     with Lan(2) as lan:
         swarm = Swarm(

@@ -89,7 +89,7 @@ def test_only_the_user_can_override_a_block(call: Call, alpha: Home, node: zenme
         typed(alpha, "lent", "unblock", "beta")
 
 
-def test_nothing_outside_of_its_directory_is_sent(call: Call, node: zenmesh.Client, repo: Path) -> None:
+def test_files_outside_the_working_directory_are_not_sent(call: Call, node: zenmesh.Client, repo: Path) -> None:
     other = workshop.repository(repo.with_name("other"))
     (repo / "link").symlink_to(other)
     for path in (str(other), "../other", "link"):

@@ -33,7 +33,7 @@ RESUMED = b'[true, "saved", ["half"]]'
 
 
 @pytest.mark.long
-async def test_only_the_same_work_of_the_same_borrower_is_resumed(tmp_path: Path) -> None:
+async def test_retry_resumes_only_the_same_task_from_the_same_borrower(tmp_path: Path) -> None:
     async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as driver:
         assert (await driver.script("crash", key="k")).lost
         assert (await driver.script("crash", "test-2", key="k", borrower="another")).lost

@@ -395,7 +395,7 @@ def processes_in(directory: Path) -> list[int]:
 
 
 @pytest.mark.long
-async def test_code_of_one_borrower_leaves_nothing_for_the_next(tmp_path: Path) -> None:
+async def test_borrower_code_leaves_nothing_behind_for_the_next_borrower(tmp_path: Path) -> None:
     """Each task gets a new process and directory. An old process could read the next task, or answer for it."""
     code = """
 for line in heard():

@@ -187,7 +187,7 @@ async def test_upgrade_of_a_running_node_does_not_affect_its_agents(
         assert (await driver.ended(driver.begin("test-1"))).value == b"5"
 
 
-async def test_secrets_of_the_node_stay_with_it(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_node_secrets_are_not_passed_to_the_agent(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("OPERATOR_TOKEN", "hush")
     monkeypatch.setenv("MODEL_KEY", "for the agent")
     code = "import json, os; print(json.dumps(dict(os.environ)))"

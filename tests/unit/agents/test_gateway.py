@@ -73,7 +73,7 @@ def failure(status, headers=(), **error):
         ("gemini", "/v1beta/models/small:streamGenerateContent?alt=sse", {}),
     ],
 )
-def test_it_adds_the_key_and_counts_what_the_server_reports(open_run, model, api, path, body):
+def test_gateway_adds_the_api_key_and_counts_reported_usage(open_run, model, api, path, body):
     run = open_run(api)
     model.queue.append(Say("the answer"))
     answer = run.http.post(path, json=body, headers={"authorization": "mine", "openai-organization": "mine"})
@@ -93,7 +93,7 @@ def test_only_an_agent_that_asks_gets_the_usage_event(open_run, model, wanted):
 
 
 @pytest.mark.parametrize("status", [400, 401, 403, 500])
-def test_no_error_shows_the_key(open_run, model, status):
+def test_error_responses_do_not_leak_the_api_key(open_run, model, status):
     quoted = KEY[:10] if status in (401, 403) else KEY
     model.queue.append(failure(status, {"x-key": KEY}, message=f"wrong: {quoted}"))
     run = open_run()
@@ -103,13 +103,13 @@ def test_no_error_shows_the_key(open_run, model, status):
 
 
 @pytest.mark.parametrize(("kind", "form"), [("text/event-stream", "data: %s\n\n"), ("application/json", "%s")])
-def test_no_error_with_status_200_shows_the_key(open_run, model, kind, form):
+def test_errors_with_status_200_do_not_leak_the_api_key(open_run, model, kind, form):
     error = form % json.dumps({"error": {"message": f"wrong: {KEY}"}})
     model.queue.append(Raw(200, [error.encode()], {"content-type": kind}))
     assert open_run().http.post(CHAT, json=STREAM).text == error.replace(KEY, "***")
 
 
-def test_the_key_does_not_follow_a_redirect(open_run, model):
+def test_api_key_is_not_forwarded_on_redirects(open_run, model):
     with ScriptedModel() as other:
         model.queue.append(Raw(307, headers={"location": other.url + CHAT}))
         assert open_run().http.post(CHAT, json=ASK).status_code == 307
@@ -142,7 +142,7 @@ def test_each_run_has_its_own_limit_which_can_change(open_run, model):
     assert [run.http.post(CHAT, json=ASK).status_code for run in (first, second)] == [400, 200]
 
 
-def test_a_closed_run_has_no_model(open_run, model):
+def test_closed_run_cannot_access_the_model(open_run, model):
     run = open_run()
     run.close()
     with pytest.raises(httpx.ConnectError):
@@ -168,7 +168,7 @@ def test_a_stream_counts_when_the_node_stops(model, key_file):
 
 
 @pytest.mark.parametrize("cut_by", ["agent", "server", "node"])
-def test_a_cut_stream_counts(open_run, model, cut_by):
+def test_interrupted_stream_counts_towards_usage(open_run, model, cut_by):
     go_on = threading.Event()
 
     def events():

@@ -26,7 +26,7 @@ def resolver(*addresses):
 
 
 @pytest.mark.parametrize("address", PRIVATE.split())
-async def test_a_name_never_leads_to_a_private_address(address):
+async def test_host_names_cannot_resolve_to_private_addresses(address):
     with pytest.raises(Refused, match="private address"):
         await allowed_addresses("packages.test", 443, ["packages.test"], resolver(address))
     assert await allowed_addresses("packages.test", 443, ["Packages.test"], resolver(address, PUBLIC)) == [PUBLIC]

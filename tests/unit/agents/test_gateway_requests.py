@@ -39,12 +39,12 @@ def checked(body, path="/v1/responses", method="POST", **access):
         ("", "POST", "/v1/responses"),
     ],
 )
-def test_only_inference_is_lent(api, method, path):
+def test_only_inference_endpoints_are_allowed(api, method, path):
     with pytest.raises(Refused):
         checked({}, path, method, api=api)
 
 
-def test_only_the_lenders_models_are_lent():
+def test_only_the_lenders_configured_models_are_allowed():
     assert checked({"model": "small"}, models=("small",))
     for body in ({}, {"model": "big"}, {"model": "small", "MODEL": "big"}, {"model": "small", "models": ["big"]}):
         with pytest.raises(Refused):
@@ -70,7 +70,7 @@ def test_only_the_lenders_models_are_lent():
         {"contents": [{"parts": [{"file_data": {"file_uri": LINK}}]}]},
     ],
 )
-def test_the_vendor_fetches_and_runs_nothing_unless_the_lender_allows_it(body):
+def test_server_side_tools_require_the_lenders_permission(body):
     with pytest.raises(Refused):
         checked(body)
     assert json.loads(checked(body, vendor_tools=True).body) == {**body, "store": False}
@@ -104,7 +104,7 @@ def test_the_agents_own_tools_stay():
         {"contents": [{"parts": [{"fileData": {"fileUri": "https://model.test/v1beta/files/1"}}]}]},
     ],
 )
-def test_what_the_lenders_account_stores_is_not_lent(body):
+def test_data_stored_in_the_lenders_account_is_not_accessible(body):
     with pytest.raises(Refused):
         checked(body, vendor_tools=True)
 

@@ -32,7 +32,7 @@ async def turn(driver, script="true", borrower="bob"):
 @pytest.mark.long
 @pytest.mark.parametrize("pool", [shell(closed=True), shell(Mode.LINES, runs_code=True, standby=1)])
 @pytest.mark.parametrize("large", [trees.LARGE, 0], ids=["in the node", "in a side process"])
-async def test_only_the_same_borrower_gets_kept_files(tmp_path, monkeypatch, pool, large):
+async def test_cached_files_are_reused_only_for_the_same_borrower(tmp_path, monkeypatch, pool, large):
     monkeypatch.setattr(trees, "LARGE", large)
     async with working(tmp_path, pool, sandbox=bubblewrap(tmp_path)) as driver:
         await turn(driver, "touch left")

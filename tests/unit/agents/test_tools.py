@@ -75,7 +75,7 @@ def home(tmp_path, monkeypatch):
 
 
 @pytest.mark.long
-async def test_tools_of_each_kind_run_and_show_no_token(home, tmp_path, monkeypatch):
+async def test_each_kind_of_tool_runs_without_leaking_its_token(home, tmp_path, monkeypatch):
     pool = shell(closed=True, tools=tuple(find_tools(TOOLS)))
     monkeypatch.setenv("PATH", os.defpath)  # the node has another PATH than the lender's shell
     async with working(tmp_path / "node", pool, sandbox=bubblewrap()) as driver:

@@ -44,7 +44,7 @@ def kept(tmp_path):
 
 
 @pytest.mark.long
-async def test_the_next_turn_has_ignored_files_and_installs_and_nobody_else_has(tmp_path):
+async def test_ignored_files_and_installs_persist_only_for_the_next_turn(tmp_path):
     leave = "mkdir -p deps/x $XDG_CACHE_HOME; touch deps/x/lib src/a.o $XDG_CACHE_HOME/wheel; chmod 500 deps/x */"
     look = "echo $(find deps src $ZENMESH_STATE -type f | sort)"
     async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as driver:

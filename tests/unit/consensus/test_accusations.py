@@ -18,7 +18,7 @@ from wire.errors import RemoteError, Stale
 from wire.types import MessageType
 
 
-def test_an_opened_accusation_is_sealed_to_the_same_bytes(harness: ReplicaHarness) -> None:
+def test_accusation_round_trips_to_the_same_bytes(harness: ReplicaHarness) -> None:
     raw = accusation(harness, harness.order[0], harness.order[1])
     body = open_accusation(raw, harness.chain.validators(), harness.federation, keys.verify)
     assert seal_accusation(body, queen(harness.order[0])) == raw
@@ -38,14 +38,14 @@ def test_an_opened_accusation_is_sealed_to_the_same_bytes(harness: ReplicaHarnes
         pytest.param(lambda c, a, b: accusation(c, a, b, term=2), "voter's current term", id="term"),
     ],
 )
-def test_an_accusation_is_refused(make: Callable[[ReplicaHarness, str, str], bytes], why: str) -> None:
+def test_invalid_accusation_is_refused(make: Callable[[ReplicaHarness, str, str], bytes], why: str) -> None:
     harness = ReplicaHarness()
     raw = make(harness, harness.order[0], harness.order[1])
     with pytest.raises(RemoteError, match=why):
         open_accusation(raw, harness.chain.validators(), harness.federation, keys.verify)
 
 
-def test_a_certificate_takes_more_than_half_of_the_others_and_one_charge(harness: ReplicaHarness) -> None:
+def test_failure_certificate_needs_a_majority_of_the_others_and_one_charge(harness: ReplicaHarness) -> None:
     one, two, three, gone = harness.order
     voters = harness.chain.validators()
 

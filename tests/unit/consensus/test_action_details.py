@@ -70,7 +70,7 @@ def test_a_field_within_its_bounds_is_accepted(action: str, field: str, value: o
 
 
 @pytest.mark.parametrize(("action", "field", "value"), TOO_MUCH, ids=short)
-def test_a_field_that_does_not_fit_is_named(action: str, field: str, value: object) -> None:
+def test_invalid_field_is_named_in_the_error(action: str, field: str, value: object) -> None:
     with pytest.raises(UsageError, match=rf"`\$\.{field}"):
         check_details(ACTIONS[action].subject, action, {**GOOD[action], field: value})
 
@@ -91,7 +91,7 @@ TOLD = {
 
 @pytest.mark.parametrize("action", ACTIONS)
 @pytest.mark.parametrize("wrong", [{"colour": 1}, {"reason": 7, "swarm": 7, "name": 7}], ids=["unknown", "misfit"])
-def test_a_user_who_gets_details_wrong_is_told_what_they_are(action: str, wrong: dict[str, object]) -> None:
+def test_error_for_invalid_details_describes_the_expected_details(action: str, wrong: dict[str, object]) -> None:
     known = {name: value for name, value in wrong.items() if name in TOLD[action]} or {"colour": 1}
     with pytest.raises(UsageError, match=re.escape(f"valid fields are {TOLD[action]}") + r"\Z"):
         check_details(ACTIONS[action].subject, action, known)
@@ -105,7 +105,7 @@ def test_a_user_who_gets_details_wrong_is_told_what_they_are(action: str, wrong:
         ("entries_per_owner", "many", "invalid value 'many' for entries_per_owner: Expected `int`, got `str`"),
     ],
 )
-def test_a_user_who_gets_a_parameter_wrong_is_told_what_it_takes(name: str, value: object, why: str) -> None:
+def test_error_for_an_invalid_parameter_describes_the_accepted_values(name: str, value: object, why: str) -> None:
     with pytest.raises(UsageError, match=re.escape(why) + r"\Z"):
         check_details(ACTIONS["set_parameter"].subject, "set_parameter", {"name": name, "value": value})
 

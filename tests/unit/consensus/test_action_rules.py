@@ -76,7 +76,7 @@ def test_a_pre_emption_is_a_directive(fed: Queens) -> None:
     )
 
 
-def test_a_priority_stands_until_another_is_decided(fed: Queens) -> None:
+def test_priority_applies_until_another_is_decided(fed: Queens) -> None:
     for priority in ("critical", "low"):
         fed.decide("set_priority", kind="task", target="t1", priority=priority)
         assert fed.harness.chain.standing.priorities == {("task", "t1"): priority}
@@ -89,7 +89,7 @@ def test_an_approved_admission_adds_a_learner_with_its_inviter(fed: Queens) -> N
     assert (eve.state, eve.inviter) == (MemberState.LEARNER, swarm("beta"))
 
 
-def test_an_expelled_member_is_no_member_and_its_weight_does_not_count(fed: Queens) -> None:
+def test_expelled_member_loses_its_membership_and_weight(fed: Queens) -> None:
     """The three remaining queens decide, and their weight is the total."""
     outcome = fed.decide("expel", ALL[:3], swarm=hexed("delta"), reason="lies")
     assert (outcome.tally.approve, outcome.tally.total) == (3, 3)
@@ -114,7 +114,7 @@ COMES = {
 
 
 @pytest.mark.parametrize("way", COMES)
-def test_a_member_that_was_expelled_comes_back_by_reinstatement_alone(fed: Queens, way: str) -> None:
+def test_expelled_member_can_return_only_by_reinstatement(fed: Queens, way: str) -> None:
     fed.decide("expel", ALL[:3], swarm=hexed("delta"), reason="lies")
     with pytest.raises(Stale, match="was expelled: the members alone bring it back"):
         fed.harness.check(COMES[way](fed))
@@ -168,7 +168,7 @@ def test_which_members_can_be_reinstated(fed: Queens, state: MemberState, may: b
         row.effect(scene, details)
 
 
-def test_a_weight_counts_within_the_cap(fed: Queens) -> None:
+def test_decided_weight_is_subject_to_the_cap(fed: Queens) -> None:
     for name in ALL[:3]:
         fed.decide("set_weight", swarm=hexed(name), weight=2)
     fed.decide("set_weight", swarm=hexed("delta"), weight=9)
@@ -193,7 +193,7 @@ def test_setting_the_quorum_parameter_resets_the_peak_member_count(fed: Queens) 
     assert fed.voters().rule.name is QuorumName.TWO_THIRDS
 
 
-def test_a_policy_holds_for_one_swarm_or_for_all_without_their_own(fed: Queens) -> None:
+def test_policy_applies_to_one_swarm_or_as_the_default_for_all(fed: Queens) -> None:
     standing = fed.harness.chain.standing
     assert standing.policy_of(swarm("beta")) == Policy()
     fed.decide("set_policy", max_agents=5, allowed_types=["coder"])
@@ -203,13 +203,13 @@ def test_a_policy_holds_for_one_swarm_or_for_all_without_their_own(fed: Queens) 
     assert standing.policy_of(swarm("gamma")) == Policy(max_agents=5, allowed_types=("coder",))
 
 
-def test_the_version_of_the_rules_only_rises(fed: Queens) -> None:
+def test_rules_version_can_only_increase(fed: Queens) -> None:
     fed.decide("set_protocol_version", version=5)
     assert fed.harness.chain.standing.protocol_version == 5
     assert "of version 5 already" in fed.decide("set_protocol_version", version=5).void
 
 
-def test_nothing_is_judged_by_rules_that_this_code_does_not_know(fed: Queens) -> None:
+def test_actions_are_not_evaluated_under_an_unknown_rules_version(fed: Queens) -> None:
     fed.decide("set_protocol_version", version=8)
     with pytest.raises(ProtocolViolation, match="rules version 8, but this zenmesh only supports up to version 7"):
         fed.decide("set_priority", kind="task", target="t1", priority="low")
@@ -244,7 +244,7 @@ VOID = [
 
 
 @pytest.mark.parametrize(("action", "details", "why"), VOID)
-def test_an_approved_action_that_cannot_be_done_leaves_everything_as_it_is(
+def test_approved_action_that_cannot_be_applied_changes_nothing(
     fed: Queens, action: str, details: Callable[[Queens], dict[str, Any]], why: str
 ) -> None:
     before = fed.harness.chain.state.membership
@@ -301,7 +301,7 @@ def test_an_expelled_member_cannot_return_while_its_name_or_node_is_taken(
         ),
     ],
 )
-def test_details_that_do_not_fit_are_refused_with_the_field(
+def test_error_for_invalid_details_names_the_field(
     subject: str, action: str, details: dict[str, object], why: str
 ) -> None:
     with pytest.raises(UsageError, match=why):
@@ -310,13 +310,13 @@ def test_details_that_do_not_fit_are_refused_with_the_field(
         read_details(Subject(subject), action, cbor.encode(details))
 
 
-def test_details_are_read_as_they_were_written() -> None:
+def test_details_round_trip() -> None:
     given = {"max_agents": 5, "allowed_types": ["a", "b"], "read": False}
     typed = check_details(Subject.FEDERATION_POLICY, "set_policy", given)
     assert read_details(Subject.FEDERATION_POLICY, "set_policy", encode_details(typed)) == typed
 
 
-def test_under_old_rules_write_limits_nobody_and_the_state_keeps_its_bytes(fed: Queens) -> None:
+def test_old_rules_ignore_write_limits_and_keep_the_state_encoding(fed: Queens) -> None:
     fed.decide("set_policy", swarm=hexed("beta"), write=False)
     chain = fed.harness.chain
     assert chain.standing.write_limit(swarm("beta")) is None

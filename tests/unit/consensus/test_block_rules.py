@@ -170,7 +170,7 @@ def test_a_draft_includes_valid_transactions_and_gives_reasons_for_the_others(ha
     harness.chain.check_block(draft.block)
 
 
-def test_a_draft_says_whether_it_is_urgent_and_whether_it_decides_a_proposal(harness: ReplicaHarness) -> None:
+def test_draft_reports_urgency_and_whether_it_decides_a_proposal(harness: ReplicaHarness) -> None:
     assert harness.chain.draft([harness.builder.leave("beta")], harness.wall_ms).urgent
     assert harness.chain.draft(harness.ballots(), harness.wall_ms).decides
 
@@ -180,7 +180,7 @@ def test_a_drafts_time_advances(harness: ReplicaHarness) -> None:
     assert cbor.decode_as(draft.block, Block).time_ms == harness.chain.time_ms + 1
 
 
-def test_a_draft_is_within_the_size_of_a_block(harness: ReplicaHarness) -> None:
+def test_draft_respects_the_block_size_limit(harness: ReplicaHarness) -> None:
     pieces = [encode_tx(LeaveTx(bytes([number]) * 16_000)) for number in range(80)]
     filling = [harness.proposal_tx(number) for number in range(10)]
     step = harness.chain.draft([*filling, *pieces], harness.wall_ms)
@@ -193,7 +193,7 @@ def test_a_draft_is_within_the_size_of_a_block(harness: ReplicaHarness) -> None:
     harness.chain.check_block(draft.block)
 
 
-def test_a_draft_holds_so_many_transactions(harness: ReplicaHarness, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_draft_respects_the_transaction_count_limit(harness: ReplicaHarness, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(chain, "MAX_TXS", 3)
     txs = [harness.proposal_tx(number) for number in range(5)]
     draft = harness.chain.draft(txs, harness.wall_ms)
@@ -214,7 +214,7 @@ def large_proposals(harness: ReplicaHarness) -> list[bytes]:
 # forks
 
 
-def test_two_certified_blocks_of_one_height_are_a_fork_that_anyone_can_verify(harness: ReplicaHarness) -> None:
+def test_two_certified_blocks_at_one_height_are_a_verifiable_fork(harness: ReplicaHarness) -> None:
     first, other = harness.block(1), harness.block(2)
     proof = harness.certificate(Phase.COMMIT, harness.core(other))
     harness.grow(first)
@@ -225,7 +225,7 @@ def test_two_certified_blocks_of_one_height_are_a_fork_that_anyone_can_verify(ha
         harness.chain.append(other, proof)
 
 
-def test_a_fork_from_before_the_queens_governed_is_one_too(harness: ReplicaHarness) -> None:
+def test_fork_from_before_the_handover_is_detected(harness: ReplicaHarness) -> None:
     """The creator may have started the fork with a new key that the same block names."""
     fork = ChainBuilder(harness.chain.params)
     fork.governor = queen("alpha", 2)

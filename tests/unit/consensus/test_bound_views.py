@@ -28,7 +28,7 @@ def test_the_bound_block_is_prepared_whatever_its_time(harness: ReplicaHarness) 
     assert harness.voted(PREPARE) == [sha256(lock.block)]
 
 
-def test_a_leader_that_proposes_another_block_than_the_bound_one_is_blamed(harness: ReplicaHarness) -> None:
+def test_leader_is_blamed_for_not_proposing_the_bound_block(harness: ReplicaHarness) -> None:
     bind(harness)
     harness.hear(PRE_PREPARE, harness.pre_prepare(harness.block(2), view=2))
     assert "required by the view change" in harness.blamed
@@ -53,7 +53,7 @@ def test_new_view_comes_from_the_leader_of_the_next_height(height: int, place: i
     assert (other.replica.view, other.blamed) == (2, "")
 
 
-def test_the_height_after_the_bound_one_is_free(harness: ReplicaHarness) -> None:
+def test_binding_does_not_apply_to_the_next_height(harness: ReplicaHarness) -> None:
     lock = bind(harness)
     harness.grow(lock.block)
     block = harness.block(3)
@@ -84,7 +84,7 @@ def test_the_new_view_of_an_abandoned_view_is_not_resent(harness: ReplicaHarness
     assert not harness.says(NEW_VIEW)
 
 
-def test_after_a_restart_a_leader_is_in_the_view_that_it_began(harness: ReplicaHarness) -> None:
+def test_restarted_leader_resumes_the_view_that_it_started(harness: ReplicaHarness) -> None:
     harness.time_out()
     harness.call_with_two(1)
     body = harness.says(NEW_VIEW)
@@ -94,7 +94,7 @@ def test_after_a_restart_a_leader_is_in_the_view_that_it_began(harness: ReplicaH
     assert harness.says(NEW_VIEW) == body
 
 
-def test_after_a_restart_its_own_call_still_counts(harness: ReplicaHarness) -> None:
+def test_own_view_change_still_counts_after_a_restart(harness: ReplicaHarness) -> None:
     harness.time_out()
     harness.restart()
     assert (harness.replica.view, harness.replica.entered) == (1, False)
@@ -102,7 +102,7 @@ def test_after_a_restart_its_own_call_still_counts(harness: ReplicaHarness) -> N
     assert [len(cbor.decode_as(body, NewView).changes) for body in harness.says(NEW_VIEW)] == [3]
 
 
-def test_a_leader_that_lost_the_base_begins_its_view_once_it_has_it_again(harness: ReplicaHarness) -> None:
+def test_leader_starts_its_view_after_recovering_the_base_block(harness: ReplicaHarness) -> None:
     block = harness.block(1)
     before: Chain = harness.chain.copy(lambda *_: True)
     certificate = harness.certificate(Phase.COMMIT, harness.core(block))

@@ -72,5 +72,5 @@ def test_queens_continue_from_a_block_dated_next_year(harness: ReplicaHarness, s
         pytest.param(NOW_MS, NOW_MS + 2 * YEAR_MS, NOW_MS + 3 * YEAR_MS, id="in a federation that is years ahead"),
     ],
 )
-def test_a_certificate_serves_for_most_of_a_year(wall_ms: int, known_ms: int, ends_ms: int) -> None:
+def test_certificate_is_valid_for_most_of_a_year(wall_ms: int, known_ms: int, ends_ms: int) -> None:
     assert year_from(wall_ms, known_ms) == ends_ms

@@ -91,7 +91,7 @@ def forged_bump(builder: ChainBuilder) -> tuple[bytes, bytes]:
         pytest.param(forged_bump, "bad signature", id="another member's new queen"),
     ],
 )
-def test_a_block_is_refused(builder: ChainBuilder, judge: Judge, why: str) -> None:
+def test_invalid_block_is_refused(builder: ChainBuilder, judge: Judge, why: str) -> None:
     raw, proof = judge(builder)
     before = (builder.chain.height, builder.chain.head_hash, builder.chain.state_hash)
     with pytest.raises(RemoteError, match=why):
@@ -187,7 +187,7 @@ def test_a_chain_answers_queries_about_members_keys_and_terms(builder: ChainBuil
         pytest.param(1, 1, [1], id="at least one, however small the limit"),
     ],
 )
-def test_blocks_are_served_in_pieces(builder: ChainBuilder, start: int, limit: int, expected: list[int]) -> None:
+def test_blocks_are_served_in_batches(builder: ChainBuilder, start: int, limit: int, expected: list[int]) -> None:
     builder.order(builder.join("gamma"))
     blocks = builder.chain.all_blocks()
     assert builder.chain.blocks(start, limit) == [blocks[height - 1] for height in expected]
@@ -218,7 +218,7 @@ def test_time_advances_even_when_the_governors_clock_goes_back(builder: ChainBui
         pytest.param(2, bytes(32), 1, id="another block stands in its place, later"),
     ],
 )
-def test_a_chain_holds_what_the_ticket_names(
+def test_chain_contains_the_block_that_the_ticket_names(
     builder: ChainBuilder, height: int, digest: bytes | None, held: int
 ) -> None:
     blocks = builder.chain.all_blocks()
@@ -260,7 +260,7 @@ CORE = Core(sha256(b"fed"), 3, 0, 3, block_hash(b"block"))
 
 
 @pytest.mark.parametrize("chosen", [[0], [9], [0, 8, 9], list(range(10))], ids=str)
-def test_a_certificate_of_many_validators_names_who_signed(chosen: list[int]) -> None:
+def test_certificate_of_many_validators_identifies_the_signers(chosen: list[int]) -> None:
     proof = make_certificate(CORE, chosen, [sign_core(CORE, SIGNERS[at]) for at in chosen], len(SIGNERS))
     validators = [signer.public for signer in SIGNERS]
     assert open_certificate(proof, validators, CORE.federation, keys.verify) == (CORE, chosen)
@@ -270,7 +270,7 @@ def test_a_certificate_of_many_validators_names_who_signed(chosen: list[int]) ->
         open_certificate(proof, validators[::-1], CORE.federation, keys.verify)
 
 
-def test_an_invalid_block_is_the_offence_chain(builder: ChainBuilder) -> None:
+def test_invalid_block_is_reported_as_a_chain_offence(builder: ChainBuilder) -> None:
     with pytest.raises(ProtocolViolation) as caught:
         builder.chain.append(*far(builder, height=4))
     assert caught.value.offence == "chain"

@@ -49,7 +49,7 @@ def test_a_snapshot_from_before_the_handover_has_no_governance_state() -> None:
         snapshot.decode(cbor.encode(rows), genesis, 0)
 
 
-def test_policies_of_one_and_of_all_are_in_a_snapshot() -> None:
+def test_snapshot_includes_per_swarm_and_default_policies() -> None:
     story = told()
     state, genesis = story.states[30], story.chain.genesis
     voter = swarm(story.harness.order[0])

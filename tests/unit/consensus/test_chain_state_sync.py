@@ -44,7 +44,7 @@ def test_a_newcomer_syncs_epoch_by_epoch_and_reaches_the_common_state(story: Sto
 
 
 @pytest.mark.parametrize("from_end", [1, 2, 8, 9, 21, 30, 50, 60])
-def test_a_laggard_begins_at_its_own_last_block(story: Story, from_end: int) -> None:
+def test_lagging_node_syncs_from_its_own_last_block(story: Story, from_end: int) -> None:
     laggard = standing_at(story, story.chain.height - from_end)
     held = laggard.height
     assert caught_up(laggard, story).state == story.chain.state
@@ -160,7 +160,7 @@ def pair(story: Story, height: int) -> tuple[bytes, bytes]:
 
 
 @pytest.mark.parametrize("name", HOSTILE)
-def test_a_hostile_state_sync_leaves_the_chain_as_it_was(story: Story, name: str) -> None:
+def test_malicious_state_sync_leaves_the_chain_unchanged(story: Story, name: str) -> None:
     make, why = HOSTILE[name]
     chain = standing_at(story, 9)
     before = (chain.height, chain.state, chain.head_hash, chain.records())
@@ -195,7 +195,7 @@ def certified_variant(story: Story, chain: Chain, height: int, **changes: Any) -
 
 
 @pytest.mark.parametrize("at", [0, 12, 15, 16, 17, 25])
-def test_no_state_sync_passes_over_the_anchor(story: Story, at: int) -> None:
+def test_state_sync_cannot_skip_the_anchor(story: Story, at: int) -> None:
     anchor = Anchor(0, at, story_hash(story, at))
     chain = standing_at(story, 9, anchor)
     if 9 < at < 15:
@@ -226,7 +226,7 @@ def test_the_records_for_a_state_sync_stop_before_the_anchor(story: Story) -> No
     assert story.chain.course(story.chain.height, None, 1 << 30) == []
 
 
-def test_a_synced_chain_proves_an_anchor_by_the_ends_of_epochs(story: Story) -> None:
+def test_synced_chain_proves_an_anchor_with_epoch_end_blocks(story: Story) -> None:
     """The server lacks the earlier blocks. It proves an anchor that ended an epoch by each epoch's last block."""
     server = caught_up(story.fresh(), story)
     way = server.course(0, 7, 1 << 30)
@@ -239,7 +239,7 @@ def test_a_synced_chain_proves_an_anchor_by_the_ends_of_epochs(story: Story) -> 
     assert caught_up(chain, story).state == story.chain.state
 
 
-def test_a_state_that_is_too_large_is_not_handed_over(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_oversized_state_is_not_served(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(snapshot, "MAX_SNAPSHOT", 100)
     assert told().course() == []
 

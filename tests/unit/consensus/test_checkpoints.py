@@ -101,7 +101,7 @@ def test_an_invalid_checkpoint_leaves_the_chain_at_the_genesis(name: str) -> Non
     assert (later.height, later.state, later.records()) == (0, told().fresh().state, [])
 
 
-def test_the_ends_of_many_epochs_take_little_room_and_are_read_in_any_order() -> None:
+def test_epoch_ends_are_stored_compactly_and_read_in_any_order() -> None:
     turns, snapshots = (
         EpochEnds(),
         [b"%d" % number + b"".join(b"%d" % n for n in range(5000)) for number in range(150)],
@@ -117,7 +117,7 @@ def test_the_ends_of_many_epochs_take_little_room_and_are_read_in_any_order() ->
     assert turns.next(1501) is None
 
 
-def test_a_fork_of_an_epoch_long_ago_is_judged_by_those_who_voted_then() -> None:
+def test_fork_in_an_old_epoch_is_verified_against_that_epochs_validators() -> None:
     story = Story(epochs=2, calm=12)
     state = resumed(story.chain).checkpoints.during(12, story.chain.genesis)
     assert state is not None

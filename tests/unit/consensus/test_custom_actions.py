@@ -17,7 +17,7 @@ from consensus.governance.proposals import Subject
 from wire.errors import DecodeError, UsageError
 
 
-def test_details_come_back_as_they_were_given() -> None:
+def test_details_round_trip() -> None:
     details = {"share": 0.25, "to": ["zürich", None, True], "swarm": {"a": -(2**63), "b": 2**64 - 1}}
     raw = encode_details(check_details(Subject.CUSTOM, "deploy", details))
     assert raw.startswith('{"share":0.25,"to":["zürich",null,true],'.encode())
@@ -27,7 +27,7 @@ def test_details_come_back_as_they_were_given() -> None:
 @pytest.mark.parametrize(
     "raw", [b"{}", b'{"a":"%s"}' % (b"x" * 4088), b'{"a":%s}' % (b"[" * 15 + b"]" * 15)], ids=len
 )
-def test_details_at_their_limits_are_taken(raw: bytes) -> None:
+def test_details_at_the_limits_are_accepted(raw: bytes) -> None:
     assert encode_details(read_details(Subject.CUSTOM, "deploy", raw)) == raw
 
 
@@ -46,13 +46,13 @@ def test_details_at_their_limits_are_taken(raw: bytes) -> None:
     ],
     ids=lambda value: repr(value)[:30],
 )
-def test_other_details_are_refused(raw: bytes, why: str) -> None:
+def test_invalid_details_are_refused(raw: bytes, why: str) -> None:
     with pytest.raises(DecodeError, match=why):
         read_details(Subject.CUSTOM, "deploy", raw)
 
 
 @pytest.mark.parametrize(("action", "why"), [("expel", "another name"), ("Deploy v2", "invalid action name")])
-def test_a_name_is_plain_and_not_built_in(action: str, why: str) -> None:
+def test_name_must_be_plain_and_not_built_in(action: str, why: str) -> None:
     with pytest.raises(DecodeError, match=why):
         read_details(Subject.CUSTOM, action, b"{}")
     with pytest.raises(UsageError, match=why):
@@ -66,6 +66,6 @@ def test_a_full_name_gives_the_subject() -> None:
         from_full_name("deploy")
 
 
-def test_no_further_action_takes_a_name_that_a_chain_may_have_as_a_custom_one() -> None:
+def test_new_built_in_actions_cannot_collide_with_custom_names() -> None:
     of_rules_7 = "admit allocate_agents expel preempt_lease reinstate set_parameter set_policy set_priority"
     assert sorted(filter(is_name, ACTIONS)) == [*of_rules_7.split(), "set_protocol_version", "set_weight"]

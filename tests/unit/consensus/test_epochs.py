@@ -65,7 +65,7 @@ def test_a_suspension_does_not_lower_the_quorum_of_a_small_federation(members: i
     assert len(names) == left
 
 
-def test_validators_stand_in_the_order_of_their_ids_with_their_present_keys() -> None:
+def test_validators_are_sorted_by_id_and_use_their_current_keys() -> None:
     membership = federation(1, 1, 1, 1).bump(ChainBuilder().parsed("b", 2), (0, bytes(32))).weighed()
     voters = membership.validators(1)
     assert [v.swarm for v in voters.validators] == sorted(swarm(name) for name in NAMES[:4])
@@ -96,7 +96,7 @@ def test_the_peak_member_count_is_part_of_the_state_hash() -> None:
 
 
 @pytest.mark.parametrize("state", [LEARNER, SUSPENDED])
-def test_a_proof_of_life_gives_the_weight_back(state: MemberState) -> None:
+def test_proof_of_life_restores_the_weight(state: MemberState) -> None:
     membership = became(federation(1, 1, 1, 1), state, "b")
     assert membership.promote(swarm("b")).weighed() == federation(1, 1, 1, 1)
 
@@ -141,7 +141,7 @@ def one_change(membership: Membership, weights: tuple[int, ...]) -> Iterator[Mem
 
 
 @pytest.mark.parametrize("members", range(1, 5))
-def test_any_two_quorums_of_epochs_in_a_row_share_a_voter(members: int) -> None:
+def test_quorums_of_consecutive_epochs_intersect(members: int) -> None:
     """One voter changes. A changed weight may also change the others' effective weights."""
     for weights in combinations_with_replacement((1, 2, 3), members):
         before = federation(*weights)

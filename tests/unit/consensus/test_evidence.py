@@ -123,12 +123,12 @@ INNOCENT = [
 
 
 @pytest.mark.parametrize(("first", "second"), GUILTY)
-def test_two_statements_that_no_honest_queen_signs_both_name_their_key(first: bytes, second: bytes) -> None:
+def test_conflicting_statements_identify_the_signing_key(first: bytes, second: bytes) -> None:
     assert convicted(first, second, FEDERATION, keys.verify) == KEY.public
 
 
 @pytest.mark.parametrize(("first", "second"), INNOCENT)
-def test_two_statements_that_an_honest_queen_may_sign_convict_nobody(first: bytes, second: bytes) -> None:
+def test_non_conflicting_statements_convict_nobody(first: bytes, second: bytes) -> None:
     for one, two in ((first, second), (second, first)):
         with pytest.raises(ProtocolViolation, match="do not conflict"):
             convicted(one, two, FEDERATION, keys.verify)

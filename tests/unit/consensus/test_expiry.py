@@ -43,7 +43,7 @@ def fed() -> Queens:
     return Queens()
 
 
-def test_a_member_that_has_expired_has_no_vote_and_a_decision_takes_as_much_as_before() -> None:
+def test_expired_member_loses_its_vote_without_lowering_the_quorum() -> None:
     fed = Queens(7)
     before = fed.chain.validators()
     fed.grow(fed.expire(fed.names[-1]))
@@ -116,7 +116,7 @@ def test_a_renewal_in_time_keeps_the_vote(fed: Queens) -> None:
         fed.harness.check(fed.expire(fed.names[0]))
 
 
-def test_a_certificate_holds_to_its_last_millisecond(fed: Queens) -> None:
+def test_certificate_is_valid_through_its_last_millisecond(fed: Queens) -> None:
     fed.harness.wall_ms = END_MS - 1
     with pytest.raises(Stale, match="has not expired"):
         fed.harness.check(fed.expire(fed.names[0]))
@@ -133,7 +133,7 @@ def test_only_a_voting_member_of_a_governed_chain_can_expire(fed: Queens) -> Non
         ChainBuilder().check(fed.expire("alpha"))
 
 
-def test_nobody_comes_back_with_a_certificate_that_has_ended(fed: Queens) -> None:
+def test_member_cannot_return_with_an_expired_certificate(fed: Queens) -> None:
     gone = fed.names[-1]
     state = fed.chain.state
     suspended = state.membership.put(swarm(gone), MemberState.SUSPENDED).weighed()
@@ -145,7 +145,7 @@ def test_nobody_comes_back_with_a_certificate_that_has_ended(fed: Queens) -> Non
     fed.harness.check(fed.harness.writer().promote(gone))
 
 
-def test_an_expired_one_is_not_taken_over_suspended_or_brought_back_by_a_vote(fed: Queens) -> None:
+def test_expired_member_cannot_be_failed_over_suspended_or_reinstated(fed: Queens) -> None:
     gone = fed.names[-1]
     fed.grow(fed.expire(gone))
     with pytest.raises(RemoteError):
@@ -165,7 +165,7 @@ def test_a_leave_is_refused_if_the_remaining_members_would_have_no_quorum(fed: Q
 # a stolen key
 
 
-def test_a_new_term_ends_what_a_stolen_key_can_do(fed: Queens) -> None:
+def test_new_term_revokes_a_stolen_key(fed: Queens) -> None:
     """A TERM_BUMP (KEY_UPDATE) revokes a stolen queen key. The root key certifies it, and it is ordered without the
     thief, whatever he signs later.
     """

@@ -99,7 +99,7 @@ def test_a_backup_that_takes_over_becomes_active_by_a_promotion(fed: Queens) -> 
     assert membership.weighed().validators(0).total == chain.validators().total
 
 
-def test_a_backup_takes_over_from_a_suspended_queen_and_learns_first(fed: Queens) -> None:
+def test_backup_of_a_suspended_queen_takes_over_as_a_learner(fed: Queens) -> None:
     fed.harness.append(encode_tx(SuspendTx(fed.accused())))
     fed.harness.append(fed.failover(()))
     assert (fed.member.state, fed.member.term) == (MemberState.SUSPENDED, 2)
@@ -148,7 +148,7 @@ AHEAD, OLD = 2 * succession.CLOCKS_APART_MS, -succession.FAILOVER_FOR_MS
         ),
     ],
 )
-def test_a_failover_is_refused(fed: Queens, make: Any, why: str) -> None:
+def test_invalid_failover_is_refused(fed: Queens, make: Any, why: str) -> None:
     with pytest.raises(RemoteError, match=why):
         fed.harness.check(make(fed))
 
@@ -198,7 +198,7 @@ def test_there_is_no_failover_while_the_creator_governs() -> None:
         pytest.param({"name": "x"}, "cannot change the swarm's root key or name", id="name"),
     ],
 )
-def test_a_renewal_is_refused(fed: Queens, changes: dict[str, Any], why: str) -> None:
+def test_invalid_renewal_is_refused(fed: Queens, changes: dict[str, Any], why: str) -> None:
     with pytest.raises(RemoteError, match=why):
         fed.harness.check(fed.renewal(**{"later": 2, **changes}))
 

@@ -31,7 +31,7 @@ def of_no_version(says: object) -> bytes:
     return cose.seal(ContentType.GENESIS, cbor.encode(says), root("alpha"), cose.GENESIS)
 
 
-def test_a_genesis_says_what_was_founded() -> None:
+def test_genesis_describes_the_new_federation() -> None:
     genesis = parse_genesis(founding(Params(quorum="byzantine")))
     assert (genesis.name, genesis.created_ms, genesis.federation_id) == ("meadow", CREATED_MS, sha256(genesis.raw))
     assert genesis.params.quorum_setting is QuorumSetting.BYZANTINE
@@ -74,7 +74,7 @@ def test_a_genesis_says_what_was_founded() -> None:
         pytest.param(lambda: certificate(None, "alpha"), "where application/zenmesh", id="another kind of envelope"),
     ],
 )
-def test_a_genesis_is_refused(make: object, why: str) -> None:
+def test_invalid_genesis_is_refused(make: object, why: str) -> None:
     with pytest.raises(RemoteError, match=why):
         parse_genesis(make())  # type: ignore[operator]
 
@@ -141,7 +141,7 @@ def inside(**fields: object) -> bytes:
         ),
     ],
 )
-def test_a_certificate_is_refused(raw: bytes, why: str) -> None:
+def test_invalid_certificate_is_refused(raw: bytes, why: str) -> None:
     with pytest.raises(RemoteError, match=why):
         parse_member_cert(raw, FEDERATION)
 

@@ -99,7 +99,7 @@ PROPOSALS = [
 
 
 @pytest.mark.parametrize(("make", "why"), PROPOSALS)
-def test_a_proposal_is_refused(harness: ReplicaHarness, make: Make, why: str) -> None:
+def test_invalid_proposal_is_refused(harness: ReplicaHarness, make: Make, why: str) -> None:
     tx = make(harness)
     with pytest.raises(RemoteError, match=why):
         harness.check(tx)
@@ -130,7 +130,7 @@ def test_a_custom_action_needs_rules_7_and_changes_nothing_by_itself(harness: Re
     assert heights == list(range(outcome.height, 0, -1))
 
 
-def test_a_proposal_that_was_decided_does_not_return(harness: ReplicaHarness) -> None:
+def test_decided_proposal_cannot_be_resubmitted(harness: ReplicaHarness) -> None:
     tx, *ballots = harness.ballots()
     harness.append(tx, *ballots[:3])
     with pytest.raises(Stale, match="already on the chain"):
@@ -204,7 +204,7 @@ BALLOTS = [
 
 
 @pytest.mark.parametrize(("make", "why"), BALLOTS)
-def test_a_ballot_is_refused(harness: ReplicaHarness, make: Make, why: str) -> None:
+def test_invalid_ballot_is_refused(harness: ReplicaHarness, make: Make, why: str) -> None:
     harness.append(lasting()(harness))
     tx = make(harness)
     with pytest.raises(RemoteError, match=why):
@@ -225,7 +225,7 @@ def evidence(name: str, term: int = 1) -> Make:
     return lambda harness: contradiction(harness, name, term)
 
 
-def test_a_convicted_member_loses_its_weight_and_still_belongs(harness: ReplicaHarness) -> None:
+def test_convicted_member_loses_its_weight_but_remains_a_member(harness: ReplicaHarness) -> None:
     harness.append(contradiction(harness, "beta"))
     member = harness.member("beta")
     assert (member.state, member.weight) == (MemberState.QUARANTINED, 0)
@@ -296,7 +296,7 @@ def builder() -> ChainBuilder:
     return builder
 
 
-def test_ready_members_govern_and_the_others_become_learners(builder: ChainBuilder) -> None:
+def test_ready_members_become_voters_and_the_others_learners(builder: ChainBuilder) -> None:
     epoch = builder.chain.epoch
     builder.order(govern("beta")(builder))
     assert builder.chain.governed
@@ -319,12 +319,12 @@ def test_ready_members_govern_and_the_others_become_learners(builder: ChainBuild
         pytest.param(govern("beta", federation=bytes(32)), "another federation", id="another federation"),
     ],
 )
-def test_a_support_is_refused(builder: ChainBuilder, make: Callable[[ChainBuilder], bytes], why: str) -> None:
+def test_invalid_support_is_refused(builder: ChainBuilder, make: Callable[[ChainBuilder], bytes], why: str) -> None:
     with pytest.raises(RemoteError, match=why):
         builder.check(make(builder))
 
 
-def test_the_queens_take_over_once(harness: ReplicaHarness) -> None:
+def test_handover_happens_only_once(harness: ReplicaHarness) -> None:
     with pytest.raises(Stale, match="already been transferred"):
         harness.check(encode_tx(GovernTx(())))
 

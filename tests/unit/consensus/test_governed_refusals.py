@@ -22,7 +22,7 @@ def builder() -> ChainBuilder:
     return builder
 
 
-def test_a_member_that_voted_in_another_epoch_is_late_and_commits_no_offence(builder: ChainBuilder) -> None:
+def test_vote_from_another_epoch_is_stale_and_not_an_offence(builder: ChainBuilder) -> None:
     tx, raw = proposal_tx(builder.federation, "beta", 1, builder.now_ms)
     with pytest.raises(Stale, match="proposal is from delta, which is not a voter in this epoch"):
         builder.chain.next_step(builder.now_ms).transact(
@@ -34,7 +34,7 @@ def test_a_member_that_voted_in_another_epoch_is_late_and_commits_no_offence(bui
         step.transact(ballot_tx(builder.federation, "delta", 1, raw))
 
 
-def test_an_unknown_signer_is_a_forger(builder: ChainBuilder) -> None:
+def test_unknown_signer_is_treated_as_forgery(builder: ChainBuilder) -> None:
     tx, raw = proposal_tx(builder.federation, "beta", 1, builder.now_ms)
     with pytest.raises(BadSignature, match="proposal is not signed by a queen of its swarm"):
         builder.chain.next_step(builder.now_ms).transact(proposal_tx(builder.federation, "eve", 2, builder.now_ms)[0])

@@ -51,11 +51,11 @@ def expire(name: str, end_ms: int) -> bytes:
         pytest.param(GRACE_ENDS_MS + 1, GRACE_ENDS_MS + 1, id="later"),
     ],
 )
-def test_no_certificate_ends_within_a_month_of_the_handover(ended_ms: int, ends_ms: int) -> None:
+def test_no_certificate_expires_within_a_month_of_the_handover(ended_ms: int, ends_ms: int) -> None:
     assert end_of(handed_over(beta=ended_ms), "beta") == ends_ms
 
 
-def test_a_member_that_was_past_its_end_keeps_its_vote_for_the_whole_month_and_no_longer() -> None:
+def test_expired_member_keeps_its_vote_for_exactly_the_grace_period() -> None:
     builder = handed_over()
     harness = ReplicaHarness(builder=builder)
     for name in ("alpha", *READY):
@@ -66,7 +66,7 @@ def test_a_member_that_was_past_its_end_keeps_its_vote_for_the_whole_month_and_n
         harness.chain.check_transaction(expire(name, GRACE_ENDS_MS), GRACE_ENDS_MS)
 
 
-def test_a_member_that_was_not_ready_and_past_its_end_still_gets_its_vote() -> None:
+def test_expired_member_that_was_not_ready_still_gets_its_vote() -> None:
     builder = handed_over()
     eve = builder.chain.state.membership.everyone[swarm("eve")]
     assert (eve.state, eve.not_after_ms) == (MemberState.LEARNER, GRACE_ENDS_MS)
@@ -75,7 +75,7 @@ def test_a_member_that_was_not_ready_and_past_its_end_still_gets_its_vote() -> N
         builder.chain.check_transaction(builder.promote("eve"), GRACE_ENDS_MS)
 
 
-def test_a_renewal_takes_the_place_of_the_grace() -> None:
+def test_renewal_replaces_the_grace_period() -> None:
     harness = ReplicaHarness(builder=handed_over())
     renewed = harness.builder.certificate("beta", not_after_ms=HANDOVER_MS + YEAR_MS)
     harness.append(encode_tx(RenewTx(renewed)))
@@ -85,7 +85,7 @@ def test_a_renewal_takes_the_place_of_the_grace() -> None:
         harness.chain.check_transaction(expire("beta", HANDOVER_MS + YEAR_MS), GRACE_ENDS_MS)
 
 
-def test_a_member_that_reads_a_later_state_instead_of_the_blocks_knows_the_same_ends() -> None:
+def test_state_sync_yields_the_same_expiry_times_as_replaying_blocks() -> None:
     chain = handed_over(beta=HANDOVER_MS + 1).chain
     state = chain.state
     told, _ = decode(encode(state, whole=True), chain.genesis, state.epoch)
@@ -93,7 +93,7 @@ def test_a_member_that_reads_a_later_state_instead_of_the_blocks_knows_the_same_
     assert {m.not_after_ms for m in told.membership.members()} == {GRACE_ENDS_MS}
 
 
-def test_a_member_that_left_before_stays_as_it_was() -> None:
+def test_grace_period_does_not_affect_departed_members() -> None:
     builder = ChainBuilder()
     builder.order(builder.approve("beta"))
     builder.order(builder.leave("beta"))
@@ -117,7 +117,7 @@ def test_a_federation_governed_from_its_start_extends_no_certificate() -> None:
     assert harness.chain.member(swarm("beta")).not_after_ms == soon + DAY_MS  # type: ignore[union-attr]
 
 
-def test_root_keys_that_take_over_give_a_month_from_the_creators_last_block() -> None:
+def test_takeover_starts_the_grace_period_at_the_creators_last_block() -> None:
     builder = of_before(*READY)
     builder.now_ms = HANDOVER_MS - 1_000
     builder.order(builder.approve("eve", not_after_ms=HANDOVER_MS + YEAR_MS))

@@ -30,7 +30,7 @@ def govern(builder: ChainBuilder, *names: str) -> bytes:
     return encode_tx(GovernTx(tuple(support(builder.federation, swarm(name), 1, queen(name)) for name in names)))
 
 
-def test_the_creator_certifies_the_handing_over_and_nothing_after_it(builder: ChainBuilder) -> None:
+def test_creator_certifies_the_handover_and_no_later_block(builder: ChainBuilder) -> None:
     raw = builder.block(govern(builder, "beta", "gamma"))
     assert builder.chain.append(raw, builder.proof(raw))
     after = builder.block(builder.leave("gamma"), time_ms=builder.now_ms + 5000)
@@ -43,7 +43,7 @@ def test_the_creator_certifies_the_handing_over_and_nothing_after_it(builder: Ch
         builder.chain.propose([builder.leave("gamma")], builder.now_ms, queen(CREATOR))
 
 
-def test_any_two_of_three_queens_certify_after_it() -> None:
+def test_any_two_of_three_queens_certify_blocks_after_the_handover() -> None:
     harness = ReplicaHarness(3)
     block = harness.block()
     for alone in harness.order:
@@ -89,7 +89,7 @@ def vote_on(harness: ReplicaHarness, action: str, **details: object) -> list[byt
         ),
     ],
 )
-def test_what_changes_the_membership_begins_an_epoch(
+def test_membership_change_starts_a_new_epoch(
     harness: ReplicaHarness, txs: Callable[[ReplicaHarness], list[bytes]], begins: bool
 ) -> None:
     before = harness.chain.epoch
@@ -98,7 +98,7 @@ def test_what_changes_the_membership_begins_an_epoch(
     assert harness.chain.epoch == harness.chain.validators().epoch == before + begins
 
 
-def test_the_states_hash_is_of_the_members_and_once_the_queens_govern_of_their_decisions(
+def test_state_hash_covers_members_and_after_the_handover_also_decisions(
     builder: ChainBuilder,
 ) -> None:
     state = builder.chain.state

@@ -82,7 +82,7 @@ def test_a_statement_of_another_key_is_not_reported_as_forgotten(harness: Replic
     assert harness.replica.remembers(envelope(harness, Phase.COMMIT, core, harness.others[0]))
 
 
-def test_what_is_forged_or_no_vote_is_refused(harness: ReplicaHarness) -> None:
+def test_forged_statements_and_non_votes_are_refused(harness: ReplicaHarness) -> None:
     core = harness.core(harness.block())
     with pytest.raises(BadSignature):
         harness.replica.remembers(envelope(harness, Phase.COMMIT, core, harness.me, signer=harness.others[0]))
@@ -91,7 +91,7 @@ def test_what_is_forged_or_no_vote_is_refused(harness: ReplicaHarness) -> None:
         harness.replica.remembers(beat)
 
 
-def test_a_validator_is_shown_its_votes_and_its_call_for_a_view_the_latest_first(harness: ReplicaHarness) -> None:
+def test_validator_is_sent_its_own_votes_and_view_change_newest_first(harness: ReplicaHarness) -> None:
     voter = harness.others[1]
     block = harness.block()
     core = harness.core(block)

@@ -82,7 +82,7 @@ class Queens:
         return voters.weight(swarm(name) for name in names) / voters.total
 
 
-def test_a_member_that_joins_weighs_one_whatever_its_certificate_claims() -> None:
+def test_new_member_has_weight_one_regardless_of_its_certificate() -> None:
     fed = Queens()
     guests = ["g1", "g2", "g3"]
     assert [fed.come(name, CREATOR, weight=1_000_000) for name in guests] == [True] * 3
@@ -111,7 +111,7 @@ def test_a_guest_of_a_member_votes_once_there_are_enough_others() -> None:
     assert fed.come("g4", "gamma"), "another one"
 
 
-def test_the_fourth_guest_of_the_creator_takes_part_without_a_vote_until_the_others_decide() -> None:
+def test_creators_fourth_guest_has_no_vote_until_the_others_grant_it() -> None:
     fed = Queens(1)
     assert [fed.come(f"g{number}", CREATOR) for number in range(4)] == [True, True, True, False]
     last = fed.member("g3")
@@ -123,7 +123,7 @@ def test_the_fourth_guest_of_the_creator_takes_part_without_a_vote_until_the_oth
     assert fed.member("g3").weight == 1
 
 
-def test_members_without_a_vote_make_no_quorum_larger() -> None:
+def test_non_voting_members_do_not_increase_the_quorum() -> None:
     fed = Queens(1)
     for number in range(2):
         assert fed.come(f"g{number}", CREATOR)
@@ -146,7 +146,7 @@ def test_an_inviter_and_its_guests_share_one_limit_on_members_without_a_vote() -
     fed.join("late", "gamma")
 
 
-def test_one_decision_expels_a_member_with_all_whom_it_brought_in() -> None:
+def test_one_decision_expels_a_member_and_everyone_it_invited() -> None:
     fed = Queens(6)
     assert [fed.come("g1", CREATOR), fed.come("g2", "g1"), fed.come("g3", "g2")] == [True, True, False]
     fed.decide("expel", swarm=swarm("g1").hex(), reason="its ticket leaked", with_invited=True)
@@ -166,7 +166,7 @@ def test_expelling_a_group_without_remaining_members_is_void() -> None:
     assert "nor anybody whom it brought in is a member" in str(fed.outcome())
 
 
-def test_the_creator_is_not_expelled_with_everybody() -> None:
+def test_group_expulsion_does_not_expel_the_creator_with_all_members() -> None:
     fed = Queens()
     fed.decide("expel", swarm=swarm(CREATOR).hex(), reason="", with_invited=True)
     assert "the creator brought in the first members" in str(fed.outcome())
@@ -191,7 +191,7 @@ def test_under_version_1_each_member_may_invite_only_a_few_directly() -> None:
         fed.join("late", "beta")
 
 
-def test_only_a_decision_gives_a_vote_after_a_ticket_without_one() -> None:
+def test_member_with_a_non_voting_ticket_gets_a_vote_only_by_decision() -> None:
     fed = Queens(3, version=6)
     fed.join_without_vote("laptop")
     assert not fed.come("its-guest", "laptop")
@@ -226,7 +226,7 @@ def test_a_resignation_cannot_be_replayed_against_a_later_vote() -> None:
         fed.order(resignation)
 
 
-def test_a_removed_vote_ends_no_quarantine() -> None:
+def test_removing_a_vote_does_not_end_a_quarantine() -> None:
     membership = Queens(version=6).chain.state.membership.put(swarm(CREATOR), MemberState.QUARANTINED)
     assert membership.reweigh(swarm(CREATOR), 0).member(swarm(CREATOR)).state is MemberState.QUARANTINED
 
@@ -241,7 +241,7 @@ def test_a_removed_vote_ends_no_quarantine() -> None:
     ],
     ids=["ticket", "resignation", "weight", "admission"],
 )
-def test_older_rules_take_no_block_that_older_nodes_would_refuse(step) -> None:
+def test_older_rules_refuse_blocks_that_older_nodes_would_refuse(step) -> None:
     with pytest.raises(ProtocolViolation, match="requires rules version 6"):
         step(Queens(2, version=5))
 

@@ -55,7 +55,7 @@ def test_a_proposal_without_ballots_is_ordered_after_the_batch_delay(leader: Rep
 
 
 @pytest.mark.parametrize(("round_s", "waits_s"), [(0.001, 0.01), (0.1, 0.1), (5.0, 0.25)])
-def test_ballots_are_waited_for_as_long_as_a_round_takes(
+def test_leader_waits_one_round_for_ballots(
     leader: ReplicaHarness, round_s: float, waits_s: float
 ) -> None:
     for tx in leader.ballots()[:4]:
@@ -95,7 +95,7 @@ def test_a_follower_keeps_transactions_and_proposes_nothing(leader: ReplicaHarne
     assert (other.replica.pending, other.replica.waits_for(other.builder.leave("beta"), other.wall_ms)) == (1, True)
 
 
-def test_a_leader_proposes_one_block_a_view_and_height(leader: ReplicaHarness) -> None:
+def test_leader_proposes_one_block_per_view_and_height(leader: ReplicaHarness) -> None:
     block = propose(leader)
     leader.submit(leader.builder.leave("beta"))
     assert leader.proposed() == []
@@ -123,7 +123,7 @@ def test_an_invalid_transaction_is_refused_and_an_expired_one_is_dropped(leader:
     assert leader.replica.pending == 0
 
 
-def test_a_deadline_makes_a_block_without_transactions(leader: ReplicaHarness) -> None:
+def test_deadline_produces_an_empty_block(leader: ReplicaHarness) -> None:
     leader.grow(leader.block())
     assert leader.replica.next_deadline(leader.now, leader.wall_ms) == leader.now + 60_000_000
     leader.wall_ms += 60_000
@@ -189,7 +189,7 @@ def test_a_missing_block_is_fetched_from_the_sender_of_its_commit_certificate(ha
         pytest.param(lambda c: c.news(Phase.COMMIT, b"\xff"), "not CBOR", id="no certificate"),
     ],
 )
-def test_a_certificate_that_proves_nothing_is_blamed_on_its_sender(
+def test_invalid_certificate_is_blamed_on_its_sender(
     leader: ReplicaHarness, news: Callable[[ReplicaHarness], bytes], why: str
 ) -> None:
     leader.hear(CERTIFICATE, news(leader), leader.others[0])
@@ -210,7 +210,7 @@ def told(harness: ReplicaHarness, kind: MessageType) -> list[bytes | None]:
     return [say.to for say in harness.of(Say) if say.message is kind]
 
 
-def test_votes_of_many_go_to_the_leader_alone(crowd: Callable[[int], ReplicaHarness]) -> None:
+def test_in_a_large_group_votes_go_only_to_the_leader(crowd: Callable[[int], ReplicaHarness]) -> None:
     harness = crowd(1)
     block = harness.offer()
     assert told(harness, PREPARE) == [swarm(harness.leader())]
@@ -251,7 +251,7 @@ def test_proposals_and_votes_are_resent_until_the_block_is_decided() -> None:
     assert leader.tick(0.2) == []
 
 
-def test_among_many_voters_a_vote_is_seldom_repeated_to_all() -> None:
+def test_in_a_large_group_votes_are_rarely_rebroadcast() -> None:
     follower = ReplicaHarness(size=7, at=1, config=ReplicaConfig(repeat=seconds(0.1), repeat_to_all=6))
     follower.hear(PRE_PREPARE, follower.pre_prepare(follower.block()), follower.leader())
     receivers = []
@@ -281,7 +281,7 @@ def test_pending_transactions_are_forwarded_to_the_leader_oldest_first() -> None
     assert leader.of(Submit) == []
 
 
-def test_a_leader_says_again_how_its_view_began(harness: ReplicaHarness) -> None:
+def test_leader_resends_its_new_view_message(harness: ReplicaHarness) -> None:
     harness.time_out()
     harness.call_with_two(1)
     body = harness.says(MessageType.NEW_VIEW)

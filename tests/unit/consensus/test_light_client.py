@@ -34,7 +34,7 @@ def names(client: LightClient) -> set[str]:
     return {member.name for member in client.members()}
 
 
-def test_it_knows_the_members_of_each_epoch(builder: ChainBuilder) -> None:
+def test_light_client_knows_the_members_of_each_epoch(builder: ChainBuilder) -> None:
     assert [names(follow(builder, epochs)) for epochs in range(4)] == [
         {"alpha"},
         {"alpha", "beta"},
@@ -43,7 +43,7 @@ def test_it_knows_the_members_of_each_epoch(builder: ChainBuilder) -> None:
     ]
 
 
-def test_a_chain_serves_the_ends_from_an_epoch_on_and_at_least_one(builder: ChainBuilder) -> None:
+def test_chain_serves_at_least_one_epoch_end_from_the_requested_epoch(builder: ChainBuilder) -> None:
     ends = builder.chain.epoch_ends(0, ROOM)
     assert builder.chain.epoch_ends(1, ROOM) == ends[1:]
     assert builder.chain.epoch_ends(1, 1) == ends[1:2]
@@ -94,7 +94,7 @@ def test_a_certified_block_that_ends_no_epoch_is_refused(harness: ReplicaHarness
         client.after(record)
 
 
-def test_a_name_that_was_taken_again_has_all_its_holders(builder: ChainBuilder) -> None:
+def test_reused_name_lists_all_of_its_holders(builder: ChainBuilder) -> None:
     builder.order(builder.join("delta", name="beta"))
     membership = builder.chain.state.membership
     assert {member.swarm for member in membership.ever_called("beta")} == {swarm("beta"), swarm("delta")}

@@ -39,7 +39,7 @@ def test_from_four_members_on_certified_weights_count_within_the_cap() -> None:
     assert membership.everyone[swarm("d")].certified_weight == 9
 
 
-def test_a_learner_weighs_nothing_but_is_counted() -> None:
+def test_learner_has_zero_weight_but_is_counted() -> None:
     membership = THREE.join(BUILDER.parsed("d"), MemberState.LEARNER, None, None)
     assert weights(membership)["d"] == 0
     assert membership.rule().members == 4
@@ -64,7 +64,7 @@ def test_a_new_term_on_another_node_leaves_the_old_one_without_a_swarm() -> None
     assert membership.by_peer(peer("spare")) == membership.member(swarm("b"))
 
 
-def test_a_chain_knows_whose_peer_belonged() -> None:
+def test_chain_knows_which_peers_were_members() -> None:
     builder = ChainBuilder()
     builder.order(builder.approve("beta"))
     builder.order(builder.leave("beta"))
@@ -74,7 +74,7 @@ def test_a_chain_knows_whose_peer_belonged() -> None:
     assert [chain.member_state(swarm(name)) for name in ("beta", "eve")] == [MemberState.LEFT, None]
 
 
-def test_guests_are_counted_while_they_belong() -> None:
+def test_guests_are_counted_while_they_are_members() -> None:
     host = swarm("a")
     membership = THREE
     for name in ("d", "e"):
@@ -95,7 +95,7 @@ def test_guests_are_counted_while_they_belong() -> None:
         pytest.param(lambda m: m.bump(BUILDER.parsed("a", 1), (0, b"")), "a is already in term 1", id="no new term"),
     ],
 )
-def test_a_change_is_refused(change: Change, why: str) -> None:
+def test_invalid_change_is_refused(change: Change, why: str) -> None:
     with pytest.raises((ProtocolViolation, Stale), match=why):
         change(THREE)
 
@@ -115,7 +115,7 @@ def test_a_change_is_refused(change: Change, why: str) -> None:
         pytest.param(lambda m: admit(EMPTY, "a", "b", "c", weight=2), id="certified weights"),
     ],
 )
-def test_whatever_changes_changes_the_hash(change: Change, seen: set[bytes]) -> None:
+def test_every_change_affects_the_hash(change: Change, seen: set[bytes]) -> None:
     digest = change(THREE).weighed().state_hash
     assert digest != THREE.weighed().state_hash
     assert digest not in seen

@@ -66,7 +66,7 @@ def test_view_changes_for_a_view_with_another_leader_cause_no_new_view(harness: 
         assert not harness.says(NEW_VIEW)
 
 
-def test_a_call_for_a_later_view_does_not_begin_an_earlier_one(harness: ReplicaHarness) -> None:
+def test_view_change_for_a_later_view_does_not_start_an_earlier_one(harness: ReplicaHarness) -> None:
     harness.time_out()
     for view, name in zip((1, 9), harness.others, strict=False):
         harness.call(view, name)
@@ -84,7 +84,7 @@ def test_a_call_for_a_later_view_does_not_begin_an_earlier_one(harness: ReplicaH
         pytest.param([(2, 3), (1, 0)], 2, id="whoever comes first"),
     ],
 )
-def test_a_leader_proposes_what_the_latest_lock_binds_it_to(
+def test_leader_proposes_the_block_of_the_latest_lock(
     harness: ReplicaHarness, locks: list[tuple[int, int] | None], forced: int | None
 ) -> None:
     for view in (1, 2, 3, 4):
@@ -100,7 +100,7 @@ def test_a_leader_proposes_what_the_latest_lock_binds_it_to(
     assert block is None or harness.proposed() == [block]
 
 
-def test_a_lock_below_the_base_binds_nobody(harness: ReplicaHarness) -> None:
+def test_lock_below_the_base_is_not_binding(harness: ReplicaHarness) -> None:
     """A lagging replica is locked on a block of a decided height. The leader must not propose that block again."""
     behind = ReplicaHarness(at=0)
     lock = behind.locked(behind.block(1))

@@ -69,7 +69,7 @@ REFUSED: list[object] = [
 
 
 @pytest.mark.parametrize(("body", "why"), REFUSED)
-def test_a_proposal_that_no_honest_leader_makes_is_blamed_on_its_sender(
+def test_invalid_proposal_is_blamed_on_its_sender(
     harness: ReplicaHarness, body: Body, why: str
 ) -> None:
     effects = harness.hear(PRE_PREPARE, body(harness), harness.others[2])
@@ -98,7 +98,7 @@ def test_a_second_block_in_a_view_is_not_prepared_and_convicts_the_leader(harnes
     assert [proof.swarm for proof in harness.of(Convict)] == [swarm(harness.leader())]
 
 
-def test_the_same_block_again_changes_nothing(harness: ReplicaHarness) -> None:
+def test_duplicate_block_changes_nothing(harness: ReplicaHarness) -> None:
     body = harness.pre_prepare(harness.block())
     harness.hear(PRE_PREPARE, body)
     assert harness.hear(PRE_PREPARE, body) == []
@@ -116,14 +116,14 @@ def test_a_proposal_of_an_earlier_view_is_ignored_without_blame_in_a_bound_view(
     assert harness.hear(PRE_PREPARE, harness.pre_prepare(harness.block(2), view=0)) == []
 
 
-def test_a_proposal_of_a_view_to_come_waits_until_it_begins(harness: ReplicaHarness) -> None:
+def test_proposal_for_a_future_view_is_buffered_until_the_view_starts(harness: ReplicaHarness) -> None:
     block = harness.block()
     assert harness.hear(PRE_PREPARE, harness.pre_prepare(block, view=2)) == []
     harness.begin(2)
     assert harness.voted(PREPARE) == [sha256(block)]
 
 
-def test_a_proposal_waits_while_the_view_has_no_beginning(harness: ReplicaHarness) -> None:
+def test_proposal_is_buffered_until_the_new_view_message_arrives(harness: ReplicaHarness) -> None:
     block = harness.block()
     harness.time_out()
     harness.call(2, harness.others[0])
@@ -136,7 +136,7 @@ def test_a_proposal_waits_while_the_view_has_no_beginning(harness: ReplicaHarnes
     assert harness.voted(PREPARE) == [sha256(block)]
 
 
-def test_a_proposal_of_a_later_height_waits_for_the_block_before(harness: ReplicaHarness) -> None:
+def test_proposal_for_a_later_height_waits_for_the_previous_block(harness: ReplicaHarness) -> None:
     first = harness.block(1)
     ahead = ReplicaHarness()
     ahead.grow(first)
@@ -171,7 +171,7 @@ def test_an_invalid_buffered_proposal_is_dropped_without_blame(harness: ReplicaH
         pytest.param(lambda c: {"epoch": c.chain.epoch + 1}, lambda c, who: Fetch(who), id="a later epoch"),
     ],
 )
-def test_a_peer_behind_gets_blocks_and_a_peer_ahead_is_asked(
+def test_blocks_are_sent_to_lagging_peers_and_requested_from_peers_ahead(
     harness: ReplicaHarness,
     kind: MessageType,
     where: Callable[[ReplicaHarness], dict[str, int]],
@@ -257,7 +257,7 @@ def test_a_certificate_of_another_view_than_the_present_one_locks_nothing(
 
 
 @pytest.mark.parametrize("view", [0, 1, 5])
-def test_a_quorum_of_commits_decides_whatever_the_view(harness: ReplicaHarness, view: int) -> None:
+def test_commit_quorum_decides_in_any_view(harness: ReplicaHarness, view: int) -> None:
     block = harness.offer()
     harness.votes(Phase.COMMIT, harness.core(block, view), harness.others[:2])
     assert not harness.of(Decided)
@@ -273,7 +273,7 @@ def test_commits_of_another_epoch_decide_nothing(harness: ReplicaHarness, later:
     assert not harness.of(Decided)
 
 
-def test_commits_of_two_views_do_not_add_up(harness: ReplicaHarness) -> None:
+def test_commits_from_different_views_are_not_combined(harness: ReplicaHarness) -> None:
     block = harness.offer()
     for view, name in enumerate(harness.others):
         harness.votes(Phase.COMMIT, harness.core(block, view), [name])
@@ -321,7 +321,7 @@ def test_a_forged_vote_is_blamed_on_its_sender(
         pytest.param(0, AHEAD_HEIGHTS, False, id="a height too far"),
     ],
 )
-def test_votes_far_ahead_are_left_out(harness: ReplicaHarness, view: int, heights: int, counts: bool) -> None:
+def test_votes_far_in_the_future_are_ignored(harness: ReplicaHarness, view: int, heights: int, counts: bool) -> None:
     """The replica detects a conflicting vote only if it kept the first one."""
     name = harness.others[0]
     for number in (1, 2):
@@ -330,7 +330,7 @@ def test_votes_far_ahead_are_left_out(harness: ReplicaHarness, view: int, height
     assert bool(harness.of(Convict)) is counts
 
 
-def test_a_vote_with_the_own_key_that_comes_from_a_peer_is_ignored(harness: ReplicaHarness) -> None:
+def test_own_vote_received_from_a_peer_is_ignored(harness: ReplicaHarness) -> None:
     block = harness.block()
     core = harness.core(block)
     harness.hear(PRE_PREPARE, harness.pre_prepare(block))

@@ -86,7 +86,7 @@ def test_an_invalid_transaction_is_refused(pool: Pool, harness: ReplicaHarness) 
 # ballots before their proposal
 
 
-def test_a_ballot_that_comes_first_waits_for_its_proposal(pool: Pool, harness: ReplicaHarness) -> None:
+def test_early_ballot_waits_for_its_proposal(pool: Pool, harness: ReplicaHarness) -> None:
     tx, *ballots = harness.ballots()
     other, *_ = harness.ballots(2)
     fill(pool, harness, *ballots, *ballots)
@@ -97,7 +97,7 @@ def test_a_ballot_that_comes_first_waits_for_its_proposal(pool: Pool, harness: R
     assert pool.all() == [other, tx, *ballots]
 
 
-def test_a_ballot_that_comes_first_waits_until_its_proposal_is_on_the_chain(harness: ReplicaHarness) -> None:
+def test_early_ballot_waits_until_its_proposal_is_on_the_chain(harness: ReplicaHarness) -> None:
     """The proposal arrives in another leader's block, so it never enters this pool."""
     pool = pool_of(harness)
     tx, *ballots = harness.ballots()
@@ -115,7 +115,7 @@ def test_a_ballot_on_a_decided_proposal_is_stale(pool: Pool, harness: ReplicaHar
         fill(pool, harness, ballots[3])
 
 
-def test_ballots_that_turn_out_wrong_are_dropped_as_their_proposal_comes(harness: ReplicaHarness) -> None:
+def test_invalid_early_ballots_are_dropped_when_their_proposal_arrives(harness: ReplicaHarness) -> None:
     """The pool has two ballots of one voter, and more ballots than it has room for."""
     pool = pool_of(harness, most=2)
     tx, raw = proposal_tx(harness.federation, harness.order[0], 1, harness.wall_ms)
@@ -140,7 +140,7 @@ def test_removing_an_absent_transaction_frees_no_room(harness: ReplicaHarness) -
         fill(pool, harness, second)
 
 
-def test_a_second_ballot_of_one_voter_is_dropped_as_the_proposal_comes(pool: Pool, harness: ReplicaHarness) -> None:
+def test_duplicate_early_ballot_is_dropped_when_the_proposal_arrives(pool: Pool, harness: ReplicaHarness) -> None:
     tx, raw = proposal_tx(harness.federation, harness.order[0], 1, harness.wall_ms)
     yes, no = (
         ballot_tx(harness.federation, harness.order[1], 1, raw, choice) for choice in (Choice.APPROVE, Choice.REJECT)
@@ -150,7 +150,7 @@ def test_a_second_ballot_of_one_voter_is_dropped_as_the_proposal_comes(pool: Poo
     assert pool.all() == [tx, yes]
 
 
-def test_the_oldest_ballot_without_proposal_goes_where_there_are_too_many(harness: ReplicaHarness) -> None:
+def test_oldest_early_ballot_is_evicted_at_the_limit(harness: ReplicaHarness) -> None:
     pool = pool_of(harness, most=MAX_ASIDE * 2)
     kept, gone = 1, 0
     for number in range(MAX_ASIDE + 1):
@@ -190,7 +190,7 @@ def test_a_second_change_of_voters_waits_for_the_next_block(pool: Pool, harness:
     assert harness.chain.member(swarm(harness.order[1])) is None
 
 
-def test_a_clock_that_was_ahead_leaves_no_deadline_behind(pool: Pool, harness: ReplicaHarness) -> None:
+def test_clock_that_was_ahead_leaves_no_stale_deadline(pool: Pool, harness: ReplicaHarness) -> None:
     pool.add(harness.builder.leave("beta"), 0, harness.wall_ms + 3_600_000)
     tx = harness.proposal_tx(1)
     pool.add(tx, 0, harness.wall_ms)

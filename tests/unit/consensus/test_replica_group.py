@@ -30,7 +30,7 @@ def agree(group: ReplicaGroup) -> bool:
 
 
 @pytest.mark.parametrize("size", [1, 2, 3, 4, 7, 10, 20])
-def test_all_decide_in_view_zero(size: int) -> None:
+def test_all_replicas_decide_in_view_zero(size: int) -> None:
     group = ReplicaGroup(size)
     group.put(1)
     assert group.run_until(lambda: group.decided(1), limit_s=5)
@@ -38,7 +38,7 @@ def test_all_decide_in_view_zero(size: int) -> None:
     assert all(not member.blames for member in group.members.values())
 
 
-def test_votes_of_many_go_through_the_leader() -> None:
+def test_in_a_large_group_votes_go_through_the_leader() -> None:
     few, many = ReplicaGroup(6), ReplicaGroup(7)
     for group in (few, many):
         group.put(1)
@@ -154,7 +154,7 @@ def happens(group: ReplicaGroup, rng: Rng) -> None:
             pass
 
 
-def test_a_replica_that_abstains_signs_nothing_and_begins_once_it_may() -> None:
+def test_abstaining_replica_signs_nothing_until_it_may_vote() -> None:
     group = ReplicaGroup(4)
     lead, height = leader_of(group), group.builder.chain.height
     replica = group.members[lead].replica
@@ -173,7 +173,7 @@ def test_a_replica_that_abstains_signs_nothing_and_begins_once_it_may() -> None:
     assert agree(group)
 
 
-def test_a_replica_that_is_alone_does_not_run_ahead_of_the_views_of_the_others() -> None:
+def test_isolated_replica_does_not_advance_views_ahead_of_the_others() -> None:
     """An isolated replica asks for the next view only, until a quorum reaches that view. So it can vote as soon as it
     is reconnected.
     """
@@ -189,7 +189,7 @@ def test_a_replica_that_is_alone_does_not_run_ahead_of_the_views_of_the_others()
     assert group.run_until(lambda: group.decided(2), limit_s=10)
 
 
-def test_a_leader_gets_its_whole_time_once_a_quorum_has_come_to_its_view() -> None:
+def test_leader_gets_the_full_timeout_once_a_quorum_joins_its_view() -> None:
     group = ReplicaGroup(4)
     lead = leader_of(group)
     group.crash(lead)
@@ -232,7 +232,7 @@ def test_expired_transactions_trigger_no_view_change() -> None:
     assert {replica.view for replica in replicas} == views
 
 
-def test_a_change_of_view_of_an_earlier_epoch_is_no_offence() -> None:
+def test_view_change_from_an_earlier_epoch_is_not_an_offence() -> None:
     """A member that does not yet know of its expulsion still sends view changes for its last epoch."""
     group = ReplicaGroup(4)
     lead = leader_of(group)

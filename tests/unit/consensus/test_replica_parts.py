@@ -47,7 +47,7 @@ def test_the_constants_equal_those_of_the_specification(number: int, stated: int
     assert number == stated
 
 
-def test_a_replica_tells_how_long_a_view_gets_and_how_the_present_one_began() -> None:
+def test_replica_reports_its_view_timeout_and_how_the_view_started() -> None:
     harness = ReplicaHarness(at=2)
     assert harness.replica.patience == seconds(1)
     assert harness.replica.opening is None
@@ -65,7 +65,7 @@ def test_buffered_messages_are_returned_once_and_in_order_for_each_sender() -> N
     assert held.take() == []
 
 
-def test_the_same_message_is_held_once() -> None:
+def test_duplicate_message_is_buffered_once() -> None:
     held = Held()
     for kind in (KIND, KIND, MessageType.NEW_VIEW):
         held.add(BETA, kind, b"1")
@@ -111,7 +111,7 @@ def test_a_deadline_runs_only_while_there_is_work() -> None:
     assert pacemaker.deadline is None
 
 
-def test_the_time_of_a_view_doubles_with_each_that_failed_up_to_the_cap() -> None:
+def test_view_timeout_doubles_with_each_failed_view_up_to_the_cap() -> None:
     pacemaker = Pacemaker(PACE)
     times = []
     for _ in range(9):
@@ -137,7 +137,7 @@ def test_the_time_of_a_view_doubles_with_each_that_failed_up_to_the_cap() -> Non
         pytest.param([0.9, 3.9, 15], 5, id="no more, however late somebody answers"),
     ],
 )
-def test_a_view_gets_four_times_the_slowest_of_the_last_rounds(rounds: list[float | None], base: float) -> None:
+def test_view_timeout_is_four_times_the_slowest_recent_round(rounds: list[float | None], base: float) -> None:
     pacemaker = Pacemaker(PACE)
     for took in rounds:
         pacemaker.decided(None if took is None else seconds(took))
@@ -182,7 +182,7 @@ def test_a_quorum_agrees_on_one_block_in_one_slot() -> None:
     assert votes.views(Phase.PREPARE, 9) == [2, 3]
 
 
-def test_a_majority_of_seven_agrees_on_nothing() -> None:
+def test_simple_majority_of_seven_is_not_a_quorum() -> None:
     votes = VoteBook(voters(7))
     for name in NAMES[:4]:
         book(votes, name, core())
@@ -212,7 +212,7 @@ def test_votes_on_decided_heights_are_dropped() -> None:
     assert [votes.known(Phase.PREPARE, core(height=height), BETA) for height in (8, 9, 10)] == [False, False, True]
 
 
-def test_a_vote_is_of_one_phase() -> None:
+def test_vote_counts_for_one_phase_only() -> None:
     raw = sign_core(core(), queen("beta"), CONTENT[Phase.PREPARE])
     encoded = cbor.encode_struct(core())
     check_vote(Phase.PREPARE, encoded, queen("beta").public, raw, FEDERATION, keys.verify)

@@ -68,7 +68,7 @@ def test_no_view_change_carries_the_lock_of_a_decided_height(harness: ReplicaHar
     assert harness.says(MessageType.VIEW_CHANGE) == []
 
 
-def test_when_all_is_decided_nothing_is_due(harness: ReplicaHarness) -> None:
+def test_no_timer_is_due_when_everything_is_decided(harness: ReplicaHarness) -> None:
     harness.submit(harness.ballots()[0])
     assert harness.replica.next_deadline(harness.now, harness.wall_ms) is not None
     decide(harness, harness.block(1, *harness.ballots()))
@@ -84,7 +84,7 @@ def test_an_idle_replica_continues_a_view_change_that_it_joined() -> None:
     assert harness.replica.view == 3
 
 
-def test_votes_on_a_decided_height_are_kept_no_longer(harness: ReplicaHarness) -> None:
+def test_votes_on_a_decided_height_are_discarded(harness: ReplicaHarness) -> None:
     height = harness.height
     decide(harness, harness.block(1))
     votes = harness.replica._state.votes
@@ -131,7 +131,7 @@ def test_after_a_restart_its_own_votes_count_again(harness: ReplicaHarness) -> N
     assert [decided.block for decided in harness.of(Decided)] == [block]
 
 
-def test_after_a_restart_its_block_is_the_one_of_its_view(harness: ReplicaHarness) -> None:
+def test_own_proposal_is_restored_after_a_restart(harness: ReplicaHarness) -> None:
     block = harness.block()
     body = harness.pre_prepare(block)
     harness.hear(PRE_PREPARE, body)
@@ -141,7 +141,7 @@ def test_after_a_restart_its_block_is_the_one_of_its_view(harness: ReplicaHarnes
     assert harness.says(COMMIT)
 
 
-def test_a_leader_that_was_killed_as_it_proposed_proposes_the_same_again() -> None:
+def test_leader_killed_while_proposing_repeats_the_same_proposal() -> None:
     """Its PRE_PREPARE is in the journal, its own PREPARE is not, and the transactions are forgotten."""
     harness = ReplicaHarness(at=0)
     harness.submit(harness.proposal_tx())
@@ -155,7 +155,7 @@ def test_a_leader_that_was_killed_as_it_proposed_proposes_the_same_again() -> No
     assert harness.voted(PREPARE) == [sha256(block)]
 
 
-def test_a_replica_that_has_no_vote_is_silent_and_blames_nobody(harness: ReplicaHarness) -> None:
+def test_non_voting_replica_is_silent_and_blames_nobody(harness: ReplicaHarness) -> None:
     """A learner follows the chain, but neither reads nor sends consensus messages."""
     outsider = ReplicaHarness(at=1)
     outsider.me = "eve"
@@ -179,18 +179,18 @@ def test_another_epoch_begins_with_view_0_and_other_voters(harness: ReplicaHarne
     assert [type(effect) for effect in late] == [Serve]
 
 
-def test_a_replica_that_leaves_is_voting_no_more(harness: ReplicaHarness) -> None:
+def test_replica_stops_voting_after_it_leaves(harness: ReplicaHarness) -> None:
     harness.append(harness.builder.leave(harness.me))
     assert not harness.replica.voting
 
 
-def test_the_leaders_of_views_to_come_are_known(harness: ReplicaHarness) -> None:
+def test_leaders_of_future_views_are_known(harness: ReplicaHarness) -> None:
     assert [harness.replica.leader(ahead).swarm for ahead in range(5)] == [
         swarm(harness.order[place]) for place in (0, 1, 2, 3, 0)
     ]
 
 
-def test_calls_of_an_epoch_before_count_no_more() -> None:
+def test_view_changes_from_a_previous_epoch_no_longer_count() -> None:
     harness = ReplicaHarness(7)
     harness.call(3, harness.others[0])
     harness.append(harness.builder.leave(harness.others[5]))

@@ -40,7 +40,7 @@ class SecondView:
 
 
 @pytest.mark.parametrize("restarted", [(0, 1, 2), (0, 1), (0, 2), (1, 2), (0,), (1,), (2,)])
-def test_queens_decide_again_whichever_of_them_restart(restarted: tuple[int, ...]) -> None:
+def test_consensus_resumes_after_any_set_of_queens_restarts(restarted: tuple[int, ...]) -> None:
     scene = SecondView()
     group, names = scene.group, [scene.honest[number] for number in restarted]
     for name in names:

@@ -24,7 +24,7 @@ def restore(builder: ChainBuilder, name: str = "beta", term: int = 2) -> bytes:
     return restore_tx(bump)
 
 
-def test_one_of_two_restores_the_other() -> None:
+def test_one_of_two_members_can_restore_the_other() -> None:
     builder = governed_builder(["alpha", "beta"])
     block, proof = builder.order(restore(builder))
     member = builder.chain.member(swarm("beta"))
@@ -41,13 +41,13 @@ def test_a_restore_can_be_repeated_and_keeps_the_protocol_version() -> None:
     assert builder.chain.standing.protocol_version == RESTORED_MEMBERS
 
 
-def test_its_own_queen_does_not_restore_a_swarm() -> None:
+def test_swarm_cannot_be_restored_by_its_own_queen() -> None:
     builder = governed_builder(["alpha", "beta"])
     with pytest.raises(RemoteError):
         builder.chain.propose([restore(builder)], builder.now_ms, queen("beta", 2))
 
 
-def test_the_root_key_restores_the_only_one_that_votes() -> None:
+def test_root_key_restores_the_only_voter() -> None:
     builder = governed_builder(["alpha"])
     builder.now_ms += 1000
     block, proof = builder.chain.propose([restore(builder, "alpha")], builder.now_ms, root("alpha"))
@@ -67,7 +67,7 @@ def test_only_the_single_member_of_a_federation_may_decide_alone() -> None:
 
 
 @pytest.mark.parametrize("key", [queen("alpha"), queen("alpha", 2), root("beta")], ids=["old", "new", "another root"])
-def test_no_other_key_restores_the_only_one_that_votes(key: SigningKey) -> None:
+def test_other_keys_cannot_restore_the_only_voter(key: SigningKey) -> None:
     """Only the root key restores a sole voter. If the new queen key could, its thief could rewrite history."""
     builder = governed_builder(["alpha"])
     with pytest.raises(RemoteError):

@@ -23,7 +23,7 @@ def renewal(group: ReplicaGroup, number: int) -> bytes:
     return encode_tx(RenewTx(group.builder.certificate("delta", not_after_ms=ends.not_after_ms + number)))
 
 
-def test_a_member_begins_a_few_epochs_an_hour_with_new_certificates() -> None:
+def test_certificate_changes_per_member_are_rate_limited() -> None:
     group = ReplicaGroup(4)
     chain = group.members["beta"].chain
     before = chain.epoch
@@ -35,7 +35,7 @@ def test_a_member_begins_a_few_epochs_an_hour_with_new_certificates() -> None:
     assert chain.epoch - before == PROPOSED // EPOCH
 
 
-def test_what_a_member_added_counts_for_an_hour() -> None:
+def test_member_chain_usage_counts_for_one_hour() -> None:
     group, growth = ReplicaGroup(4), Growth()
     txs = [renewal(group, number) for number in range(ACCEPTED // EPOCH + 1)]
     assert growth.exceeds(txs, 0, ACCEPTED)
@@ -65,13 +65,13 @@ def test_large_proposals_of_one_queen_do_not_fill_the_chain(monkeypatch: pytest.
     assert refused == 2 * 28
 
 
-def test_a_beginning_with_more_changes_than_voters_is_refused_unread() -> None:
+def test_new_view_with_more_view_changes_than_voters_is_refused_unverified() -> None:
     harness = ReplicaHarness(at=0)
     harness.begin(2, [harness.change(2, name) for name in harness.order[:1] * 5])
     assert "more view changes than there are voters" in harness.blamed
 
 
-def test_a_change_of_view_said_again_is_not_answered_again(harness: ReplicaHarness) -> None:
+def test_repeated_view_change_is_not_answered_again(harness: ReplicaHarness) -> None:
     """Repeated VIEW_CHANGEs are answered once a second, because the NEW_VIEW may hold a block of one MiB."""
     for name in harness.others:
         harness.call(1, name)
@@ -87,7 +87,7 @@ def test_a_change_of_view_said_again_is_not_answered_again(harness: ReplicaHarne
     assert len(harness.says(MessageType.NEW_VIEW)) == 1
 
 
-def test_what_was_added_more_than_an_hour_ago_is_forgotten() -> None:
+def test_usage_older_than_one_hour_is_forgotten() -> None:
     group, growth = ReplicaGroup(4), Growth()
     tx, delta = renewal(group, 1), swarm("delta")
     for minute in range(100):
@@ -96,7 +96,7 @@ def test_what_was_added_more_than_an_hour_ago_is_forgotten() -> None:
     assert growth.of(delta, 60 * 60_000) == 60 * EPOCH, "the minutes from 40 on are all that is kept"
 
 
-def test_a_block_by_which_a_member_adds_too_much_gets_no_vote(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_block_that_exceeds_a_members_usage_limit_gets_no_vote(monkeypatch: pytest.MonkeyPatch) -> None:
     """A Byzantine leader may propose such a block. The view then ends, and the next leader proposes less."""
     harness = ReplicaHarness()
     block = harness.block()

@@ -99,7 +99,7 @@ def test_after_a_restart_a_queen_repeats_the_same_bytes_and_signs_nothing_confli
         never(after)
 
 
-def test_views_that_were_left_before_the_restart_stay_left() -> None:
+def test_abandoned_views_stay_abandoned_after_a_restart() -> None:
     for story in ([change(4)], [prepare(4)], [change(2), prepare(2), change(4)]):
         conscience = restored(journal(*story))
         assert conscience.view == 4
@@ -179,7 +179,7 @@ ELSEWHERE = Core(sha256(b"another federation"), EPOCH, 0, HEIGHT, block_hash(ONE
         ),
     ],
 )
-def test_a_record_that_cannot_be_read_is_counted_and_costs_no_other(raw: bytes) -> None:
+def test_unreadable_record_is_counted_and_does_not_affect_others(raw: bytes) -> None:
     around = journal(prepare(1), change(2))
     conscience = fresh()
     assert conscience.restore([around[0], raw, around[1]], EPOCH, HEIGHT - 1) == 1

@@ -87,7 +87,7 @@ def conscience() -> SafetyRules:
 
 
 @pytest.mark.parametrize(("phase", "kind"), [(p, MessageType[p.name]) for p in Phase])
-def test_a_vote_is_signed_as_its_phase_by_this_queen(phase: Phase, kind: MessageType) -> None:
+def test_vote_is_signed_with_its_phase_and_this_queens_key(phase: Phase, kind: MessageType) -> None:
     signed = vote(phase)(rules())
     message = cbor.decode_as(signed.body, PrePrepare if phase is Phase.PRE_PREPARE else Vote)
     assert signed.message is kind
@@ -218,7 +218,7 @@ def locked_change(conscience: SafetyRules, view: int) -> tuple[int, bytes, bytes
     return header.prepared_view, header.prepared_hash, message.certificate, message.block
 
 
-def test_a_commit_locks_and_every_later_change_of_view_shows_it(conscience: SafetyRules) -> None:
+def test_commit_sets_a_lock_that_later_view_changes_include(conscience: SafetyRules) -> None:
     vote(Phase.PREPARE)(conscience)
     assert conscience.lock is None
     vote(Phase.COMMIT)(conscience)
@@ -227,7 +227,7 @@ def test_a_commit_locks_and_every_later_change_of_view_shows_it(conscience: Safe
         assert locked_change(conscience, view) == (VIEW, block_hash(ONE), b"quorum in 2", ONE)
 
 
-def test_the_lock_of_a_later_view_replaces_it(conscience: SafetyRules) -> None:
+def test_lock_from_a_later_view_replaces_the_earlier_lock(conscience: SafetyRules) -> None:
     vote(Phase.COMMIT)(conscience)
     vote(Phase.COMMIT, OTHER, VIEW + 2)(conscience)
     assert locked_change(conscience, VIEW + 3) == (VIEW + 2, block_hash(OTHER), b"quorum in 4", OTHER)

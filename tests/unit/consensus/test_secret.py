@@ -17,12 +17,12 @@ SECRET, OTHER = Secret(bytes(range(32))), Secret(bytes(32))
 
 @pytest.mark.parametrize("secret", [SECRET, OTHER, Secret(b"\xff" * 32)])
 @pytest.mark.parametrize("saved", ["{}", "{}\n", "  {}\r\n\r\n"])
-def test_a_secret_is_read_as_it_was_saved(secret, saved) -> None:
+def test_secret_round_trips(secret, saved) -> None:
     assert Secret.parse(saved.format(secret.text)) == secret
 
 
 @pytest.mark.parametrize("text", ["", "hunter2", "a" * 64, "zm1" + SECRET.text[4:]])
-def test_a_text_that_a_person_chose_is_refused(text) -> None:
+def test_human_chosen_secret_is_refused(text) -> None:
     with pytest.raises(UsageError, match="guessable"):
         Secret.parse(text)
 
@@ -37,7 +37,7 @@ def test_a_damaged_secret_is_refused_and_never_shown(text) -> None:
     assert SECRET.key.hex() not in repr(SECRET) == "Secret()"
 
 
-def test_a_proof_is_the_hmac_of_the_protocol_and_fits_one_direction_of_one_link() -> None:
+def test_proof_is_the_specified_hmac_and_is_bound_to_link_and_direction() -> None:
     proof = SECRET.proof("a", "b")
     assert proof == hmac.digest(SECRET.key, cbor2.dumps(["zenmesh fleet link", "a", "b"]), "sha256")
     assert SECRET.proves(proof, "a", "b")

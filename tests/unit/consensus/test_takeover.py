@@ -51,14 +51,14 @@ def test_a_takeover_signature_is_valid_only_for_its_block_key_and_content_type(b
     assert [is_signed(*one, keys.verify) for one in tried] == [True, False, False, False]
 
 
-def test_a_member_that_is_not_ready_learns_again_though_its_root_key_signed(builder: ChainBuilder) -> None:
+def test_signer_that_is_not_ready_becomes_a_learner(builder: ChainBuilder) -> None:
     block = supported(builder, "beta", "delta")
     builder.chain.append(block, certificate(builder, block, *OTHERS))
     learning = {name for name, state in states(builder.chain).items() if state is MemberState.LEARNER}
     assert learning == {CREATOR, "gamma"}
 
 
-def test_a_root_key_speaks_for_a_member_that_learns(builder: ChainBuilder) -> None:
+def test_root_key_of_a_learner_counts(builder: ChainBuilder) -> None:
     builder.order(builder.approve("eve"))
     block = supported(builder, "beta")
     signed = signatures(builder, block, ["beta", "gamma", "eve"])
@@ -130,7 +130,7 @@ def test_two_takeovers_of_one_height_are_a_fork(builder: ChainBuilder) -> None:
         builder.chain.append(two, proofs[1])
 
 
-def test_a_creator_that_ordered_nothing_meanwhile_follows(builder: ChainBuilder) -> None:
+def test_creator_that_ordered_no_blocks_follows_the_takeover(builder: ChainBuilder) -> None:
     returned = builder.chain.copy()
     block = supported(builder, *OTHERS)
     proof = certificate(builder, block, *OTHERS)
@@ -140,7 +140,7 @@ def test_a_creator_that_ordered_nothing_meanwhile_follows(builder: ChainBuilder)
         returned.propose([builder.leave("gamma")], builder.now_ms, queen(CREATOR))
 
 
-def test_a_creator_that_ordered_a_block_meanwhile_is_an_alarm_on_both_sides(builder: ChainBuilder) -> None:
+def test_creator_that_ordered_a_block_raises_an_alarm_on_both_sides(builder: ChainBuilder) -> None:
     others = builder.chain.copy()
     block = supported(builder, *OTHERS)
     proof = certificate(builder, block, *OTHERS)

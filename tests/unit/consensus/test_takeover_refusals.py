@@ -47,7 +47,7 @@ def builder() -> ChainBuilder:
         ),
     ],
 )
-def test_signatures_are_refused(
+def test_invalid_signatures_are_refused(
     builder: ChainBuilder, signed: Callable[[ChainBuilder, bytes], Mapping[SwarmId, bytes]], why: str
 ) -> None:
     block = supported(builder, *OTHERS)
@@ -67,7 +67,7 @@ def test_no_swarm_signs_twice(builder: ChainBuilder) -> None:
         builder.chain.append(block, make_certificate(core(builder, block), [place], [mine] * 3, 4))
 
 
-def test_a_member_that_left_has_no_voice_and_is_not_counted(builder: ChainBuilder) -> None:
+def test_departed_member_cannot_sign_and_is_not_counted(builder: ChainBuilder) -> None:
     builder.order(builder.leave("delta"))
     block = supported(builder, "beta", "gamma")
     assert roots(builder.chain).position(swarm("delta")) is None
@@ -85,7 +85,7 @@ def test_a_member_that_left_has_no_voice_and_is_not_counted(builder: ChainBuilde
         pytest.param(lambda r, b: r.proof(b, root(CREATOR)), "bitmap|bad signature", id="by its root key alone"),
     ],
 )
-def test_the_creator_alone_takes_nothing_over(
+def test_creator_cannot_take_over_alone(
     builder: ChainBuilder, certify: Callable[[ChainBuilder, bytes], bytes], why: str
 ) -> None:
     block = supported(builder, *OTHERS)
@@ -156,7 +156,7 @@ def statement(builder: ChainBuilder, name: str, signer: SigningKey | None = None
         pytest.param(lambda r: statement(r, "beta", federation=bytes(32)), "another federation", id="for others"),
     ],
 )
-def test_a_support_is_refused(builder: ChainBuilder, raw: Callable[[ChainBuilder], bytes], why: str) -> None:
+def test_invalid_support_is_refused(builder: ChainBuilder, raw: Callable[[ChainBuilder], bytes], why: str) -> None:
     builder.order(builder.approve("eve"))
     builder.order(builder.bump("gamma", 2))
     builder.order(builder.leave("delta"))
@@ -164,7 +164,7 @@ def test_a_support_is_refused(builder: ChainBuilder, raw: Callable[[ChainBuilder
         builder.check(takeover(raw(builder)))
 
 
-def test_the_supporters_have_one_order_and_each_is_named_once(builder: ChainBuilder) -> None:
+def test_supporters_must_be_sorted_and_unique(builder: ChainBuilder) -> None:
     beta, gamma = (raw for _, raw in sorted(supports(builder, "beta", "gamma").items()))
     builder.check(takeover(beta, gamma))
     for wrong in ((gamma, beta), (beta, beta)):

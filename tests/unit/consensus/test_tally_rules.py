@@ -35,7 +35,7 @@ def ballots(*choices: Choice | None) -> dict[SwarmId, Choice]:
 
 
 @pytest.mark.parametrize(("text", "choice"), [("approve", YES), ("Reject", NO), ("ABSTAIN", ABSTAIN)])
-def test_a_choice_has_a_name_however_it_is_written(text: str, choice: Choice) -> None:
+def test_every_spelling_of_a_choice_is_recognised(text: str, choice: Choice) -> None:
     assert choice_named(text) is choice
 
 

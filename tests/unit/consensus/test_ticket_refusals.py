@@ -36,7 +36,7 @@ def same(one: Ticket, other: Ticket) -> bool:
     return replace(one, key=other.key) == other and one.key.public == other.key.public
 
 
-def test_a_ticket_goes_round_trip() -> None:
+def test_ticket_round_trips() -> None:
     assert same(parse_ticket(TICKET.text), TICKET)
     assert (TICKET.federation, TICKET.federation_name) == (BUILDER.federation, "meadow")
     assert (TICKET.anchor.height, TICKET.anchor.block_hash) == (0, BUILDER.federation)
@@ -56,7 +56,7 @@ def test_a_ticket_goes_round_trip() -> None:
         pytest.param(lambda lines: "".join(lines).encode("utf-16-le").decode(), id="sixteen bits a letter"),
     ],
 )
-def test_a_ticket_is_read_as_mail_and_chat_programs_leave_it(dress: Callable[[list[str]], str]) -> None:
+def test_ticket_survives_reformatting_by_mail_and_chat_programs(dress: Callable[[list[str]], str]) -> None:
     lines = [TICKET.text[at : at + 60] for at in range(0, len(TICKET.text), 60)]
     parsed = parse_ticket(dress(lines))
     assert same(parsed, TICKET)
@@ -71,12 +71,12 @@ def test_an_overlong_ticket_is_refused_before_it_is_decoded(text: str, monkeypat
         parse_ticket(text)
 
 
-def test_the_longest_ticket_that_can_be_made_is_read() -> None:
+def test_longest_possible_ticket_is_parsed() -> None:
     ticket = BUILDER.ticket(addresses=["/dns4/" + "a" * 249] * 16, federation_name="m" * 64)
     assert len(ticket.text) <= MAX_TEXT
 
 
-def test_the_secret_is_in_no_repr() -> None:
+def test_repr_does_not_show_the_secret() -> None:
     shown = repr(TICKET)
     assert TICKET.text not in shown
     assert "SigningKey" not in shown
@@ -131,7 +131,7 @@ def test_a_grant_is_opened_with_its_inviters_key() -> None:
         pytest.param(queen("alpha"), sha256(b"other"), id="another federation"),
     ],
 )
-def test_a_grant_is_refused(opener: keys.SigningKey, federation: bytes) -> None:
+def test_invalid_grant_is_refused(opener: keys.SigningKey, federation: bytes) -> None:
     with pytest.raises(RemoteError):
         open_grant(TICKET.grant, opener.public, federation, keys.verify)
 
@@ -151,12 +151,12 @@ def test_a_join_signed_by_the_ticket_holder_is_valid_for_its_certificate() -> No
         pytest.param(seal_join(BUILDER.ticket(), CERTIFICATE), CERTIFICATE, id="signed with another ticket"),
     ],
 )
-def test_a_join_is_refused(join: bytes, certificate: bytes) -> None:
+def test_invalid_join_is_refused(join: bytes, certificate: bytes) -> None:
     with pytest.raises(RemoteError, match="not signed with the ticket key"):
         check_join(join, peek_grant(TICKET.grant), certificate, keys.verify)
 
 
-def test_making_a_ticket_is_a_function_of_its_arguments() -> None:
+def test_ticket_creation_is_deterministic() -> None:
     made_of = {
         "federation": BUILDER.federation,
         "federation_name": "meadow",

@@ -49,7 +49,7 @@ def standing(builder: ChainBuilder, name: str) -> tuple[MemberState, int, int]:
     return member.state, member.term, member.weight
 
 
-def test_a_ticket_makes_a_learner_and_is_used_up(builder: ChainBuilder) -> None:
+def test_ticket_admits_a_learner_and_is_consumed(builder: ChainBuilder) -> None:
     builder.order(builder.join("eve"))
     assert standing(builder, "eve") == (MemberState.LEARNER, 1, 0)
     assert builder.chain.member_by_peer(peer("eve")) == builder.chain.member_by_name("eve")
@@ -224,7 +224,7 @@ LEAVES = [
 
 
 @pytest.mark.parametrize(("make", "why"), [*JOINS, *PROMOTIONS, *BUMPS, *LEAVES])
-def test_a_transaction_is_refused(builder: ChainBuilder, make: Make, why: str) -> None:
+def test_invalid_transaction_is_refused(builder: ChainBuilder, make: Make, why: str) -> None:
     tx = make(builder)
     before = builder.chain.state_hash
     with pytest.raises(RemoteError, match=why):
@@ -315,7 +315,7 @@ def test_an_open_federation_admits_any_applicant() -> None:
     assert builder.chain.member_by_name("eve") is not None
 
 
-def test_a_ticket_ends_with_the_term_of_its_inviter(builder: ChainBuilder) -> None:
+def test_ticket_expires_with_its_inviters_term(builder: ChainBuilder) -> None:
     invitation = builder.join("eve", "beta")
     builder.check(invitation)
     builder.order(builder.bump("beta", 2))

@@ -51,7 +51,7 @@ def liars(voters: ValidatorSet) -> int:
 
 
 @pytest.mark.parametrize("members", range(1, 7))
-def test_the_tolerated_numbers_of_faults_hold_for_any_choice_of_validators(members: int) -> None:
+def test_fault_tolerance_holds_for_any_set_of_validators(members: int) -> None:
     for voters in every_set(members):
         everyone = frozenset(validator.swarm for validator in voters.validators)
 
@@ -82,14 +82,14 @@ def test_the_tolerated_numbers_of_faults_hold_for_any_choice_of_validators(membe
         pytest.param(group((2, 1, 1, 1, 1)), 0, 0, id="the heaviest is needed, so no one can be spared for sure"),
     ],
 )
-def test_the_tolerated_numbers_of_crashes_and_liars_are_as_expected(
+def test_crash_and_byzantine_fault_tolerance_match_expected_values(
     voters: ValidatorSet, crashes: int, lying: int
 ) -> None:
     assert (voters.crashes_tolerated, voters.liars_tolerated) == (crashes, lying)
 
 
 @pytest.mark.parametrize("members", range(1, 7))
-def test_any_two_quorums_share_more_than_the_liars_weigh(members: int) -> None:
+def test_quorum_intersection_outweighs_the_byzantine_validators(members: int) -> None:
     for voters in every_set(members):
         quorums = [who for who in coalitions(voters) if voters.is_quorum(who)]
         for one in quorums:
@@ -140,7 +140,7 @@ def test_quorums_of_equal_weights_have_the_expected_sizes(
         assert reached == [count >= least for count in range(len(voters) + 1)]
 
 
-def test_a_member_that_does_not_vote_weighs_nothing_and_nobody_counts_twice() -> None:
+def test_non_voters_have_no_weight_and_nobody_counts_twice() -> None:
     voters = group((1, 2, 3, 1), silent=2)
     first, second = voters.validators[0].swarm, voters.validators[1].swarm
     assert voters.total == 9
@@ -208,7 +208,7 @@ def test_any_quorum_makes_a_valid_and_minimal_certificate(members: int) -> None:
 
 
 @pytest.mark.parametrize("content", [ContentType.PREPARE, ContentType.COMMIT])
-def test_a_certificate_is_of_one_phase(content: ContentType) -> None:
+def test_certificate_is_valid_for_one_phase_only(content: ContentType) -> None:
     voters = group((1, 1, 1, 1))
     raw = voters.certify(CORE, signatures(NAMES[:3], CORE, content))
     for phase in (ContentType.PREPARE, ContentType.COMMIT):

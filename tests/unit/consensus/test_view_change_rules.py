@@ -25,7 +25,7 @@ def called(harness: ReplicaHarness) -> list[ViewChangeHeader]:
     return [cbor.decode_as(cose.parse(message.header).payload, ViewChangeHeader) for message in messages]
 
 
-def test_a_view_without_decision_is_left_when_its_time_is_over(harness: ReplicaHarness) -> None:
+def test_undecided_view_is_abandoned_after_its_timeout(harness: ReplicaHarness) -> None:
     harness.submit(harness.proposal_tx())
     harness.tick(0.9)
     assert called(harness) == []
@@ -42,7 +42,7 @@ def test_a_view_is_not_left_while_there_is_nothing_to_decide(harness: ReplicaHar
     assert harness.tick(3600) == []
 
 
-def test_a_replica_that_leaves_a_view_says_what_it_is_locked_on(harness: ReplicaHarness) -> None:
+def test_view_change_includes_the_replicas_lock(harness: ReplicaHarness) -> None:
     block = harness.offer()
     harness.votes(Phase.PREPARE, harness.core(block))
     harness.tick(0.9)
@@ -74,7 +74,7 @@ def test_a_replica_joins_the_lowest_view_that_a_weak_quorum_calls_for(
         assert harness.replica.view >= joins
 
 
-def test_an_earlier_call_that_comes_late_replaces_nothing(harness: ReplicaHarness) -> None:
+def test_delayed_earlier_view_change_does_not_replace_a_later_one(harness: ReplicaHarness) -> None:
     first, second = harness.others[:2]
     for view in (7, 4):
         harness.call(view, first)
@@ -82,7 +82,7 @@ def test_an_earlier_call_that_comes_late_replaces_nothing(harness: ReplicaHarnes
     assert harness.replica.view == 7
 
 
-def test_each_view_that_fails_gets_twice_the_time_of_the_one_before(harness: ReplicaHarness) -> None:
+def test_view_timeout_doubles_after_each_failed_view(harness: ReplicaHarness) -> None:
     harness.submit(harness.proposal_tx())
     for view, time in enumerate((1, 2, 4, 8, 16, 32, 60, 60), start=1):
         harness.tick(time - 0.001)
@@ -108,7 +108,7 @@ def test_a_replica_does_not_leave_a_view_that_no_quorum_has_joined(harness: Repl
     assert harness.replica.view == 2
 
 
-def test_a_call_is_repeated_to_the_next_leader_and_more_and_more_rarely_to_all() -> None:
+def test_view_change_is_resent_to_the_next_leader_and_to_all_with_backoff() -> None:
     """Retransmission is limited, since a VIEW_CHANGE may hold a block and every replica sends it to all."""
     harness = ReplicaHarness(at=2)
     harness.submit(harness.proposal_tx())
@@ -141,7 +141,7 @@ def test_an_expired_transaction_triggers_no_view_change(harness: ReplicaHarness)
     assert (harness.replica.view, harness.replica.pending) == (0, 0)
 
 
-def test_a_view_change_with_the_own_key_that_comes_from_a_peer_is_ignored(harness: ReplicaHarness) -> None:
+def test_own_view_change_received_from_a_peer_is_ignored(harness: ReplicaHarness) -> None:
     harness.call(3, harness.me)
     harness.call(3, harness.others[0])
     assert harness.replica.view == 0
@@ -257,7 +257,7 @@ def test_an_invalid_view_change_from_another_height_is_blamed_and_never_counts(
         pytest.param(1, lambda c: Fetch(swarm("beta")), id="ahead"),
     ],
 )
-def test_a_call_from_another_height_counts_and_blocks_are_exchanged(
+def test_view_change_from_another_height_counts_and_blocks_are_exchanged(
     ahead: int, answer: Callable[[ReplicaHarness], Effect]
 ) -> None:
     harness, other = at_home(), at_home("beta")
@@ -276,7 +276,7 @@ def test_a_call_from_another_height_counts_and_blocks_are_exchanged(
         pytest.param(1, lambda c: Fetch(swarm("beta")), id="a later epoch"),
     ],
 )
-def test_a_replica_that_calls_in_another_epoch_gets_blocks_or_is_asked_for_them(
+def test_view_change_from_another_epoch_starts_a_block_exchange(
     signer: str, later: int, answer: Callable[[ReplicaHarness], Effect]
 ) -> None:
     """A VIEW_CHANGE from another epoch only starts a block exchange, since its voters and keys may be unknown."""

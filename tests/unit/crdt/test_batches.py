@@ -49,7 +49,7 @@ def heading(place: int, value: object) -> bytes:
     return sealed(cbor.encode(fields))
 
 
-def test_a_batch_is_the_sealed_header_beside_its_ops() -> None:
+def test_batch_consists_of_a_signed_header_and_its_ops() -> None:
     raw = batches.build(HEADER, OPS, KEY)
     batch = batches.parse(raw)
     assert raw == cbor.encode([sealed(cbor.encode_struct(HEADER)), OPS])
@@ -88,12 +88,12 @@ def test_a_head_keeps_the_signed_header_that_proves_it() -> None:
         pytest.param(holding(bytes(MAX_OPS_BYTES + 1)), DecodeError, Offence.OVERSIZE, id="ops over 256 KiB"),
     ],
 )
-def test_a_batch_is_refused(raw: bytes, kind: type[RemoteError], offence: Offence) -> None:
+def test_invalid_batch_is_refused(raw: bytes, kind: type[RemoteError], offence: Offence) -> None:
     with charged(offence, kind):
         batches.parse(raw)
 
 
-def test_as_many_ops_as_fit_are_read() -> None:
+def test_maximum_number_of_ops_is_accepted() -> None:
     assert len(batches.parse(holding(cbor.encode([b"op"] * MAX_OPS))).ops) == MAX_OPS
 
 
@@ -124,7 +124,7 @@ def test_a_number_of_63_bits_is_read(place: int) -> None:
         ),
     ],
 )
-def test_a_header_is_refused(envelope: bytes, offence: Offence) -> None:
+def test_invalid_header_is_refused(envelope: bytes, offence: Offence) -> None:
     with charged(offence, DecodeError):
         batches.parse_header(envelope)
 
@@ -181,6 +181,6 @@ LATER.write(put("k"))
         ),
     ],
 )
-def test_a_proof_is_refused(raw: bytes, kind: type[RemoteError]) -> None:
+def test_invalid_proof_is_refused(raw: bytes, kind: type[RemoteError]) -> None:
     with pytest.raises(kind):
         fork.parse(raw)

@@ -25,7 +25,7 @@ def parted(pair: Pair, common: int, apart: int) -> tuple[LogWriter, LogWriter]:
 
 
 @pytest.mark.parametrize("shown", [1, 2, 5], ids=lambda place: f"{place} behind the fork")
-def test_two_branches_that_were_cut_too_high_meet_at_the_fork(shown: int) -> None:
+def test_branches_cut_above_the_fork_converge_at_the_fork(shown: int) -> None:
     pair = Pair()
     one, other = parted(pair, 2, 5)
     deliver(pair.left, one.batches)

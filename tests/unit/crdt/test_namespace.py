@@ -181,7 +181,7 @@ def test_a_removal_of_a_register_names_its_dots() -> None:
 # removed elements never return
 
 
-def test_a_removed_element_is_not_there_even_where_the_removed_log_is_held_in_part() -> None:
+def test_removal_applies_even_if_the_removed_log_is_only_partly_held() -> None:
     older = written([add("k", b"a"), add("k", b"a")])
     newer = LogWriter(older.ring, term=2)
     newer.read(older)

@@ -132,7 +132,7 @@ def spell(*fields: object) -> bytes:
         pytest.param(b"\x85\x61c\x61k\x01\xf6\x81\x83\x18\x01\x02\x03", Offence.DECODE, id="a longer dot"),
     ],
 )
-def test_an_op_is_refused(raw: bytes, offence: Offence) -> None:
+def test_invalid_op_is_refused(raw: bytes, offence: Offence) -> None:
     with charged(offence, DecodeError):
         decode_op(raw)
 
@@ -202,6 +202,6 @@ GOOD = encode_op(put("k"))
         pytest.param(cbor2.dumps([1, 0, 0, bytes(MAX_ENTRY + 64)]), id="over its size limit"),
     ],
 )
-def test_an_entry_is_refused(raw: bytes) -> None:
+def test_invalid_entry_is_refused(raw: bytes) -> None:
     with pytest.raises(DecodeError):
         decode_entry(raw, term=1)

@@ -77,7 +77,7 @@ def test_a_quota_can_be_used_up_to_the_last_byte() -> None:
     assert replayed(writer, full).size == full.bytes_per_owner
 
 
-def test_a_preview_says_the_root_and_changes_nothing() -> None:
+def test_preview_returns_the_root_without_changing_state() -> None:
     writer = writer_of(3)
     log = replayed(writer)
     before = picture(log)

@@ -71,7 +71,7 @@ def test_a_batch_of_an_unknown_author_is_held_and_nothing_is_kept_of_it() -> Non
 
 
 @pytest.mark.parametrize("hlc", [1, hlc_of(NOW_MS + 7_200_000), (HLC_MAX >> 1) - 1])
-def test_a_batch_is_taken_whatever_its_clock_shows(hlc: int) -> None:
+def test_batch_is_accepted_regardless_of_its_timestamp(hlc: int) -> None:
     """The owner's clock may have been wrong. Its later writes must still reach everyone."""
     writer = LogWriter(Ring())
     replica = Replica(FEDERATION, writer.ring)
@@ -171,7 +171,7 @@ def ops_of(total: int) -> list[Op]:
         pytest.param(ops_of(MAX_OPS_BYTES), id="256 KiB"),
     ],
 )
-def test_a_batch_may_be_full(ops: list[Op]) -> None:
+def test_batch_of_maximum_size_is_accepted(ops: list[Op]) -> None:
     writer = LogWriter(Ring())
     batch = writer.write(*ops)
     assert receiver(writer).receive(batch).status is ReceiptStatus.APPLIED
@@ -230,7 +230,7 @@ def test_the_numbers_of_the_flags_never_change() -> None:
     assert {flag.name: int(flag) for flag in Flag} == {"LIVE": 0, "FORKED": 1, "CLOSED": 2}
 
 
-def test_every_change_moves_the_root() -> None:
+def test_every_change_updates_the_root() -> None:
     left, right = parted(1, 2, 1)
     replica = receiver(left, 0)
     roots = [replica.root()]

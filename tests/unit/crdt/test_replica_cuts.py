@@ -85,7 +85,7 @@ def test_a_proof_about_an_unknown_author_is_held() -> None:
     assert (replica.logs, replica.proofs) == ({}, {})
 
 
-def test_a_proof_by_others_than_the_author_convicts_nobody() -> None:
+def test_proof_not_signed_by_the_author_convicts_nobody() -> None:
     left, _ = parted(1, 1, 0)
     thief = left.twin(1)
     thief.key = SigningKey(b"t" * 32)
@@ -161,7 +161,7 @@ def test_a_different_batch_at_the_closing_position_is_fenced() -> None:
         pytest.param(3, 2, 2, id="fork right behind the close"),
     ],
 )
-def test_fork_and_close_end_a_log_at_the_earlier_whichever_is_known_first(
+def test_log_ends_at_the_earlier_of_fork_and_close_in_either_order(
     fork_at: int, close_at: int, cut: int
 ) -> None:
     left, right = parted(1, 3, 3)
@@ -177,7 +177,7 @@ def test_fork_and_close_end_a_log_at_the_earlier_whichever_is_known_first(
     assert one.rows() == other.rows()
 
 
-def test_a_first_batch_with_a_past_is_refused_also_where_its_log_is_known_to_be_forked() -> None:
+def test_first_batch_with_a_predecessor_is_refused_even_for_a_forked_log() -> None:
     left, right = parted(1, 1, 1)
     replica = receiver(left, 0)
     replica.receive_fork(fork_proof(left, right, 2))

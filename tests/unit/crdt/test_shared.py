@@ -105,7 +105,7 @@ def test_a_total_has_63_bits() -> None:
     assert shared(writer).count(KEY) == MAX_COUNTER - 3
 
 
-def test_a_batch_that_is_not_written_yet_counts_for_the_next_change() -> None:
+def test_unwritten_batch_is_visible_to_the_next_change() -> None:
     writer = LogWriter(Ring())
     author = writer.author
     first = shared(writer).add(author, KEY, 2, 7)
@@ -148,7 +148,7 @@ def test_cutting_a_log_reverts_its_shared_writes() -> None:
     assert sorted(shared(writer).keys()) == [(KEY, Kind.VALUE), ("other", Kind.VALUE)]
 
 
-def test_a_removal_goes_once_it_hides_nothing() -> None:
+def test_removal_is_dropped_once_it_hides_nothing() -> None:
     alpha, beta = LogWriter(ring := Ring(), "alpha"), LogWriter(ring, "beta")
     write(
         alpha,

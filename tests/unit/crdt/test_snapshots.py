@@ -47,7 +47,7 @@ def changed(blob: bytes, **fields: Any) -> bytes:
 
 
 @pytest.mark.parametrize("held", [0, 1, 3])
-def test_a_log_survives_as_one_value(held: int) -> None:
+def test_log_round_trips_through_a_snapshot(held: int) -> None:
     writer = written_log()
     replica = receiver(writer, held)
     replica.dirty.clear()
@@ -69,7 +69,7 @@ def test_an_older_snapshot_changes_nothing(held: int) -> None:
     assert whole_picture(replica) == before
 
 
-def test_the_state_before_a_fork_replaces_what_was_held_behind_it() -> None:
+def test_pre_fork_state_replaces_post_fork_state() -> None:
     writer, proof = forked(2, 2)
     cut, behind = receiver(writer, 4), receiver(writer, 4)
     cut.receive_fork(proof)
@@ -203,7 +203,7 @@ FORGED_PROOF = PROOF[:-1] + bytes([PROOF[-1] ^ 1])
     ],
 )
 @pytest.mark.parametrize("held", [0, 2])
-def test_a_snapshot_is_refused_and_nothing_changes(
+def test_invalid_snapshot_is_refused_without_changing_state(
     fields: dict[str, Any], kind: type[RemoteError], offence: Offence, held: int
 ) -> None:
     replica = receiver(WRITER, held)
@@ -242,20 +242,20 @@ def test_a_snapshot_over_a_quota_is_refused(limits: Limits, kind: type[RemoteErr
     assert replica.logs == {}
 
 
-def test_a_snapshot_may_use_a_quota_up() -> None:
+def test_snapshot_may_use_the_full_quota() -> None:
     log = WRITER.log
     replica = receiver(WRITER, 0, Limits(entries_per_owner=len(log.entries), bytes_per_owner=log.size))
     load_snapshot(replica, encode_snapshot(WRITER.replica, WRITER.author))
     assert replica.rows() == WRITER.replica.rows()
 
 
-def test_an_author_that_is_known_needs_no_more_room() -> None:
+def test_known_author_does_not_need_another_author_slot() -> None:
     replica = receiver(WRITER, 1, Limits(owners=1, terms=0))
     load_snapshot(replica, encode_snapshot(WRITER.replica, WRITER.author))
     assert replica.rows()[0].seq == 4
 
 
-def test_entries_twice_or_in_another_order_make_the_same_state() -> None:
+def test_duplicate_or_reordered_entries_give_the_same_state() -> None:
     shuffled: Callable[[list[bytes]], list[bytes]] = lambda entries: [*reversed(entries), *entries]  # noqa: E731
     replica = receiver(WRITER)
     load_snapshot(replica, changed(encode_snapshot(WRITER.replica, WRITER.author), entries=shuffled))

@@ -49,7 +49,7 @@ def test_the_constants_of_the_trie_never_change() -> None:
 
 
 @pytest.mark.parametrize(("depth", "expected"), [(0, 0xA), (1, 0xB), (2, 0xC), (3, 0xD)])
-def test_nibbles_lead_down_high_half_first(depth: int, expected: int) -> None:
+def test_paths_use_the_high_nibble_first(depth: int, expected: int) -> None:
     assert nibble(bytes.fromhex("abcd"), depth) == expected
 
 
@@ -64,7 +64,7 @@ def test_a_bucket_splits_above_its_bound_and_collapses_again() -> None:
     assert trie.root == small
 
 
-def test_the_deepest_bucket_takes_any_number() -> None:
+def test_deepest_bucket_has_no_size_limit() -> None:
     trie = Trie(crowd("12345678", 3 * SPLIT))
     deepest = trie.below((1, 2, 3, 4, 5, 6, 7, 8))
     assert isinstance(trie.below((1, 2, 3, 4, 5, 6, 7)), Inner)

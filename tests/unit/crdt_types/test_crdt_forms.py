@@ -46,7 +46,7 @@ SPELLINGS = [
 
 
 @pytest.mark.parametrize(("value", "plain"), SPELLINGS)
-def test_each_value_is_spelled_as_documented(value: Any, plain: list[Any]) -> None:
+def test_each_value_is_encoded_as_documented(value: Any, plain: list[Any]) -> None:
     assert value.encode() == cbor.encode(plain)
     assert type(value).decode(cbor.encode(plain)) == value
 
@@ -116,7 +116,7 @@ WRITERS: list[Any] = [
 
 
 @pytest.mark.parametrize("write", WRITERS)
-def test_an_actor_whose_counter_is_used_up_writes_no_more(write: Callable[[CausalContext], Any]) -> None:
+def test_actor_with_an_exhausted_counter_cannot_write(write: Callable[[CausalContext], Any]) -> None:
     spent = CausalContext(VersionVector({A: MAX_COUNTER}))
     with pytest.raises(UsageError):
         write(spent)

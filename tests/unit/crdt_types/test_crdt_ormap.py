@@ -138,14 +138,14 @@ def test_a_change_may_be_a_group_of_deltas() -> None:
     assert shown(board.join(board.update(b"tags", ORSet, twice))) == {b"tags": [b"x", b"y"], b"votes": 1}
 
 
-def test_a_change_that_returns_the_whole_value_is_a_mistake() -> None:
+def test_change_that_returns_the_whole_value_is_an_error() -> None:
     board = outcome(ORMap(), [a(count(1)), a(tag(b"x"))])
     with pytest.raises(AssertionError, match="must return a delta"):
         board.update(b"tags", ORSet, lambda tags: tags.join(tags.add(ALICE, b"y")))
 
 
 @pytest.mark.parametrize("key", [b"", bytes(MAX_KEY + 1)], ids=["empty", "long"])
-def test_a_key_has_a_length(key: bytes) -> None:
+def test_key_length_is_limited(key: bytes) -> None:
     with pytest.raises(UsageError):
         ORMap().update(key, ORSet, lambda tags: tags.add(ALICE, b"x"))
 
@@ -157,7 +157,7 @@ def nested(change: Change, depth: int) -> ORMap:
 
 
 @pytest.mark.parametrize(("leaf", "depth"), [(tag(b"x"), 4), (note(b"x"), 5)], ids=["a set", "a register"])
-def test_maps_nest_as_deep_as_peers_take_them(leaf: Change, depth: int) -> None:
+def test_map_nesting_is_limited_to_the_depth_that_peers_accept(leaf: Change, depth: int) -> None:
     deepest = nested(leaf, depth)
     assert ORMap.decode(deepest.encode()) == deepest
     with pytest.raises(ProposalTooLarge, match="too deeply"):

@@ -47,7 +47,7 @@ def test_nothing_is_left_of_a_removed_element() -> None:
     assert churned.context.parts() == ([(ALICE, 50), (BOB, 1)], [])
 
 
-def test_an_element_added_often_has_one_dot() -> None:
+def test_repeatedly_added_element_has_one_dot() -> None:
     assert len(list(outcome(ORSet(), told("a+x a+x b+x = a+x", VERBS)).store.dots())) == 1
 
 
@@ -57,7 +57,7 @@ def test_a_remove_that_overtakes_its_add_still_wins() -> None:
     assert ORSet().join(removed).join(added).elements() == []
 
 
-def test_a_delta_says_only_what_is_new() -> None:
+def test_delta_contains_only_new_changes() -> None:
     full = outcome(ORSet(), told("a+x b+y =", VERBS))
     assert full.add(ALICE, b"z").elements() == [b"z"]
     assert full.remove(b"absent") == ORSet()

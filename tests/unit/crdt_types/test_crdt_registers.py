@@ -44,7 +44,7 @@ def test_the_last_writer_wins(story: str, value: bytes | None) -> None:
     assert (newest and newest.value) == value
 
 
-def test_a_write_that_lost_unseen_shows_when_its_winner_is_reset() -> None:
+def test_concurrent_losing_write_reappears_when_the_winner_is_reset() -> None:
     winner = LWWRegister().write(ALICE, b"w", term=2, hlc=1)
     loser = outcome(LWWRegister(), told("b@1.1.l", VERBS))
     reset = winner.reset()
@@ -71,7 +71,7 @@ MULTI_VALUE = [
 
 
 @pytest.mark.parametrize(("story", "values"), MULTI_VALUE)
-def test_concurrent_writes_stand_side_by_side(story: str, values: list[bytes]) -> None:
+def test_concurrent_writes_are_all_kept(story: str, values: list[bytes]) -> None:
     assert outcome(MVRegister(), told(story, VERBS)).values == values
 
 

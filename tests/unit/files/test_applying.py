@@ -85,7 +85,7 @@ def test_a_conflict_is_named_and_nothing_is_written(loan, decoy, user, path, why
 
 @pytest.mark.long
 @pytest.mark.parametrize("failure", [OSError(errno.ENOSPC, "full"), KeyboardInterrupt()], ids=["full", "ctrl-c"])
-def test_a_failure_at_any_step_is_undone(loan, monkeypatch, failure):
+def test_failure_at_any_step_is_rolled_back(loan, monkeypatch, failure):
     loan.turn(MIXED)
     before = as_git_sees(loan.directory), exactly(loan.directory).keys()
     rename, left = os.rename, 0
@@ -171,7 +171,7 @@ def test_no_new_file_hides_from_git_status_without_a_warning(loan, script, path,
     assert (loan.directory / path).exists() == written
 
 
-def test_a_result_sets_no_mode_but_the_executable_bit(loan):
+def test_result_can_change_only_the_executable_bit_of_a_mode(loan):
     sh(loan.directory, "chmod 600 app.py; touch usual")
     loan.turn("chmod 777 app.py; touch new; chmod 606 new")
     loan.apply()
@@ -198,7 +198,7 @@ def test_a_git_directory_of_another_name_is_not_written(loan):
         [Entry(b"a", Kind.FILE), Entry(b"x" * 300, Kind.FILE)],
     ],
 )
-def test_a_broken_result_writes_nothing_anywhere(loan, decoy, entries, tmp_path):
+def test_malformed_result_writes_no_files(loan, decoy, entries, tmp_path):
     loan.turn("true")
     packer = Packer(loan.store)
     for entry in entries:
@@ -222,7 +222,7 @@ def test_a_file_that_was_not_sent_is_neither_deleted_nor_replaced(loan):
     assert loan.apply() == []
 
 
-def test_a_hard_link_does_not_carry_a_change_outside(loan, decoy):
+def test_changes_do_not_escape_through_hard_links(loan, decoy):
     sh(loan.directory, "ln -f ../decoy/util.py lib/util.py")
     loan.turn("echo changed > lib/util.py")
     assert loan.apply() == [files.Change("lib/util.py", "modified")]

@@ -139,7 +139,7 @@ def test_a_merge_of_the_branch_deletes_no_ignored_file(talk, hers, script):
 
 
 @pytest.mark.long
-def test_a_branch_of_somebody_else_is_never_moved(talk):
+def test_other_peoples_branches_are_never_moved(talk):
     talk.turn(TWO_COMMITS)
     talk.branch()
     talk.at_home("git branch hers; git worktree add -q ../linked -b linked")
@@ -226,7 +226,7 @@ HOSTILE_PATHS = [
 
 
 @pytest.mark.long
-def test_a_lying_lender_cannot_break_the_repository(talk):
+def test_malicious_lender_cannot_corrupt_the_repository(talk):
     def forge(work):
         commit = work["commits"][0]
         file = commit["changes"][0][2]

@@ -51,7 +51,7 @@ def test_excludes_stay_with_their_conversation(loan):
 
 
 @pytest.mark.parametrize("release", ["git add", "include"])
-def test_a_new_conversation_leaves_out_what_was_ignored_before(loan, release):
+def test_new_conversation_excludes_previously_ignored_files(loan, release):
     loan.turn("rm .gitignore")
     loan.apply()
     (second := again(loan)).turn("true")

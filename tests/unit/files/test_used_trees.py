@@ -91,7 +91,7 @@ def test_only_what_changed_is_written(lender):
         "cd .git/objects/pack; chmod u+w *; for f in *.idx; do echo >> $f; done; touch own.pack",
     ],
 )
-def test_nothing_that_an_agent_leaves_reaches_the_next_task(lender, decoy, script):
+def test_files_left_by_an_agent_do_not_reach_the_next_task(lender, decoy, script):
     sh(lender.task, script)
     lender.next_task()
 

@@ -125,7 +125,7 @@ def test_a_fork_that_others_proved_meanwhile_is_not_found_again() -> None:
 
 
 @pytest.mark.parametrize("step", [-1, 1])
-def test_a_header_of_another_place_than_was_asked_about_is_refused(step: int) -> None:
+def test_header_at_an_unrequested_position_is_refused(step: int) -> None:
     race = Race()
 
     def shift(side: int, message: bytes) -> bytes:

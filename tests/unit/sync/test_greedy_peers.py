@@ -70,7 +70,7 @@ def test_repeated_snapshot_heads_install_a_log_only_once() -> None:
     assert [type(event) for event in greedy.events] == [SnapshotInstalled]
 
 
-def test_headers_that_nobody_asked_for_are_not_kept() -> None:
+def test_unrequested_headers_are_not_kept() -> None:
     pair = Pair()
     for number in range(8):
         pair.write(pair.left, "mallory", {f"k{number}": b"v"})
@@ -83,7 +83,7 @@ def test_headers_that_nobody_asked_for_are_not_kept() -> None:
         assert greedy.say(pack(reply)) in ([], [MessageType.SYNC_CREDIT]), "nothing is searched for"
 
 
-def test_a_log_is_served_once_a_session_however_often_it_is_wanted() -> None:
+def test_log_is_served_only_once_per_session() -> None:
     pair = Pair()
     pair.write(pair.left, "alpha", {"k": b"v"})
     author = pair.ring.author("alpha")
@@ -94,7 +94,7 @@ def test_a_log_is_served_once_a_session_however_often_it_is_wanted() -> None:
     assert greedy.say(pack(Wants(wants=(want,)))) == [MessageType.SYNC_BATCHES], "which holds none"
 
 
-def test_a_node_of_the_trie_is_shown_once_however_often_it_is_named() -> None:
+def test_trie_node_is_served_only_once() -> None:
     pair = Pair()
     pair.write(pair.left, "alpha", {"k": b"v" * 9_000})
     author = pair.ring.author("alpha")

@@ -32,7 +32,7 @@ def signed_by_a_liar(root: bytes) -> SignedHeader:
 
 
 @pytest.mark.parametrize("children", [1, FANOUT - 1])
-def test_an_inner_node_of_too_few_children_is_refused_though_its_owner_signed_it(children: int) -> None:
+def test_signed_inner_node_with_too_few_children_is_refused(children: int) -> None:
     node = Inner((CHILD,) * children)
     repair = Repair(signed_by_a_liar(hash_of(node)), {}, Trie(), Limits())
     request = repair.next_request()
@@ -41,7 +41,7 @@ def test_an_inner_node_of_too_few_children_is_refused_though_its_owner_signed_it
         repair.on_tree(Tree(swarm=request.swarm, term=request.term, seq=request.seq, nodes=(answer,)))
 
 
-def test_a_trie_that_is_deeper_than_paths_are_long_is_refused_though_its_owner_signed_it() -> None:
+def test_signed_trie_deeper_than_the_path_length_is_refused() -> None:
     nodes = [Inner((CHILD,) * FANOUT)]
     for _ in range(MAX_DEPTH):
         nodes.append(Inner((hash_of(nodes[-1]),) + (EMPTY,) * (FANOUT - 1)))
@@ -56,7 +56,7 @@ def test_a_trie_that_is_deeper_than_paths_are_long_is_refused_though_its_owner_s
             repair.on_tree(Tree(swarm=request.swarm, term=request.term, seq=request.seq, nodes=told))
 
 
-def test_a_state_with_an_entry_that_is_newer_than_its_log_is_refused_though_its_owner_signed_it() -> None:
+def test_signed_state_with_an_entry_newer_than_its_log_is_refused() -> None:
     pair = Pair(left=Limits(retained_bytes=0))  # the other side takes the state, not the batches
     for number in range(2):
         pair.write(pair.left, "alpha", {f"k{number}": b"v"})

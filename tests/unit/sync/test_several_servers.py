@@ -87,7 +87,7 @@ def test_a_log_received_concurrently_from_two_peers_causes_no_blame(lag: int) ->
     assert servers.in_step
 
 
-def test_each_log_comes_from_one_peer_and_both_give_some() -> None:
+def test_each_log_is_fetched_from_one_peer_and_both_peers_are_used() -> None:
     servers = Servers("alpha", "beta", "gamma", shares=Shares())
     servers.run(servers.left, servers.right)
     assert servers.in_step
@@ -140,7 +140,7 @@ def test_a_repair_keeps_its_fetched_entries_when_the_peer_disconnects() -> None:
     assert first.said.total() + second.said.total() == 300
 
 
-def test_a_log_that_never_stands_still_is_repaired_as_it_was() -> None:
+def test_constantly_changing_log_is_repaired_from_a_former_state() -> None:
     servers = Servers("alpha")
     servers.run(servers.left)
     servers.pair.write(servers.pair.left, "alpha", {f"k{n}": b"y" for n in range(200)})
@@ -154,7 +154,7 @@ def test_a_log_that_never_stands_still_is_repaired_as_it_was() -> None:
     assert next(writes) < 60
 
 
-def test_a_log_that_never_stands_still_is_left_to_the_next_session_where_no_former_state_is_kept(
+def test_constantly_changing_log_is_deferred_if_no_former_state_is_kept(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(serving, "MAX_PINNED", 0)
@@ -199,7 +199,7 @@ def test_a_key_that_is_deleted_while_its_log_is_repaired_is_gone() -> None:
     assert servers.in_step
 
 
-def test_progress_never_falls_and_ends_in_full() -> None:
+def test_progress_is_monotonic_and_reaches_completion() -> None:
     shares = Shares()
     servers = Servers("alpha", "beta", shares=shares)
     seen: list[float] = []

@@ -89,7 +89,7 @@ def who_asks(pair: Pair) -> list[int]:
     return asking
 
 
-def test_a_peer_that_holds_less_of_a_forked_log_is_asked_nothing() -> None:
+def test_nothing_is_requested_from_a_peer_with_less_of_a_forked_log() -> None:
     one, other = parted(4, 1, 1)
     pair = Pair()
     pair.left, pair.right = receiver(one, 2), receiver(one, 3)

@@ -77,7 +77,7 @@ def session() -> SyncSession:
         pytest.param(Snapshot(head=b"junk", entries=1, streamed=True), id="a head that is none"),
     ],
 )
-def test_answers_that_fit_no_question_are_refused(message: object) -> None:
+def test_unsolicited_responses_are_refused(message: object) -> None:
     with pytest.raises(RemoteError):
         give(opened(Pair()), message)
 
@@ -92,7 +92,7 @@ def test_an_answer_to_an_earlier_session_is_no_offence() -> None:
 
 
 @pytest.mark.parametrize("seq", [1, 9], ids=["of a log that is not held", "of another batch"])
-def test_a_header_is_refused(seq: int) -> None:
+def test_invalid_header_is_refused(seq: int) -> None:
     pair = Pair()
     fill(pair, pair.left, "alpha", 1)
     author = pair.ring.author("alpha")
@@ -111,7 +111,7 @@ def test_a_head_of_a_log_that_was_not_asked_for_is_refused() -> None:
         give(opened(pair), Snapshot(head=head.envelope, entries=1, streamed=True))
 
 
-def test_good_batches_before_a_bad_one_are_kept_and_the_lie_is_told() -> None:
+def test_batches_before_an_invalid_one_are_kept_and_the_offence_is_reported() -> None:
     pair = Pair()
     good = pair.write(pair.left, "alpha", {"k": b"v"})
     session = opened(pair)
@@ -128,7 +128,7 @@ def test_data_beyond_the_credit_is_a_flood(session: SyncSession) -> None:
         give(session, Batches(batches=(), answered=0))
 
 
-def test_credit_is_given_again_for_what_was_digested(session: SyncSession) -> None:
+def test_credit_is_replenished_for_processed_data(session: SyncSession) -> None:
     for _ in range(3 * CREDIT):
         give(session, Batches(batches=(), answered=0))
         while session.generate_message() is not None:
@@ -151,7 +151,7 @@ def test_too_many_requests_are_a_flood(session: SyncSession) -> None:
         give(session, HeaderRequest(**ALPHA, seq=1))
 
 
-def test_a_session_is_not_started_over_for_ever(session: SyncSession) -> None:
+def test_session_restarts_are_limited(session: SyncSession) -> None:
     hello = {"answers": 0, "epoch": 0, "height": 0, "root": ZERO_DIGEST, "rows": ()}
     for nonce in range(100, 100 + MAX_RESTARTS):
         give(session, Hello(nonce=nonce, **hello))
@@ -159,7 +159,7 @@ def test_a_session_is_not_started_over_for_ever(session: SyncSession) -> None:
         give(session, Hello(nonce=999, **hello))
 
 
-def test_a_session_started_over_serves_again() -> None:
+def test_restarted_session_serves_logs_again() -> None:
     pair = Pair()
     fill(pair, pair.left, "alpha", 3)
     left, right = pair.sessions()
@@ -237,7 +237,7 @@ def with_children(tree: Tree, count: int) -> dict[str, Any]:
         pytest.param(Entries, lambda m: {"last": True, "entries": (*m.entries, m.entries[0])}, id="an entry twice"),
     ],
 )
-def test_a_lying_repair_is_caught(kind: type[Tree | Entries], change: Callable[[Any], dict[str, Any]]) -> None:
+def test_forged_repair_is_detected(kind: type[Tree | Entries], change: Callable[[Any], dict[str, Any]]) -> None:
     pair = laggard()
     before = pair.right.root()
     with pytest.raises(RemoteError):
@@ -245,7 +245,7 @@ def test_a_lying_repair_is_caught(kind: type[Tree | Entries], change: Callable[[
     assert pair.right.root() == before
 
 
-def test_a_streamed_state_that_leads_elsewhere_is_refused() -> None:
+def test_streamed_state_with_the_wrong_root_is_refused() -> None:
     pair = Pair(left=NO_BATCHES)
     fill(pair, pair.left, "alpha", 2)
     with pytest.raises(BadSignature):
@@ -277,7 +277,7 @@ def test_a_tree_over_quota_is_refused() -> None:
         pair.sync()
 
 
-def test_only_so_many_logs_are_staged() -> None:
+def test_number_of_staged_logs_is_limited() -> None:
     pair = Pair(left=NO_BATCHES)
     fill(pair, pair.left, "alpha", 1)
     author = pair.ring.author("alpha")

@@ -53,7 +53,7 @@ def test_entries_are_not_fetched_again_when_the_log_grows_during_a_repair() -> N
     assert len(fetched) == len(set(fetched)) == MAX_PATHS + 100 + 1
 
 
-def test_a_peer_that_missed_the_same_values_again_and_again_gets_the_last_ones() -> None:
+def test_peer_that_missed_repeated_overwrites_gets_the_latest_values() -> None:
     pair = Pair()
     for value in (b"a", b"b", b"c", b"d"):
         pair.write(pair.left, "alpha", {f"k{number}": value * SIZE for number in range(9)})

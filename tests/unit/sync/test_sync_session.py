@@ -73,7 +73,7 @@ def test_batches_flow_both_ways() -> None:
     assert report.kinds(1) == ["BatchAccepted"] * 3
 
 
-def test_a_laggard_gets_only_what_it_lacks() -> None:
+def test_lagging_peer_receives_only_missing_data() -> None:
     pair = Pair()
     fill(pair, pair.left, "alpha", 3)
     pair.sync()
@@ -92,7 +92,7 @@ def test_one_side_may_open_and_the_other_only_answer() -> None:
     assert right.finished
 
 
-def test_a_large_state_comes_in_pieces_and_progress_shows_it() -> None:
+def test_large_state_is_sent_in_chunks_with_progress() -> None:
     pair = Pair(left=NO_BATCHES)
     fill(pair, pair.left, "alpha", 40, size=2000)
     shares = Shares()
@@ -168,7 +168,7 @@ def test_a_log_that_grows_while_it_is_compared_is_followed() -> None:
     assert equal(pair)
 
 
-def test_a_log_that_never_stands_still_is_left_to_the_next_session() -> None:
+def test_constantly_changing_log_is_deferred_to_the_next_session() -> None:
     pair = synced(50)
     pair.write(pair.left, "alpha", {"k1-1": b"changed"})
     sessions = pair.sessions()
@@ -216,7 +216,7 @@ def test_a_log_of_an_unknown_author_is_not_wanted() -> None:
     assert all(session.finished for session in sessions)
 
 
-def test_batches_that_came_another_way_meanwhile_are_no_news() -> None:
+def test_batches_already_received_another_way_are_not_reported_as_new() -> None:
     pair = Pair()
     batches = [pair.write(pair.left, "alpha", {f"k{n}": b"x"}) for n in range(3)]
     arrived = False

@@ -120,7 +120,7 @@ def test_an_unproven_claim_by_one_of_four_members_blocks_a_node_only_briefly(lie
 
 
 @pytest.mark.long
-def test_a_height_that_one_member_claims_costs_a_queen_with_a_damaged_disk_no_vote() -> None:
+def test_height_claimed_by_one_member_does_not_cost_a_damaged_queen_its_vote() -> None:
     sim = sim_of(4)
     shows: dict[int, type[Hello | Ping]] = {MessageType.HELLO: Hello, MessageType.PING: Ping, MessageType.PONG: Ping}
 

@@ -57,7 +57,7 @@ def test_a_timer_may_set_itself_again() -> None:
     assert timers.next_deadline() == 3
 
 
-def test_replaced_timers_do_not_pile_up() -> None:
+def test_replaced_timers_do_not_accumulate() -> None:
     timers = Timers()
     for at in range(10_000):
         timers.set("a", 10_000 + at, say("a"))

@@ -72,7 +72,7 @@ def test_a_query_about_an_unknown_swarm_gets_no_answer(sim: SimFederation) -> No
     assert answers(sim, stranger) == []
 
 
-def test_a_node_that_asks_too_often_is_not_answered(sim: SimFederation) -> None:
+def test_excessive_queries_are_not_answered(sim: SimFederation) -> None:
     now, pause = sim.world.now, sim.node("alpha").context.config.seek_pause // 2
     assert len(answers(sim, about(sim, "gamma"), now)) == 1
     assert answers(sim, about(sim, "gamma"), now + pause - 1) == []
@@ -80,14 +80,14 @@ def test_a_node_that_asks_too_often_is_not_answered(sim: SimFederation) -> None:
     assert len(answers(sim, about(sim, "gamma"), now + pause)) == 1
 
 
-def test_with_everybody_linked_nobody_is_asked(sim: SimFederation) -> None:
+def test_no_queries_are_sent_when_all_members_are_connected(sim: SimFederation) -> None:
     node, out = sim.node("alpha"), Outbox()
     assert node.context.timers.when(TIMER) is None
     node.services.find(AddressQuery).search(sim.world.now + SECOND, out)
     assert out.effects == []
 
 
-def test_a_node_that_lost_a_member_asks_the_others_and_says_what_it_holds(sim: SimFederation) -> None:
+def test_node_queries_others_for_a_lost_member_and_sends_its_known_version(sim: SimFederation) -> None:
     node, gamma = sim.node("alpha"), swarm(sim, "gamma")
     node.handle(PeerDown(peer=sim["gamma"].peer, reason="gone"), sim.world.now)
     out, now = Outbox(), sim.world.now + SECOND

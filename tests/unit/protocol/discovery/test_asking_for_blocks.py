@@ -15,7 +15,7 @@ from wire.time import SECOND
 from wire.types import Channel, MessageType
 
 
-def test_a_peer_that_asks_for_blocks_without_end_is_answered_at_a_bounded_pace() -> None:
+def test_block_requests_are_rate_limited() -> None:
     sim = sim_of(4)
     beta, answers = sim["beta"], list[ChainBlocks]()
 

@@ -36,7 +36,7 @@ def clones(sim: SimFederation, name: str) -> list[str]:
     return [one["swarm"] for one in status(sim, name)["clones"]]
 
 
-def test_restarts_and_new_links_are_no_clones(sim: SimFederation) -> None:
+def test_restarts_and_new_links_are_not_reported_as_clones(sim: SimFederation) -> None:
     for _ in range(2):
         sim.restart("beta")
         sim.settle()
@@ -45,7 +45,7 @@ def test_restarts_and_new_links_are_no_clones(sim: SimFederation) -> None:
     assert clones(sim, "alpha") == clones(sim, "beta") == []
 
 
-def test_an_earlier_process_that_returns_is_named_by_both_ends(sim: SimFederation) -> None:
+def test_returning_earlier_process_is_reported_as_a_clone_by_both_peers(sim: SimFederation) -> None:
     original = sim.node("beta").context.me.boot_nonce
     greet_as(sim, b"c" * 16)
     assert clones(sim, "alpha") == [], "so far it looks like a restart"
@@ -60,7 +60,7 @@ def test_an_earlier_process_that_returns_is_named_by_both_ends(sim: SimFederatio
 
 
 @pytest.mark.long
-def test_the_warning_ends_after_the_last_sign(sim: SimFederation) -> None:
+def test_clone_warning_expires_after_the_last_sighting(sim: SimFederation) -> None:
     sim.world.deliver(sim["beta"], Notice(body=CloneHeard(address="/ip4/10.0.0.9/tcp/4150")))
     assert "mDNS found the other node at /ip4/10.0.0.9/tcp/4150" in status(sim, "beta")["warnings"][0]
     sim.world.run(LASTS)

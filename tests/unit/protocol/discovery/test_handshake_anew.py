@@ -20,7 +20,7 @@ from wire.types import Channel, MessageType
         pytest.param(SECOND, 0, id="ours is on its way: two that answer each other would never end"),
     ],
 )
-def test_a_second_hello_is_answered_unless_ours_was_just_sent(after: int, answers: int) -> None:
+def test_second_hello_is_answered_unless_ours_was_just_sent(after: int, answers: int) -> None:
     sim = SimFederation("alpha", "beta")
     sim.form()
     node, peer = sim.node("alpha"), sim["beta"].peer

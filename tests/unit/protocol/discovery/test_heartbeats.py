@@ -54,7 +54,7 @@ def test_an_unchanged_heartbeat_is_repeated_only_once_per_announcement_period() 
     assert profile.announce <= beats[1] - beats[0] <= profile.announce + 2 * profile.heartbeat
 
 
-def test_news_is_told_within_a_period() -> None:
+def test_changes_are_announced_within_one_period() -> None:
     sim = formed()
     context = sim.node("alpha").context
     profile = context.config.profile
@@ -77,7 +77,7 @@ def test_heartbeat_periods_have_jitter() -> None:
     assert all(0.9 * profile.heartbeat <= period <= 1.1 * profile.heartbeat for period in periods)
 
 
-def test_a_node_that_is_alone_says_nothing_and_speaks_up_at_the_first_link() -> None:
+def test_isolated_node_sends_no_heartbeats_until_its_first_link() -> None:
     sim = SimFederation("alpha")
     sim.form()
     node = sim.node("alpha")
@@ -88,7 +88,7 @@ def test_a_node_that_is_alone_says_nothing_and_speaks_up_at_the_first_link() -> 
 
 
 @pytest.mark.long
-def test_a_node_that_may_not_sign_for_its_swarm_yet_says_where_it_is() -> None:
+def test_node_that_may_not_sign_yet_still_announces_its_addresses() -> None:
     """Its disk was damaged, and some members that could confirm its log are absent."""
     sim = SimFederation("alpha", "beta", "gamma")
     sim.form()

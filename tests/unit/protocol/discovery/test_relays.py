@@ -81,7 +81,7 @@ def test_a_relay_of_one_member_is_used_by_all_and_after_a_crash(team: Team) -> N
     assert team.used["beta"] == (RELAY,)
 
 
-def test_neither_status_nor_a_ticket_holds_the_token(team: Team) -> None:
+def test_relay_token_is_not_in_status_or_tickets(team: Team) -> None:
     status = team.world.ask(team["beta"], GetStatus()).result
     assert [(row["name"], row["connected"]) for row in status["relays"]] == [("192.0.2.1:4151", True)]
     invited = team.world.ask(team["beta"], Invite()).result
@@ -102,7 +102,7 @@ def test_a_ticket_says_when_its_relay_is_down(team: Team) -> None:
     assert len(parse_ticket(invited["ticket"]).relays) == 1
 
 
-def test_a_member_cannot_push_out_a_relay_even_while_it_is_down(team: Team) -> None:
+def test_member_cannot_displace_a_relay_even_while_it_is_down(team: Team) -> None:
     team.up = []
     team.report("beta")
     team.tell([replace(RELAY, token="wrong" * 4), *OTHERS])
@@ -112,7 +112,7 @@ def test_a_member_cannot_push_out_a_relay_even_while_it_is_down(team: Team) -> N
     assert team.used["alpha"] == (RELAY,), "what does not work does not spread"
 
 
-def test_a_member_cannot_pass_another_off_as_a_relay(team: Team) -> None:
+def test_member_cannot_register_another_member_as_a_relay(team: Team) -> None:
     team.tell([replace(RELAY, peer=team[name].peer) for name in ("alpha", "beta")])
     assert team.used["beta"] == (RELAY,)
 
@@ -173,7 +173,7 @@ def test_dropping_an_unknown_relay_names_the_known_ones(team: Team) -> None:
     assert refusal.message.endswith(f"Relays in use: {RELAY.name}")
 
 
-def test_a_relay_that_stays_away_is_forgotten(team: Team) -> None:
+def test_unreachable_relay_is_eventually_forgotten(team: Team) -> None:
     team.up = []
     team.report("beta")
     timers, out = team.node("beta").context.timers, Outbox()

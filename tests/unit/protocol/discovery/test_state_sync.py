@@ -79,7 +79,7 @@ def test_a_long_absent_node_uses_state_sync_and_votes_again() -> None:
     assert not any(node.context.counters["offence_chain"] for node in sim.nodes())
 
 
-def test_one_that_was_away_for_a_moment_gets_the_blocks() -> None:
+def test_briefly_absent_node_catches_up_with_blocks() -> None:
     sim = sim_of(*ALL)
     away(sim, "delta", FEW)
     same(sim, "delta")
@@ -140,7 +140,7 @@ def tell(sim: SimFederation, *records: BlockRecord, by: str = "alpha") -> None:
     sim.world.deliver(sim["delta"], event)
 
 
-def test_a_lie_is_rejected_counted_and_scored_and_the_node_continues() -> None:
+def test_forged_state_is_rejected_counted_and_scored_and_the_node_continues() -> None:
     sim = sim_of(*ALL)
     node = sim.node("delta")
     chain = node.context.chain

@@ -144,7 +144,7 @@ def test_a_node_that_hears_too_few_members_to_confirm_a_failure_accuses_nobody(
     assert judge.health is Health.SUSPECTED
 
 
-def test_a_node_that_is_suspected_is_accused_once_and_again_each_minute(judge: Judge) -> None:
+def test_suspected_node_is_accused_once_per_minute(judge: Judge) -> None:
     assert judge.pass_to(SUSPECTED - 1) == []
     assert judge.health is Health.SUSPECTED, "it is, and nobody has said so yet"
     said = judge.pass_to(SUSPECTED + 2 * AGAIN)
@@ -228,7 +228,7 @@ def test_silence_after_a_refutation_is_accused_immediately_in_the_new_incarnatio
 
 
 @pytest.mark.parametrize(("told", "of", "counts"), [(0, 0, True), (1, 1, True), (1, 2, True), (2, 1, False)])
-def test_an_accusation_of_an_incarnation_that_is_over_counts_nothing(
+def test_accusation_of_an_old_incarnation_is_ignored(
     judge: Judge, told: int, of: int, counts: bool
 ) -> None:
     judge.tells(told)

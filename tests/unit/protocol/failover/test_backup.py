@@ -61,7 +61,7 @@ def keys_at(sim: SimFederation, host: str, key: str) -> bool:
     return isinstance(sim.world.ask(sim[host], MemoryGet(key=key)), Success)
 
 
-def test_a_backup_follows_and_refuses_what_is_its_queens_business() -> None:
+def test_backup_replicates_and_refuses_queen_only_operations() -> None:
     sim, gone, (spare,) = sim_with_backups(3)
     assert isinstance(put(sim, gone, "plan"), Success)
     sim.world.run(2 * SECOND)
@@ -150,7 +150,7 @@ def test_a_queen_in_a_later_term_abstains_after_a_disk_rollback() -> None:
     assert sim.node(gone).services.find(ReplicaDriver).abstaining
 
 
-def test_a_backup_killed_while_it_syncs_does_not_suspect_lost_votes() -> None:
+def test_backup_killed_during_sync_does_not_suspect_lost_votes() -> None:
     """A backup that is killed while it syncs must not suspect lost votes, or it would abstain after a takeover."""
     sim, gone, (spare,) = sim_with_backups(4)
     sim.world.crash(sim[spare])
@@ -242,7 +242,7 @@ def test_nobody_takes_over_without_a_quorum_or_from_a_queen_that_answers() -> No
     assert member_of(sim, gone).term == member_of(sim, gone, spare).term == 1
 
 
-def test_a_queen_with_a_backup_promises_nothing_once_it_may_have_been_replaced() -> None:
+def test_queen_with_a_backup_stops_committing_once_it_may_have_been_replaced() -> None:
     sim, gone, (spare,) = sim_with_backups(3)
     sim.world.partition([sim[gone]], [sim[name] for name in ("alpha", "beta", spare)])
     assert isinstance(put(sim, gone, "soon"), Success), "nobody can have been so quick"
@@ -280,7 +280,7 @@ def test_a_queen_with_new_links_writes_right_after_naming_a_backup() -> None:
 
 
 @pytest.mark.long
-def test_a_queen_with_resting_links_writes_right_after_naming_a_backup() -> None:
+def test_queen_with_idle_links_writes_right_after_naming_a_backup() -> None:
     sim = SimFederation(*(f"s{number}" for number in range(12)), config=NodeConfig(probed_links=4))
     sim.form()
     spare = sim.add_backup("s5")

@@ -94,7 +94,7 @@ def test_four_members_still_need_three_votes_while_one_is_suspended() -> None:
     assert refused.kind is FailureKind.NO_QUORUM
 
 
-def test_two_who_do_not_reach_each_other_ask_a_third_and_accuse_nobody() -> None:
+def test_two_disconnected_members_probe_through_a_third_and_accuse_nobody() -> None:
     sim = settled(3)
     sim.world.partition([sim["alpha"]], [sim["beta"]])
     sim.world.run(60 * SECOND)
@@ -103,7 +103,7 @@ def test_two_who_do_not_reach_each_other_ask_a_third_and_accuse_nobody() -> None
 
 
 @pytest.mark.long
-def test_a_few_who_are_cut_off_suspect_the_others_and_confirm_nothing() -> None:
+def test_isolated_minority_suspects_the_others_but_confirms_no_failure() -> None:
     sim = settled(5)
     few, many = NAMES[:2], NAMES[2:]
     sim.world.partition([sim[name] for name in few], [sim[name] for name in many])
@@ -168,7 +168,7 @@ def slander(
 
 
 @pytest.mark.long
-def test_a_member_that_is_slandered_refutes_it_and_is_believed() -> None:
+def test_falsely_accused_member_refutes_the_accusation() -> None:
     sim = settled(4)
     victim = swarm(sim, "beta")
     slander(sim, "alpha", "beta")
@@ -195,7 +195,7 @@ def test_a_member_that_has_not_heard_of_a_refutation_is_told_when_it_counts() ->
     sim.world.run_until(lambda: all(health(sim, name, victim) is Health.FAILED for name in both), 9 * SECOND)
 
 
-def test_an_incarnation_is_durable_before_it_is_told_and_survives() -> None:
+def test_incarnation_is_persisted_before_it_is_sent() -> None:
     sim = settled(3)
     slander(sim, "alpha", "beta")
     assert [kind for kind, _ in sim["beta"].records].count(RecordKind.INCARNATION) == 1
@@ -211,7 +211,7 @@ def accusers(sim: SimFederation, name: str, of: SwarmId) -> tuple[SwarmId, ...]:
     return sim.node(name).services.find(Detector).accusers(of, sim.world.now)
 
 
-def test_a_refutation_that_a_crash_held_back_is_told_after_the_restart(monkeypatch) -> None:
+def test_refutation_interrupted_by_a_crash_is_sent_after_the_restart(monkeypatch) -> None:
     """Gossip right after a start is lost, because GossipSub does not know its peers' topics yet."""
     sim = settled(4)
     monkeypatch.setattr(sim.world.gossip, "publish", lambda host, topic, message: None)
@@ -259,7 +259,7 @@ def test_an_accusation_with_a_huge_incarnation_is_ignored(incarnation: int) -> N
         pytest.param(5, 3_600_000, id="both"),
     ],
 )
-def test_a_liar_among_the_accusers_does_not_spoil_the_word_of_the_others(incarnation: int, ahead_ms: int) -> None:
+def test_dishonest_accuser_does_not_invalidate_the_other_accusations(incarnation: int, ahead_ms: int) -> None:
     sim = settled(4)
     gone, honest = swarm(sim, "delta"), NAMES[1:3]
     sim["beta"].clock_skew_ms = -1_000
@@ -273,7 +273,7 @@ def test_a_liar_among_the_accusers_does_not_spoil_the_word_of_the_others(incarna
         node.context.chain.check_transaction(encode_tx(SuspendTx(evidence.accusations)), time_ms - 1_000)
 
 
-def test_nobody_is_watched_while_the_creator_governs() -> None:
+def test_failure_detection_is_off_while_the_creator_governs() -> None:
     sim = SimFederation("alpha", "beta", config=CREATORS_RULE)
     sim.form()
     sim.world.run(5 * SECOND)

@@ -96,7 +96,7 @@ def test_a_member_that_is_cut_off_shows_whom_it_suspects_and_accuses_nobody() ->
     assert abs(seen["since_ms"] - cut_ms) <= 1_000, "since it is silent, not since it is suspected"
 
 
-def test_a_member_that_contradicted_itself_is_shown_in_quarantine_since_the_block_that_says_so() -> None:
+def test_equivocating_member_is_shown_as_quarantined_from_the_convicting_block() -> None:
     sim = settled(4)
     context = sim.node("alpha").context
     cores = [Core(context.federation, 3, 0, 99, sha256(block)) for block in (b"one", b"other")]
@@ -158,7 +158,7 @@ def test_gauges_count_members_by_health() -> None:
         (5, 3, "MINORITY", ["own"]),
     ],
 )
-def test_the_powers_of_a_node_follow_from_the_reachable_weight(
+def test_node_capabilities_depend_on_the_reachable_weight(
     size: int, gone: int, state: str, can: list[str]
 ) -> None:
     sim = settled(size)

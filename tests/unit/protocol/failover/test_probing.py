@@ -298,7 +298,7 @@ def test_invalid_requests_for_an_indirect_probe_are_ignored(post: Post, case: st
     assert case == "not linked" or post.pong(about) == []
 
 
-def test_the_waiting_askers_of_an_indirect_probe_are_bounded(post: Post) -> None:
+def test_number_of_requesters_waiting_for_an_indirect_probe_is_bounded(post: Post) -> None:
     askers = [
         Link(
             peer=post.link("gamma").peer,
@@ -329,7 +329,7 @@ def test_an_indirect_answer_restarts_the_silence_at_the_time_of_the_request(post
 
 
 @pytest.mark.parametrize("silent", [True, False], ids=["not asked yet", "not silent"])
-def test_a_report_that_nobody_asked_for_is_ignored(post: Post, silent: bool) -> None:
+def test_unsolicited_probe_report_is_ignored(post: Post, silent: bool) -> None:
     if silent:
         post.keeps_silent("beta")
     post.look(PERIOD - LOOK)

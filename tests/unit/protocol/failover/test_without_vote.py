@@ -37,7 +37,7 @@ def test_a_crash_and_the_return_are_seen_within_seconds(sim: SimFederation, at: 
     assert health(sim, at, of) == "active"
 
 
-def test_a_guest_that_is_cut_off_calls_nobody_failed(sim: SimFederation) -> None:
+def test_isolated_guest_reports_nobody_as_failed(sim: SimFederation) -> None:
     sim.world.tamper = lambda host, peer, sent: None if sim["guest"].peer in (host.peer, peer) else sent.message
     sim.world.run(6 * SECOND)
     assert (health(sim, "guest", "beta"), health(sim, "beta", "guest")) == ("suspected", "suspected")

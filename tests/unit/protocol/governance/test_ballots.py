@@ -52,7 +52,7 @@ def test_a_ballot_that_was_not_sent_before_a_crash_is_sent_after_the_restart() -
     assert counted(sim, proposal) == {voter: "REJECT"}
 
 
-def test_a_vote_is_final_and_saying_it_again_is_no_fault() -> None:
+def test_vote_is_final_and_repeating_it_is_idempotent() -> None:
     sim, proposal = undecided()
     for _ in range(2):
         assert result(sim.world.ask(sim["alpha"], Vote(proposal=proposal, choice="approve")))["choice"] == "APPROVE"
@@ -101,7 +101,7 @@ def test_an_invalid_vote_is_refused(proposal: str | None, choice: str, why: str)
     assert (failure.kind, why in failure.message) == (FailureKind.USAGE, True), failure
 
 
-def test_a_ballot_for_which_there_is_no_room_leaves_the_choice_open(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_ballot_refused_by_a_full_pool_can_be_cast_again(monkeypatch: pytest.MonkeyPatch) -> None:
     sim, proposal = undecided()
     node = sim.node("alpha")
 
@@ -135,7 +135,7 @@ def only_a_learner(host: Host, peer: PeerId, send: Send) -> bytes | None:
     return None if lost else send.message
 
 
-def test_a_node_that_proposes_is_answered_once_the_chain_has_it() -> None:
+def test_propose_returns_once_the_proposal_is_on_the_chain() -> None:
     sim = sim_of(3, default=None)
     command = Propose(subject="PRIORITY_CHANGE", action="set_priority", details=URGENT)
     asked = result(sim.world.ask(sim["beta"], command))
@@ -146,7 +146,7 @@ def test_a_node_that_proposes_is_answered_once_the_chain_has_it() -> None:
 
 
 @pytest.mark.long
-def test_a_proposal_that_nobody_hears_is_a_failure() -> None:
+def test_proposal_that_reaches_nobody_fails() -> None:
     sim = sim_of(3, default=None)
     sim.world.tamper = lambda host, peer, send: None if host is sim["beta"] else send.message
     command = Propose(subject="PRIORITY_CHANGE", action="set_priority", details=URGENT, deadline_s=600)
@@ -170,7 +170,7 @@ def test_a_node_that_has_no_vote_is_told_so() -> None:
         assert (failure.kind, "zeta cannot vote: it is LEARNER" in failure.message) == (FailureKind.REJECTED, True)
 
 
-def test_the_operator_is_asked_once_about_what_no_policy_decides() -> None:
+def test_operator_is_asked_once_about_proposals_that_no_policy_decides() -> None:
     sim = sim_of(3, default=None, set_policy=Choice.APPROVE)
     proposal = put_to_vote(sim, "beta")
     sim.world.run(5 * SECOND)

@@ -40,7 +40,7 @@ def state(sim: SimFederation, at: str, of: str) -> MemberState:
     return member.state
 
 
-def test_a_month_before_its_end_everyone_is_warned_with_the_command_that_fixes_it() -> None:
+def test_everyone_is_warned_a_month_before_expiry_with_the_renewal_command() -> None:
     sim = aged(3, beta=29 * DAY_MS, gamma=31 * DAY_MS)
     command = "run `zenmesh renew` with the root key"
     assert warnings(sim, "beta") == [f"the certificate of this swarm expires in 29 day(s): {command}"]
@@ -91,7 +91,7 @@ def test_two_members_keep_their_votes_after_their_certificates_end() -> None:
     assert renew(sim, "alpha", WALL_START_MS + YEAR_MS)["state"] == "ACTIVE"
 
 
-def test_nobody_is_said_to_have_expired_while_the_creator_governs() -> None:
+def test_no_expiry_is_reported_while_the_creator_governs() -> None:
     sim = formed("alpha", "beta", lives_ms={"beta": 10_000})
     sim.world.run(60 * SECOND)
     assert state(sim, "alpha", "beta") is MemberState.ACTIVE
@@ -99,7 +99,7 @@ def test_nobody_is_said_to_have_expired_while_the_creator_governs() -> None:
 
 
 @pytest.mark.long
-def test_a_member_that_was_past_its_end_at_the_handover_has_a_month_to_renew() -> None:
+def test_member_expired_at_the_handover_has_a_month_to_renew() -> None:
     """Expiry was not enforced under the creator. No member may lose its vote before its operator can act."""
     sim = formed("alpha", "beta", "gamma", config=CREATORS_RULE, lives_ms={"alpha": 5_000, "beta": 5_000})
     sim.world.run(60 * SECOND)
@@ -128,7 +128,7 @@ def test_an_expired_certificate_leaves_no_deadline_in_the_past() -> None:
     assert node.next_deadline() > ended
 
 
-def test_a_member_that_returns_after_its_end_can_renew_while_another_is_away() -> None:
+def test_expired_member_can_renew_while_another_is_offline() -> None:
     sim = aged(3, gamma=30_000)
     sim.world.stop(sim["beta"])
     sim.world.stop(sim["gamma"])
@@ -138,7 +138,7 @@ def test_a_member_that_returns_after_its_end_can_renew_while_another_is_away() -
     assert renew(sim, "gamma", WALL_START_MS + YEAR_MS)["state"] == "ACTIVE"
 
 
-def test_an_ended_certificate_keeps_its_vote_only_while_the_running_members_need_it() -> None:
+def test_expired_certificate_keeps_its_vote_only_while_the_quorum_needs_it() -> None:
     sim = aged(3, gamma=30_000)
     sim.world.stop(sim["beta"])
     sim.world.run(50 * SECOND)

@@ -66,7 +66,7 @@ def told(row: Any) -> list[tuple[str, str, str | None]]:
     return [(one["voter"], one["choice"], one["reason"]) for one in row["votes"]]
 
 
-def test_older_rules_do_not_allow_it_in_a_block() -> None:
+def test_older_rules_refuse_custom_actions_in_a_block() -> None:
     sim = federation("alpha", upgraded=False)
     with pytest.raises(ProtocolViolation, match="custom action requires rules version 7"):
         sim.node("alpha").services.find(Voting).open(Subject.CUSTOM, "deploy", V2, 60, sim.world.now, Outbox())

@@ -84,7 +84,7 @@ def test_operators_vote_where_no_policy_does() -> None:
     assert again.kind is FailureKind.USAGE
 
 
-def test_a_ballot_that_did_not_get_out_is_ordered_after_the_next_start() -> None:
+def test_unsent_ballot_is_ordered_after_the_next_start() -> None:
     sim = sim_of(3, default=None)
     command = Propose(subject="PRIORITY_CHANGE", action="set_priority", details=URGENT, deadline_s=60)
     proposal = result(sim.world.ask(sim["beta"], command))["proposal"]

@@ -27,7 +27,7 @@ def promotion(sim: SimFederation, height: int = 0) -> bytes:
     return promote_tx(federation, swarm_id_of(swarm.root.public), height, federation, swarm.queen())
 
 
-def test_a_repeat_is_counted_and_costs_nothing(sim: SimFederation) -> None:
+def test_repeated_transaction_is_counted_without_penalty(sim: SimFederation) -> None:
     context = sim.node("alpha").context
     height = context.chain.height
     submit(sim, promotion(sim))

@@ -29,7 +29,7 @@ def close(sim: SimFederation, *names: str) -> None:
     sim.world.run(30 * SECOND)
 
 
-def test_a_kept_vote_outlives_a_night_and_a_kill() -> None:
+def test_saved_vote_survives_a_night_and_a_crash() -> None:
     sim = sim_of(3, None)
     vote = Vote(proposal=expel_gamma(sim), choice="approve")
     result(sim.world.ask(sim["alpha"], vote))
@@ -46,7 +46,7 @@ def test_a_kept_vote_outlives_a_night_and_a_kill() -> None:
     assert decisions(sim, "alpha") == [(vote.proposal, "APPROVED")]
 
 
-def test_no_vote_is_kept_that_could_never_count() -> None:
+def test_vote_that_could_never_count_is_not_saved() -> None:
     sim = sim_of(3, None)
     vote = Vote(proposal=expel_gamma(sim, 20), choice="approve", keep=True)
     close(sim, "alpha", "gamma")

@@ -58,7 +58,7 @@ def quarantined(sim: SimFederation) -> bool:
     return all((member := chain.member(liar)) and member.state is MemberState.QUARANTINED for chain in chains)
 
 
-def test_a_node_that_hears_both_on_their_way_has_the_voter_convicted() -> None:
+def test_node_that_sees_two_conflicting_ballots_in_flight_convicts_the_voter() -> None:
     sim, proposal = undecided()
     for choice in (Choice.APPROVE, Choice.REJECT, Choice.APPROVE):
         say(sim, "beta", ballot(sim, proposal, choice))

@@ -76,7 +76,7 @@ def kept(effects: list[Effect]) -> int:
     return sum(isinstance(effect, Persist) and effect.kind is RecordKind.BALLOT for effect in effects)
 
 
-def test_a_ballot_that_is_not_decided_is_shown_to_its_voter_before_hello(sim: tuple[SimFederation, str, str]) -> None:
+def test_undecided_ballot_is_sent_back_to_its_voter_before_hello(sim: tuple[SimFederation, str, str]) -> None:
     sims, proposal, voter = sim
     assert shown(greeted(sims, "alpha", sims[voter].peer)) == []
     result(sims.world.ask(sims[voter], Vote(proposal=proposal, choice="reject")))

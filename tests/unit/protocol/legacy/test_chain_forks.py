@@ -68,7 +68,7 @@ _STAMPS = iter(range(1 << 60, (1 << 60) + 100))
         pytest.param(b"own", 0, False, id="ours"),
     ],
 )
-def test_a_peer_that_names_another_block_is_asked_for_it(
+def test_conflicting_block_is_requested_from_the_peer_that_names_it(
     sim: SimFederation, chain_head: bytes | None, below: int, asked: bool
 ) -> None:
     chain = sim.node("alpha").context.chain
@@ -84,7 +84,7 @@ def _sent(effects: list[Effect]) -> list[Send]:
     return [effect for effect in effects if isinstance(effect, Send)]
 
 
-def test_a_second_certified_block_is_said_to_people_once_and_nobody_is_blamed_for_showing_it(
+def test_second_certified_block_is_reported_once_and_its_sender_is_not_blamed(
     sim: SimFederation,
 ) -> None:
     node = sim.node("alpha")

@@ -45,7 +45,7 @@ def waits_for(sim: SimFederation, name: str) -> str:
     return waits["reason"]
 
 
-def test_a_federation_of_one_governs_itself_from_its_first_moment() -> None:
+def test_single_member_federation_is_self_governing_from_the_start() -> None:
     sim = SimFederation("alpha")
     sim.world.start(sim["alpha"])
     assert handover(sim, "alpha") is None

@@ -27,7 +27,7 @@ from wire.types import Channel, ContentType, MessageType
         pytest.param(None, id="of nothing"),
     ],
 )
-def test_a_support_that_could_be_in_no_block_is_an_offence(says: dict[str, object] | None) -> None:
+def test_support_that_is_invalid_in_any_block_is_an_offence(says: dict[str, object] | None) -> None:
     """An invalid support is dropped as an offence. If it were kept, one member could block a handover or takeover."""
     sim = of_before(*OTHERS)
     start(sim, "alpha", *OTHERS, config=CREATORS_RULE)
@@ -53,7 +53,7 @@ def test_a_support_in_another_queens_name_is_an_offence() -> None:
 
 
 @pytest.mark.parametrize("term", [0, 2])
-def test_a_support_of_a_term_that_is_not_the_present_one_counts_for_nothing(term: int) -> None:
+def test_support_from_another_term_is_ignored(term: int) -> None:
     """A support for another term is ignored but is no offence, since its sender's chain may be ahead or behind."""
     sim = of_before(*OTHERS)
     start(sim, *OTHERS, config=CREATORS_RULE)

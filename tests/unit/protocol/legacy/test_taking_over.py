@@ -112,7 +112,7 @@ def test_a_node_that_was_away_follows_and_gets_its_vote(sim: SimFederation) -> N
     sim.world.run_until(lambda: states(sim, "delta")["delta"] is MemberState.ACTIVE)
 
 
-def test_a_creator_that_comes_back_follows_and_is_one_of_the_queens(sim: SimFederation) -> None:
+def test_returning_creator_follows_the_takeover_as_an_ordinary_queen(sim: SimFederation) -> None:
     result(submit(sim, "beta", draft(sim, "beta"), OTHERS))
     sim.world.run_until(lambda: governed(sim))
     start(sim, "alpha")
@@ -193,7 +193,7 @@ def test_status_names_the_takeover_as_the_remedy(sim: SimFederation) -> None:
     assert (status["quorum"]["state"], status["quorum"]["remedy"]) == ("MINORITY", remedy)
 
 
-def test_nobody_takes_over_from_a_creator_that_is_in_reach(sim: SimFederation) -> None:
+def test_takeover_is_refused_while_the_creator_is_reachable(sim: SimFederation) -> None:
     drafted = draft(sim, "beta")
     start(sim, "alpha", config=CREATORS_RULE)
     for outcome in (sim.world.ask(sim["beta"], DraftTakeover()), submit(sim, "beta", drafted, OTHERS)):
@@ -202,7 +202,7 @@ def test_nobody_takes_over_from_a_creator_that_is_in_reach(sim: SimFederation) -
     assert not sim.node("beta").context.chain.governed
 
 
-def test_nobody_takes_over_from_queens(sim: SimFederation) -> None:
+def test_takeover_is_refused_once_the_queens_govern(sim: SimFederation) -> None:
     drafted = draft(sim, "beta")
     result(submit(sim, "beta", drafted, OTHERS))
     for outcome in (sim.world.ask(sim["beta"], DraftTakeover()), submit(sim, "beta", drafted, OTHERS)):
@@ -263,7 +263,7 @@ def test_a_signature_that_does_not_count_is_named(sim: SimFederation, spoil: Any
     assert not sim.node("beta").context.chain.governed
 
 
-def test_a_queens_key_is_no_root_key(sim: SimFederation) -> None:
+def test_queen_key_is_not_accepted_as_a_root_key(sim: SimFederation) -> None:
     drafted = draft(sim, "beta")
     rows = tuple(row(sim, drafted, name, sim.swarms[name].queen()) for name in OTHERS)
     outcome = sim.world.ask(sim["beta"], TakeOver(block=drafted["block"], signatures=rows))
@@ -284,7 +284,7 @@ def test_root_keys_order_nothing_else(sim: SimFederation) -> None:
     assert chain.height + 1 == drafted["height"]
 
 
-def test_three_need_the_root_key_of_the_creator_too() -> None:
+def test_takeover_among_three_members_needs_the_creators_root_key() -> None:
     sim = of_before("beta", "gamma")
     start(sim, "beta", "gamma")
     drafted = draft(sim, "beta")

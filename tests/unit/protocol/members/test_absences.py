@@ -49,11 +49,11 @@ def test_status_warns_only_while_exactly_a_quorum_runs(size: int, needed: int) -
 
 
 @pytest.mark.parametrize(("days", "warns"), [(29, True), (31, False)])
-def test_a_vote_that_expires_soon_is_no_margin(days: int, warns: bool) -> None:
+def test_vote_that_expires_soon_does_not_count_as_spare(days: int, warns: bool) -> None:
     assert ("beta" in warned(sim_of(3, lives_ms={"beta": days * DAY_MS}))) == warns
 
 
-def test_three_that_remain_of_four_can_lose_one_after_they_follow_the_advice() -> None:
+def test_following_the_advice_restores_fault_tolerance_for_three_of_four() -> None:
     sim = settled(4)
     result(sim.world.ask(sim["delta"], Leave()))
     close(sim, "delta")
@@ -91,7 +91,7 @@ def test_status_suggests_an_expulsion_after_a_week_even_across_restarts(compacte
 
 
 @pytest.mark.long
-def test_a_member_that_returns_does_not_order_the_suspension_that_waited_for_it() -> None:
+def test_returning_member_does_not_order_its_own_pending_suspension() -> None:
     sim = settled(4)
     close(sim, "gamma", "delta")
     ask_to_suspend(sim, "gamma")
@@ -115,7 +115,7 @@ def test_a_suspension_stops_decisions_only_until_the_missing_voter_has_run_once(
     assert decides(sim)
 
 
-def test_a_federation_that_cannot_decide_is_not_warned_of_one_more_loss() -> None:
+def test_federation_without_a_quorum_is_not_warned_about_one_more_loss() -> None:
     sim = settled(4)
     sim.world.partition([sim["beta"]], [sim["gamma"]])
     close(sim, "delta")

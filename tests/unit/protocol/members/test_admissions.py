@@ -53,7 +53,7 @@ def test_join_requests_of_non_members_do_not_use_up_a_members_proposals() -> Non
     assert len(later) >= MOST_OPEN, "whoever was decided about makes room"
 
 
-def test_a_ticket_opens_one_admission() -> None:
+def test_ticket_opens_only_one_admission() -> None:
     sim = SimFederation("alpha", *STRANGERS[:3], params=Params(max_unvouched_per_inviter=0))
     sim.form(["alpha"])
     node = sim.node("alpha")
@@ -117,7 +117,7 @@ def test_a_ticket_states_whether_it_grants_a_vote_immediately() -> None:
 
 
 @pytest.mark.long
-def test_a_guest_takes_part_and_the_others_give_it_its_vote() -> None:
+def test_guest_participates_and_can_be_granted_a_vote() -> None:
     sim = formed("alpha", "beta", "gamma", "delta", "eve", params=Params())
     (guest,) = [row["swarm"] for row in status(sim, "alpha")["without_vote"]]
     voters = [name for name in sim.swarms if name != guest]

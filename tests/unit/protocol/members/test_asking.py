@@ -115,7 +115,7 @@ def test_a_failed_pairing_is_repeated_after_a_pause(bob: Bob) -> None:
     assert paired_with(bob.reach(ALICE)) == [ALICE]
 
 
-def test_a_federation_that_votes_is_asked_without_a_ticket(bob: Bob) -> None:
+def test_join_under_the_vote_policy_is_requested_without_a_ticket(bob: Bob) -> None:
     effects = bob.reach(ALICE, "vote")
     assert not paired_with(effects)
     (sent,) = only(Send, effects)
@@ -138,7 +138,7 @@ def test_a_ticket_ends_the_pairing(bob: Bob) -> None:
     assert bob.status()["lifecycle_reason"] == "requesting to join"
 
 
-def test_a_member_that_starts_alone_names_the_others() -> None:
+def test_member_that_starts_alone_lists_the_missing_members() -> None:
     sim = formed("alpha", "beta")
     assert status(sim, "alpha")["waiting_for"] == []
     sim.world.crash(sim["beta"])

@@ -30,7 +30,7 @@ def test_a_stored_join_intent_parses_to_the_same_join(operation: Join) -> None:
 
 
 @pytest.mark.parametrize("text", [f"/ip4/10.0.0.1\n{PEER}", f"{PEER}\n", f"\u202e{PEER}"])
-def test_an_address_with_more_than_a_line_is_refused(text: str) -> None:
+def test_multiline_address_is_refused(text: str) -> None:
     for operation in (Join(peer=text), Join(ask=(PEER, text))):
         with pytest.raises(UsageError, match="copy one from `zenmesh status`"):
             parse_intent(operation)

@@ -55,7 +55,7 @@ class Hopeful:
         pytest.param([(REAL, ELSEWHERE)], id="16 wrong addresses of the real one"),
     ],
 )
-def test_a_real_member_is_tried_after_lies(lies: list[tuple[PeerId, tuple[str, ...]]]) -> None:
+def test_real_member_is_tried_after_false_targets(lies: list[tuple[PeerId, tuple[str, ...]]]) -> None:
     hopeful = Hopeful()
     for peer, addresses in lies:
         hopeful.hears(peer, addresses, SECOND)

@@ -58,7 +58,7 @@ def test_a_member_that_leaves_is_told_when_the_chain_says_so(size: int) -> None:
 
 
 @pytest.mark.long
-def test_a_member_that_leaves_a_federation_of_two_may_stop_its_node_once_it_is_told() -> None:
+def test_member_leaving_a_federation_of_two_may_stop_once_confirmed() -> None:
     """The leaving node has both COMMITs. The other has only its own until it gets the block."""
     for delay in range(40):  # vary the messages that are in flight when the node answers and stops
         sim = sim_of(2, seed=delay)
@@ -123,7 +123,7 @@ def test_a_member_expelled_while_away_learns_of_it_on_its_return() -> None:
 
 
 @pytest.mark.parametrize("size", [2, 3])
-def test_a_member_that_left_says_so_after_a_restart_too_and_looks_for_nobody(size: int) -> None:
+def test_departed_member_stays_departed_after_a_restart_and_dials_nobody(size: int) -> None:
     sim = sim_of(size)
     last = ("alpha", "beta", "gamma")[size - 1]
     result(sim.world.ask(sim[last], Leave()))
@@ -135,7 +135,7 @@ def test_a_member_that_left_says_so_after_a_restart_too_and_looks_for_nobody(siz
     assert not sim.world.links.of(sim[last])
 
 
-def test_where_the_creator_governs_a_member_leaves_through_it() -> None:
+def test_member_leaves_through_the_creator_while_the_creator_governs() -> None:
     sim = formed("alpha", "beta", "gamma", config=CREATORS_RULE)
     assert result(sim.world.ask(sim["gamma"], Leave()))["state"] == "LEFT"
     assert sim.node("alpha").context.chain.member_by_name("gamma") is None
@@ -147,7 +147,7 @@ def test_where_the_creator_governs_a_member_leaves_through_it() -> None:
     )
 
 
-def test_where_the_creator_is_out_of_reach_nobody_leaves() -> None:
+def test_leaving_fails_while_the_governing_creator_is_unreachable() -> None:
     sim = formed("alpha", "beta", "gamma", config=CREATORS_RULE)
     sim.world.crash(sim["alpha"])
     sim.world.run(10 * SECOND)
@@ -177,7 +177,7 @@ def test_a_member_that_cannot_be_heard_is_told_that_it_is_still_a_member() -> No
 
 
 @pytest.mark.parametrize("size", [3, 4])
-def test_a_member_cannot_leave_the_others_to_wait_for_one_that_is_away(size: int) -> None:
+def test_leave_is_refused_if_the_quorum_would_depend_on_an_offline_member(size: int) -> None:
     sim = sim_of(size)
     away = swarm_hex(sim, "gamma")
     sim.world.stop(sim["gamma"])

@@ -43,7 +43,7 @@ def test_a_peer_that_sends_nothing_does_not_block_the_sync_from_others() -> None
         assert arrival.took < arrival.sim.config.sync_deadline
 
 
-def test_a_peer_that_brings_far_less_than_the_best_is_too_slow() -> None:
+def test_peer_much_slower_than_the_fastest_counts_as_too_slow() -> None:
     paces, fast, slow, new = SlowPeers(), PeerId("fast"), PeerId("slow"), PeerId("new")
     paces.brought(fast, 2 * LEAST)
     paces.brought(slow, LEAST // 8)

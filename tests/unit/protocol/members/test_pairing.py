@@ -70,7 +70,7 @@ def admit(sim: SimFederation, name: str, code: str) -> Any:
     return sim.world.ask(sim["alpha"], AdmitPairing(swarm=name, code=code))
 
 
-def test_only_the_request_with_the_name_and_the_code_gets_a_ticket(sim: SimFederation) -> None:
+def test_ticket_requires_a_matching_name_and_pairing_code(sim: SimFederation) -> None:
     impostor, bob = Guest(sim, number=1).compare(), Guest(sim).compare()
     assert listed(sim) == [("bob", impostor.end.code), ("bob", bob.end.code)]
     bob.ask()
@@ -89,7 +89,7 @@ def test_only_the_request_with_the_name_and_the_code_gets_a_ticket(sim: SimFeder
     sim.settle()
 
 
-def test_a_second_admission_makes_no_ticket_and_cannot_take_the_vote_back(sim: SimFederation) -> None:
+def test_second_admission_creates_no_ticket_and_cannot_revoke_the_vote(sim: SimFederation) -> None:
     code = Guest(sim).compare().end.code
     result(admit(sim, "bob", code))
     result(admit(sim, "bob", code))
@@ -98,7 +98,7 @@ def test_a_second_admission_makes_no_ticket_and_cannot_take_the_vote_back(sim: S
     assert len(result(sim.world.ask(sim["alpha"], ListTickets()))["tickets"]) == 1
 
 
-def test_the_code_depends_on_both_ends_and_the_federation(sim: SimFederation) -> None:
+def test_pairing_code_depends_on_both_peers_and_the_federation(sim: SimFederation) -> None:
     parties = Guest(sim).compare().end.parties
     assert parties is not None
     changed = [replace(parties, **{name: getattr(parties, name) * 2}) for name in Parties.__struct_fields__]
@@ -107,7 +107,7 @@ def test_the_code_depends_on_both_ends_and_the_federation(sim: SimFederation) ->
     assert len(set(codes)) == len(codes)
 
 
-def test_a_machine_that_passes_the_messages_on_is_noticed(sim: SimFederation) -> None:
+def test_man_in_the_middle_is_detected(sim: SimFederation) -> None:
     bob, between = Guest(sim), Guest(sim, number=1)
     bob.end.hear(between.send(bob.end.request()))
     with pytest.raises(ProtocolViolation, match="does not match the sender's commitment"):
@@ -115,7 +115,7 @@ def test_a_machine_that_passes_the_messages_on_is_noticed(sim: SimFederation) ->
     assert bob.end.code == ""
 
 
-def test_a_member_cannot_choose_its_nonce_after_the_newcomers(sim: SimFederation) -> None:
+def test_member_cannot_choose_its_nonce_after_seeing_the_newcomers_nonce(sim: SimFederation) -> None:
     bob = Guest(sim)
     assert bob.end.request().nonce is None
     bob.end.hear(committed := bob.send())
@@ -126,13 +126,13 @@ def test_a_member_cannot_choose_its_nonce_after_the_newcomers(sim: SimFederation
         bob.end.hear(replace(committed, status=PairStatus.WAITING, value=chosen))
 
 
-def test_a_newcomer_cannot_change_its_nonce_or_name_after_the_members(sim: SimFederation) -> None:
+def test_newcomer_cannot_change_its_nonce_or_name_after_the_members_nonce(sim: SimFederation) -> None:
     bob = Guest(sim).compare()
     bob.send(replace(bob.end.request(), name="eve", nonce=sha256(b"chosen")))
     assert listed(sim) == [("bob", bob.end.code)]
 
 
-def test_a_ticket_of_another_federation_is_not_taken(sim: SimFederation) -> None:
+def test_ticket_for_another_federation_is_refused(sim: SimFederation) -> None:
     other = SimFederation("gamma")
     other.form()
     bob = Guest(sim).compare()
@@ -141,7 +141,7 @@ def test_a_ticket_of_another_federation_is_not_taken(sim: SimFederation) -> None
             bob.end.hear(replace(bob.send(), status=PairStatus.ADMITTED, ticket=ticket))
 
 
-def test_every_guess_is_listed_and_guesses_are_few(sim: SimFederation) -> None:
+def test_pairing_attempts_are_listed_and_limited(sim: SimFederation) -> None:
     for number in range(100, 140):  # these learn nothing, and take no place
         silent = Guest(sim, number=number)
         silent.ask()
@@ -160,7 +160,7 @@ def test_every_guess_is_listed_and_guesses_are_few(sim: SimFederation) -> None:
     assert Guest(sim, number=99).compare().end.code
 
 
-def test_requests_that_began_together_share_the_places(sim: SimFederation) -> None:
+def test_concurrent_requests_share_the_available_slots(sim: SimFederation) -> None:
     *guests, last = (Guest(sim, number=number) for number in range(sim.config.max_pairings + 1))
     for guest in (last, *guests, *guests):
         guest.ask()
@@ -181,7 +181,7 @@ def test_an_existing_members_name_is_rejected_immediately(sim: SimFederation) ->
 
 
 @pytest.mark.parametrize("name", ["", "bob\n", "bob; reboot", "--json", "\x1b[2Jbob", "<b>", "b\u043eb", "b" * 65])
-def test_a_name_that_is_no_name_is_never_listed(sim: SimFederation, name: str) -> None:
+def test_invalid_names_are_not_listed(sim: SimFederation, name: str) -> None:
     guest = Guest(sim, name)
     effects = guest.effects_of(guest.end.request())
     assert any(isinstance(one, Penalize) for one in effects)

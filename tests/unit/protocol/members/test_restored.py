@@ -92,7 +92,7 @@ def test_a_member_that_lost_every_file_joins_again_and_takes_the_term_after_the_
 
 @pytest.mark.matrix
 @pytest.mark.parametrize(("size", "lost"), [(2, ("alpha", "beta")), (3, ("beta", "gamma"))])
-def test_more_lost_members_than_a_quorum_can_bear_are_told_so(size: int, lost: tuple[str, str]) -> None:
+def test_restore_reports_when_too_many_members_are_lost_for_a_quorum(size: int, lost: tuple[str, str]) -> None:
     sim = sim_of(size)
     begin_anew(sim, lost[0], lost[1], keep_disk=True)
     begin_anew(sim, lost[1], lost[0], keep_disk=True)

@@ -23,7 +23,7 @@ def refusal_of_namesake(sim: SimFederation) -> str:
     return str(status(sim, "namesake")["lifecycle_reason"])
 
 
-def test_a_member_that_is_online_was_not_reinstalled() -> None:
+def test_online_member_is_not_reported_as_reinstalled() -> None:
     reason = refusal_of_namesake(sim_of(2))
     assert "is online" in reason
     assert "--swarm NEW_NAME" in reason

@@ -69,7 +69,7 @@ def set_policy(sim, **details):
     sim.world.run(5 * SECOND)
 
 
-def test_the_capabilities_follow_the_work_and_name_a_private_pool_only_to_its_borrowers(world):
+def test_capabilities_track_the_load_and_show_private_pools_only_to_borrowers(world):
     sim, agents = world
     running(sim, agents, takes_s=10, type="secret")
     sim.world.run(4 * SECOND)
@@ -179,7 +179,7 @@ def test_only_a_large_change_of_free_memory_is_announced_early(sim):
 
 
 @pytest.mark.parametrize(("loaded", "idle"), [("beta", "gamma"), ("gamma", "beta")])
-def test_of_equal_lenders_the_less_loaded_machine_gets_the_work(loaded, idle):
+def test_less_loaded_machine_is_chosen_among_equal_lenders(loaded, idle):
     sim, agents = sim_of({name: (pool(), pool("own", lend_to=())) for name in ("beta", "gamma")})
     running(sim, agents, name=loaded, type="own")
     agents.takes = SECOND // 10
@@ -188,7 +188,7 @@ def test_of_equal_lenders_the_less_loaded_machine_gets_the_work(loaded, idle):
         assert wait(sim, submit(sim))["swarm"] == idle
 
 
-def test_other_programs_load_a_machine_too(sim):
+def test_machine_load_includes_other_programs(sim):
     for permille, shown in ((240, 0), (790, 0.75), (4000, 1)):
         tell_beta(sim, CpuLoad(permille=permille))
         sim.world.run(5 * SECOND)
@@ -217,7 +217,7 @@ def test_the_largest_catalog_fits_into_an_entry():
     assert encode_op(Op(COLLECTION, KEY, OpKind.PUT, own_entry(many).value, ()))
 
 
-def test_the_policy_read_hides_the_holders_but_not_the_pools(governed):
+def test_read_policy_hides_the_holders_but_not_the_pools(governed):
     sim, _ = governed
     set_policy(sim, read=False)
     row = beta(sim, "alpha")

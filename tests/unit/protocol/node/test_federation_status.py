@@ -53,7 +53,7 @@ def test_each_part_is_cached_for_its_lifetime(sim: SimFederation) -> None:
     assert sim.node("beta").context.counters["received_report_request"] == 5
 
 
-def test_without_waiting_the_answers_are_there_the_next_time(sim: SimFederation) -> None:
+def test_non_blocking_query_returns_the_answers_on_the_next_call(sim: SimFederation) -> None:
     first = rows(sim, wait_s=0)
     assert (first["alpha"]["answer"], first["beta"]["answer"], first["beta"]["status"]) == ("ok", "asking", None)
     sim.world.run(SECOND)
@@ -69,7 +69,7 @@ def test_the_report_of_a_lost_member_is_dropped(sim: SimFederation) -> None:
     assert seen["gamma"]["status"]["unlinked"] == ["beta"]
 
 
-def test_a_member_that_does_not_answer_holds_nobody_up(sim: SimFederation) -> None:
+def test_unresponsive_member_does_not_delay_the_status(sim: SimFederation) -> None:
     def lose(host, peer, sent):
         return None if host.name == "beta" and unpack_message(sent.message)[0] == MessageType.REPORT else sent.message
 
@@ -85,7 +85,7 @@ def test_an_old_node_is_not_asked(sim: SimFederation) -> None:
     assert not sim.node("beta").context.counters["received_report_request"]
 
 
-def test_floods_of_questions_and_unasked_reports_are_ignored(sim: SimFederation) -> None:
+def test_query_floods_and_unsolicited_reports_are_ignored(sim: SimFederation) -> None:
     rows(sim)
     report = pack(MessageType.REPORT, Report(False, metrics=ReportedMetrics(9, 9, 9, 9)))
     sim.world.hear(sim["alpha"], sim["beta"], Channel.MESH, report)
@@ -97,7 +97,7 @@ def test_floods_of_questions_and_unasked_reports_are_ignored(sim: SimFederation)
     assert 0 < sim.node("beta").context.counters["received_report"] < 20
 
 
-def test_a_swarm_without_read_is_refused_until_it_gets_it_back() -> None:
+def test_swarm_without_read_permission_is_refused_until_it_is_restored() -> None:
     sim = governed.sim_of(3)
     rows(sim)
     for read, answer in [(False, "refused"), (True, "ok")]:
@@ -111,7 +111,7 @@ def test_a_swarm_without_read_is_refused_until_it_gets_it_back() -> None:
         assert rows(sim, "beta")["alpha"]["answer"] == "ok"
 
 
-def test_both_levels_of_the_cache_keep_their_size_and_what_is_in_use() -> None:
+def test_both_cache_levels_are_bounded_and_keep_entries_in_use() -> None:
     cache = ReportCache(hot_bytes=1_000, warm_bytes=5_000)
     for number in range(100):
         cache.put(f"peer {number}", ReportedMetrics(number, 0, 0, 0), now=number)

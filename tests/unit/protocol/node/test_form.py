@@ -110,7 +110,7 @@ def test_a_fourth_member_votes_immediately_with_one_of_three_offline() -> None:
 
 
 @pytest.mark.long
-def test_by_the_first_rules_a_fourth_waits_while_one_of_three_is_away() -> None:
+def test_under_version_1_a_fourth_member_waits_while_one_of_three_is_offline() -> None:
     """With a fourth member the quorum becomes two thirds. The two running members could not even give it its vote."""
     sim = a_fourth_asks_while_gamma_is_away(version=1)
     pending = status(sim, "delta")["pending_join"]
@@ -282,7 +282,7 @@ def test_a_running_node_without_a_federation_takes_a_ticket() -> None:
     assert "already" in again.message
 
 
-def test_members_of_another_federation_are_left_alone() -> None:
+def test_members_of_another_federation_are_ignored() -> None:
     ours, theirs = SimFederation("alpha", "beta"), SimFederation("alpha", "beta", seed=2)
     ours.form()
     stranger = theirs["alpha"]

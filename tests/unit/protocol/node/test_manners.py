@@ -73,12 +73,12 @@ def swarms() -> ThreeSwarms:
     return ThreeSwarms()
 
 
-def test_its_own_batches_in_order_are_no_offence(swarms: ThreeSwarms) -> None:
+def test_peers_own_batches_in_order_are_not_an_offence(swarms: ThreeSwarms) -> None:
     swarms.say(swarms.batches("a", "b", "c"))
     assert swarms.charges() == 0
 
 
-def test_a_batch_that_gossip_brought_first_is_no_replay(swarms: ThreeSwarms) -> None:
+def test_batch_first_received_by_gossip_is_not_a_replay(swarms: ThreeSwarms) -> None:
     [raw] = swarms.batches("a")
     topic = state_topic(swarms.alpha.context.federation)
     message = pack_message(MessageType.BATCH, raw)
@@ -89,14 +89,14 @@ def test_a_batch_that_gossip_brought_first_is_no_replay(swarms: ThreeSwarms) -> 
     assert swarms.charges() == 0
 
 
-def test_saying_a_batch_twice_is_a_replay(swarms: ThreeSwarms) -> None:
+def test_sending_a_batch_twice_is_a_replay(swarms: ThreeSwarms) -> None:
     raws = swarms.batches("a", "b")
     swarms.say([*raws, *raws])
     assert swarms.counted(Offence.REPLAY) == 2
     assert swarms.charges() == 2 * PENALTY[Offence.REPLAY]
 
 
-def test_saying_what_another_member_said_is_a_replay(swarms: ThreeSwarms) -> None:
+def test_sending_another_members_batch_is_a_replay(swarms: ThreeSwarms) -> None:
     outcome = swarms.sim.world.ask(swarms.sim["beta"], MemoryPut(key="k", value=b"1"))
     assert isinstance(outcome, Success)
     swarms.sim.world.run(SECOND)
@@ -114,7 +114,7 @@ def test_a_batch_from_the_future_is_applied_and_is_one_offence_per_link(swarms: 
     assert swarms.counted(Offence.FUTURE_CLOCK) == 1
 
 
-def test_a_fork_bans_its_author_and_not_the_messenger(swarms: ThreeSwarms) -> None:
+def test_fork_bans_its_author_and_not_the_forwarder(swarms: ThreeSwarms) -> None:
     one, other = (swarms.batches(value)[0] for value in ("a", "b"))
     proof = fork.build(*(batch.parse(raw).signed.envelope.raw for raw in (one, other)))
     swarms.send(MessageType.FORK, proof, "beta")
@@ -124,7 +124,7 @@ def test_a_fork_bans_its_author_and_not_the_messenger(swarms: ThreeSwarms) -> No
 
 
 @pytest.mark.parametrize("banned_first", [True, False], ids=["fork found before the start", "after it"])
-def test_a_new_term_ends_the_ban_of_the_one_that_forked(swarms: ThreeSwarms, banned_first: bool) -> None:
+def test_new_term_lifts_the_ban_on_a_forked_swarm(swarms: ThreeSwarms, banned_first: bool) -> None:
     """gamma lacks a write and the proof of its fork, so it must sync before it can submit its new term."""
     sim, gamma, context = swarms.sim, swarms.sim["gamma"], swarms.alpha.context
     forked = [swarms.batches(value)[0] for value in ("a", "b")]
@@ -175,7 +175,7 @@ def test_forged_gossip_is_charged_to_the_peer_that_forwarded_it(swarms: ThreeSwa
         swarms.alpha.check_gossip(swarms.sim["beta"].peer, topic, message)
 
 
-def test_gossip_of_a_banned_member_is_not_even_looked_at(swarms: ThreeSwarms) -> None:
+def test_gossip_from_a_banned_member_is_dropped_unread(swarms: ThreeSwarms) -> None:
     one, other = (swarms.batches(value)[0] for value in ("a", "b"))
     swarms.say([one, other])
     topic = state_topic(swarms.alpha.context.federation)

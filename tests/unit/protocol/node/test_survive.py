@@ -64,7 +64,7 @@ def test_a_crashed_node_catches_up(sim: SimFederation) -> None:
     assert sees(sim, "beta", "missed") == {"alpha": 1}
 
 
-def test_both_sides_of_a_partition_are_equal_soon_after_it_heals(sim: SimFederation) -> None:
+def test_partitioned_nodes_converge_soon_after_the_partition_heals(sim: SimFederation) -> None:
     sim.world.run(6 * SECOND)
     sim.world.partition([sim["alpha"]], [sim["beta"], sim["gamma"]])
     sim.world.run(30 * SECOND)
@@ -148,7 +148,7 @@ def test_a_marker_that_names_a_lost_batch_makes_the_node_wait_for_a_majority(sim
     assert not any(node.context.counters["forks_found"] for node in sim.nodes())
 
 
-def test_a_node_whose_whole_disk_is_gone_gets_its_own_log_back_before_it_signs(sim: SimFederation) -> None:
+def test_node_with_a_wiped_disk_recovers_its_own_log_before_signing(sim: SimFederation) -> None:
     put(sim, "beta", "precious")
     sim.world.run(3 * SECOND)
     sim.world.crash(sim["beta"])
@@ -232,7 +232,7 @@ def test_a_node_alone_in_its_federation_works() -> None:
     assert sim.node("alpha").lifecycle is Lifecycle.OPERATIONAL
 
 
-def test_equal_seeds_give_equal_runs() -> None:
+def test_same_seed_gives_the_same_run() -> None:
     def run() -> list[object]:
         sim = formed(*THREE, seed=9)
         put(sim, "alpha", "k")
@@ -242,7 +242,7 @@ def test_equal_seeds_give_equal_runs() -> None:
     assert run() == run()
 
 
-def test_a_hello_that_was_dropped_is_said_again_on_a_new_link() -> None:
+def test_dropped_hello_is_resent_on_a_new_link() -> None:
     sim = formed("alpha", "beta")
     sim.world.crash(sim["beta"])
     lost: list[Send] = []

@@ -59,7 +59,7 @@ def subtask(**fields: object) -> TaskSubmit:
     return TaskSubmit(type="indexer", **fields)
 
 
-def test_a_task_uses_the_memory_under_its_prefix_only() -> None:
+def test_task_can_access_only_memory_under_its_prefix() -> None:
     sim, agents = sim_of({"beta": (pool(),)})
     ask(sim, "alpha", SharedPut(key="secret", value=b"1"))
     task, run = running(sim, agents, memory_prefix="job/")
@@ -123,7 +123,7 @@ def test_a_subtask_is_never_the_last_conversation_of_a_directory() -> None:
     assert not ask(sim, "alpha", ListConversations(origin="ab" * 16))["conversations"]
 
 
-def test_a_task_sees_no_task_but_its_subtasks() -> None:
+def test_task_can_see_only_its_own_subtasks() -> None:
     sim, agents = sim_of({"beta": (pool(count=2),)})
     other = submit(sim, key="report", wait_s=30)["id"]
     _, run = running(sim, agents, subtask_depth=1)
@@ -226,7 +226,7 @@ def test_a_list_of_subtasks_is_read_in_pages_that_can_be_sent() -> None:
 @pytest.mark.parametrize(
     ("body", "kind"), [(b'{"tasks": ["z", "\xff"]}', FailureKind.USAGE), (b'{"tasks": []}', FailureKind.FAILED)]
 )
-async def test_no_call_ends_the_borrowers_node(body: bytes, kind: FailureKind) -> None:
+async def test_task_calls_cannot_crash_the_borrowers_node(body: bytes, kind: FailureKind) -> None:
     async def execute(operation: object) -> Success:
         return Success(result={"half a character": "\ud800"})
 
