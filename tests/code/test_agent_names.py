@@ -40,6 +40,6 @@ def test_no_code_outside_the_presets_names_an_agent() -> None:
     assert [name for source in sources for name in names_in(source)] == []
 
 
-def test_a_branch_on_a_name_is_found() -> None:
+def test_branching_on_an_agent_name_is_detected() -> None:
     code = '"""As Codex does."""\nif preset == "gemini": is_of_codex = True  # not opencode'
     assert sorted(names_in(Source("mesh/a.py", code))) == ["mesh/a.py: gemini", "mesh/a.py: is_of_codex"]

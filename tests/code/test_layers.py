@@ -59,11 +59,11 @@ def loaded_by(module: str) -> set[str]:
 
 
 @pytest.mark.long
-def test_the_adapter_needs_nothing_that_its_sandbox_hides() -> None:
+def test_adapter_needs_nothing_that_its_sandbox_hides() -> None:
     assert not {"wire", "crdt", "consensus", "bootstrap", "cbor2"} & loaded_by("mesh.agents.acp.adapter")
 
 
-def test_a_node_starts_without_the_code_that_few_nodes_need() -> None:
+def test_node_starts_without_importing_optional_modules() -> None:
     rare = {"tomlkit", "zenmesh.files.project", "zenmesh.files.borrower.survey"}
     rare |= {"httpx", "rich", "certifi", "urllib.request"}  # 10 MB, of the gateway's own process
     assert not rare & loaded_by("bootstrap.daemon.daemon")

@@ -36,7 +36,7 @@ def source(tmp_path: Path) -> Path:
     return source
 
 
-def test_the_commit_of_another_repository_is_never_named(source: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_commit_of_another_repository_is_never_recorded(source: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     assert commit_in(source) is None
     head = committed(source)
     monkeypatch.setenv("GIT_DIR", str(source.parent / ".git"))

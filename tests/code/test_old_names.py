@@ -75,7 +75,7 @@ def test_every_old_attribute_can_be_read(tmp_path):
             assert getattr(cls, attribute).fget(by_class.get(cls, members)) is not None
 
 
-def test_the_old_ways_to_ask_a_node_agree_with_its_status():
+def test_deprecated_node_queries_agree_with_its_status():
     from mesh.protocol import operations, status
 
     sim, out = sim_of(2), Outbox()

@@ -109,6 +109,6 @@ class _Vague(Struct, array_like=True, frozen=True):
     later: msgspec.Raw = msgspec.Raw()
 
 
-def test_floats_sets_and_anything_are_seen_at_any_depth() -> None:
+def test_floats_sets_and_any_types_are_detected_at_any_depth() -> None:
     assert inexact(_Floating) == ["FloatType"]
     assert inexact(_Vague) == ["SetType", "AnyType", "RawType"]

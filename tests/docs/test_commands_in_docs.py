@@ -32,7 +32,7 @@ FOLLOWED = [
 
 @pytest.mark.long
 @pytest.mark.parametrize("document", FOLLOWED)
-def test_a_document_can_be_followed(tmp_path: Path, document: Document) -> None:
+def test_commands_in_a_document_run_successfully(tmp_path: Path, document: Document) -> None:
     commands = document.commands()
     machines = list(dict.fromkeys(command.machine for command in commands))
     if not any(command.is_node for command in commands):
@@ -49,7 +49,7 @@ def follow(typist: Typist, commands: list[Command]) -> None:
 
 
 @pytest.mark.parametrize("document", documents(), ids=lambda document: document.name)
-def test_every_block_is_run_or_says_why_not(document: Document) -> None:
+def test_every_code_block_is_run_or_has_a_skip_reason(document: Document) -> None:
     assert [block.line for block in document.blocks() if not block.has_decision] == []
     assert [block.line for block in document.blocks() if block.reason and not list(block.commands())] == []
     assert document.strays() == []

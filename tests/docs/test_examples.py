@@ -39,7 +39,7 @@ def test_an_example_configuration_is_valid(page: str) -> None:
     check_config({"swarm": "alice", "project": "shop"} | tomllib.loads(example(page, "toml")))  # raises if invalid
 
 
-def test_the_example_scenario_holds() -> None:
+def test_example_scenario_passes() -> None:
     assert run(load(example("internals/scenarios", "json").encode())).violation is None
 
 

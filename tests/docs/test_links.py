@@ -83,7 +83,7 @@ def test_every_test_that_the_internals_name_exists() -> None:
     assert named - set(re.findall(r"def (test_\w+)", tests)) == set()
 
 
-def test_every_command_that_the_page_of_terms_names_exists() -> None:
+def test_every_command_in_the_glossary_exists() -> None:
     rows = [line.split(" | ") for line in (ROOT / "docs/internals/terms.md").read_text().splitlines()]
     named = {row[2].strip("`") for row in rows if len(row) == 5 and row[2].startswith("`")}
     assert len(named) > 20

@@ -16,7 +16,7 @@ SERVICE = ROOT / "examples" / "zenmesh.service"
 
 
 @pytest.mark.systemd
-def test_systemd_takes_the_service(tmp_path: Path) -> None:
+def test_systemd_accepts_the_unit(tmp_path: Path) -> None:
     unit = tmp_path / "zenmesh.service"
     unit.write_text(SERVICE.read_text().replace("/usr/local/bin/zenmesh", "/bin/sh"))
     systemd = shutil.which("systemd-analyze")
@@ -25,7 +25,7 @@ def test_systemd_takes_the_service(tmp_path: Path) -> None:
     assert (checked.returncode, checked.stderr) == (0, "")
 
 
-def test_the_service_waits_for_readiness_and_comes_back() -> None:
+def test_service_waits_for_readiness_and_restarts() -> None:
     settings = dict(re.findall(r"^(\w+)=(.*)$", SERVICE.read_text(), re.MULTILINE))
     assert settings["Type"] == "notify"
     assert settings["Restart"] == "on-failure"
@@ -33,7 +33,7 @@ def test_the_service_waits_for_readiness_and_comes_back() -> None:
     assert settings["ExecStart"].endswith("zenmesh run --log-format json")
 
 
-def test_the_service_lets_agents_live_in_their_sandbox() -> None:
+def test_service_allows_agents_to_run_in_their_sandbox() -> None:
     """Each of these settings stops bubblewrap from starting, or ends the node together with an agent."""
     settings = dict(re.findall(r"^(\w+)=(.*)$", SERVICE.read_text(), re.MULTILINE))
     assert settings.keys().isdisjoint({"RestrictNamespaces", "ProtectKernelTunables", "ProtectKernelLogs"})

@@ -42,12 +42,12 @@ COMMON = {  # fields that `encoding.md` explains once for all layouts
 @pytest.mark.parametrize(
     ("document", "block"), BLOCKS, ids=[f"{document.stem}-{block.name}" for document, block in BLOCKS]
 )
-def test_a_block_says_what_the_code_says(document: Path, block: Block) -> None:
+def test_documented_block_matches_the_code(document: Path, block: Block) -> None:
     assert block.text == block.expected, f"{document.name}: run `python -m tests.support.protocol_doc`"
 
 
 @pytest.mark.parametrize("document", DOCUMENTS, ids=lambda document: document.stem)
-def test_every_field_has_a_meaning(document: Path) -> None:
+def test_every_field_has_a_description(document: Path) -> None:
     layouts = [block for block in blocks_of(document.read_text()) if block.kind == "layout"]
     unsaid = [
         (block.name, field)
@@ -64,11 +64,11 @@ def test_every_struct_on_the_wire_has_one_layout(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", TABLES)
-def test_every_table_stands_somewhere(name: str) -> None:
+def test_every_table_appears_in_the_docs(name: str) -> None:
     assert [block.name for _, block in BLOCKS].count(name) == 1
 
 
-def test_the_worked_example_is_what_the_code_makes() -> None:
+def test_worked_example_matches_the_codes_output() -> None:
     assert EXAMPLE.read_text() == example(), "run `python -m tests.support.protocol_doc`"
 
 
@@ -110,7 +110,7 @@ def test_the_genesis_names_the_federation_as_described() -> None:
     assert members[0] == values("envelope")["envelope"]
 
 
-def test_the_batch_hangs_together_as_described() -> None:
+def test_batch_is_structured_as_described() -> None:
     shown = values("batch")
     sealed, operations = items(shown["batch"])
     assert operations == shown["ops"]
@@ -155,7 +155,7 @@ def test_the_membership_hashes_as_described() -> None:
     assert state_hash([creator, active], [ticket_id]) == values("block")["state hash at height 2"]
 
 
-def test_the_ticket_opens_as_described() -> None:
+def test_ticket_decodes_as_described() -> None:
     shown = EXAMPLES["ticket"]()
     text = shown["ticket"]
     assert isinstance(text, str)
@@ -170,7 +170,7 @@ def test_the_ticket_opens_as_described() -> None:
     assert (join.kid, join.payload) == (ticket_key, sha256(values("ticket")["certificate of the joiner"]))
 
 
-def test_the_frame_opens_as_described() -> None:
+def test_frame_decodes_as_described() -> None:
     shown = values("frame")
     body = shown["frame"][4:]
     assert int.from_bytes(shown["frame"][:4], "big") == len(body)
@@ -192,7 +192,7 @@ def test_the_commit_certificate_verifies_as_described() -> None:
     assert keys.verify(queen, structure, signatures[0])
 
 
-def test_the_registry_in_the_documents_is_whole() -> None:
+def test_documented_registry_is_complete() -> None:
     table = TABLES["registry"]()
     assert all(re.search(rf"^{int(kind)} +{kind.name} ", table, re.MULTILINE) for kind in MessageType)
     assert set(REGISTRY) == set(MessageType)

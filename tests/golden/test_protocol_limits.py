@@ -72,7 +72,7 @@ SAID = {
 
 
 @pytest.mark.parametrize(("page", "said"), [(page, said) for page, all_said in SAID.items() for said in all_said])
-def test_a_limit_in_a_sentence_is_that_of_the_code(page: str, said: str) -> None:
+def test_documented_limit_matches_the_code(page: str, said: str) -> None:
     assert said in " ".join((CHAPTERS / f"{page}.md").read_text().split())
 
 

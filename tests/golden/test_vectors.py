@@ -429,7 +429,7 @@ REFUSERS: dict[tuple[str, str], Callable[[Json], object]] = {
 
 
 @pytest.mark.parametrize("name", FILES)
-def test_a_file_is_what_the_code_makes(name: str) -> None:
+def test_vector_file_matches_the_codes_output(name: str) -> None:
     text = (DIRECTORY / f"{name}.json").read_text()
     assert text == FILES[name]().text, "run `python -m tests.support.vectors --write`"
 
@@ -439,7 +439,7 @@ def test_there_are_no_other_files() -> None:
 
 
 @pytest.mark.parametrize(("file", "section", "vector"), VECTORS)
-def test_a_vector_holds(file: str, section: str, vector: Json) -> None:
+def test_vector_is_valid(file: str, section: str, vector: Json) -> None:
     if "out" in vector:
         READERS[file, section](vector["in"], vector["out"])
         return
@@ -449,5 +449,5 @@ def test_a_vector_holds(file: str, section: str, vector: Json) -> None:
     assert getattr(refusal.value, "offence", "usage") == reason
 
 
-def test_every_vector_says_what_it_is() -> None:
+def test_every_vector_has_a_description() -> None:
     assert [parameter.id for parameter in VECTORS if len(parameter.values[2]["about"]) < 8] == []

@@ -186,7 +186,7 @@ def stored(tmp_path):
 
 
 class TestSandbox:
-    async def test_the_root_is_the_image_and_stays_closed(self, registry, tmp_path):
+    async def test_sandbox_root_is_the_image_and_stays_isolated(self, registry, tmp_path):
         other = registry.push("closed:other", layer({"empty": b""}), architecture="s390x")
         here = registry.push("closed:here", system(), env=["A=b c", "HOME=/root", "PATH=/usr/bin", "LANG=de"])
         image = registry.push_list("closed:1", {"s390x": other, ARCHITECTURE: here})
@@ -335,7 +335,7 @@ class TestHostileImages:
         kinds = {stat.filemode(path.lstat().st_mode) for path in store_of(tmp_path).rglob("*")}
         assert all(kind[0] in "-dl" and "s" not in kind.lower() for kind in kinds), kinds
 
-    async def test_variables_act_only_inside(self, registry, tmp_path):
+    async def test_image_environment_variables_apply_only_inside_the_sandbox(self, registry, tmp_path):
         (outside := tmp_path / "outside").mkdir()
         image = registry.push("env:1", system(), env=["LD_DEBUG=libs", f"LD_DEBUG_OUTPUT={outside}/log"])
         async with lender(tmp_path, registry) as run:
@@ -343,7 +343,7 @@ class TestHostileImages:
         assert os.listdir(outside) == []
 
     @pytest.mark.parametrize("shape", ["download", "file", "files", "directories"])
-    async def test_an_image_past_the_limit_fills_no_disk(self, registry, tmp_path, shape):
+    async def test_oversized_image_does_not_fill_the_disk(self, registry, tmp_path, shape):
         entries = {
             "download": lambda: {"noise": os.urandom(21 * MIB)},
             "file": lambda: {"zeros": bytes(200 * MIB)},

@@ -22,7 +22,7 @@ def swarms(tmp_path_factory):
         yield model, *federation.form("alice", "bob")
 
 
-def test_a_note_of_one_step_reaches_the_next_step_and_a_chat(swarms, tmp_path):
+def test_memory_written_by_one_step_reaches_the_next_step_and_a_chat(swarms, tmp_path):
     model, alice, bob = swarms
     lend_preset(alice, model, "codex")
     shop, read = repository(tmp_path / "shop", {"notes": "old"}), use("memory_read", key="plan/unit")

@@ -155,7 +155,7 @@ def test_task_is_not_done_when_codex_reports_a_failure_as_success(swarms, model)
 
 
 @pytest.mark.parametrize("api", ["anthropic", *in_soak("gemini")])
-def test_opencode_speaks_the_other_apis(swarms, model, api):
+def test_opencode_works_with_the_other_apis(swarms, model, api):
     alice, bob, _ = swarms
     options = ("--preset", "opencode", "--to", "bob", "--model-api", api, "--model", "scripted")
     lend(alice, model, api, *options, path=npm.coding_agents())

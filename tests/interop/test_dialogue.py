@@ -93,7 +93,7 @@ async def test_a_later_turn_chooses_a_model_by_its_short_name_or_one_that_the_ag
     assert [choice in chosen(request)[0] for request in work(model)] == [False, True]
 
 
-async def test_codex_works_on_while_its_question_waits_and_gets_the_answer_in_the_same_task(tmp_path, model):
+async def test_codex_continues_while_its_question_is_pending_and_gets_the_answer(tmp_path, model):
     question = {"questions": [{"title": "Which colour?", "options": ["Red", "Blue"]}]}
     prompt = model.prompt("Paint it.", Call("request_user_input_async", question), Say("I wait."), Say("Painted."))
     async with lent(tmp_path, model, "codex", ()) as driver:

@@ -135,7 +135,7 @@ def test_the_script_upgrades_and_restarts_the_services(users):
     assert bob.run("zenmesh version --json").json["commit"] == head(bob, "origin")
 
 
-def test_the_script_removes_all_but_the_homes(users):
+def test_uninstall_script_removes_everything_except_the_homes(users):
     alice, bob = users
     assert json.loads(alice.run("zenmesh service uninstall --json").out)["removed"]
     assert alice.run("zenmesh status", check=False).code == 3

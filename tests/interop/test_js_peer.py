@@ -130,7 +130,7 @@ def test_the_peer_answers_probes(company: Company) -> None:
     )
 
 
-def test_gossip_verifies_by_the_keys_on_the_chain_and_no_mutant_does(company: Company) -> None:
+def test_gossip_verifies_with_the_chains_keys_and_mutated_gossip_does_not(company: Company) -> None:
     verifies(company, "HEARTBEAT")
 
 

@@ -136,7 +136,7 @@ def test_old_nodes_do_not_mark_idle_nodes_as_failed(homes: Homes) -> None:
 
 
 @pytest.mark.parametrize("name", ["new-2", "new-guest-1"])
-def test_all_notice_a_member_that_hangs(homes: Homes, name: str) -> None:
+def test_all_nodes_detect_a_hung_member(homes: Homes, name: str) -> None:
     """A paused member keeps its sockets open, so only probes can detect the failure."""
     homes[name].pause()
     try:
@@ -145,7 +145,7 @@ def test_all_notice_a_member_that_hangs(homes: Homes, name: str) -> None:
         homes[name].resume()
 
 
-def test_all_notice_killed_members_with_and_without_a_vote(homes: Homes) -> None:
+def test_all_nodes_detect_killed_members_with_and_without_a_vote(homes: Homes) -> None:
     lost: list[str] = []
     for name in ("new-guest-2", "old-3", "new-3", "old-guest"):
         homes[name].kill()

@@ -85,7 +85,7 @@ def options(swarms, index, token_file):
 
 @pytest.mark.usefixtures("options")
 @pytest.mark.parametrize("manager", INSTALLS)
-def test_a_package_manager_installs_and_the_token_is_nowhere(swarms, index, token_file, manager):
+def test_package_manager_installs_without_exposing_the_token(swarms, index, token_file, manager):
     command, printed = INSTALLS[manager]
     script = f"{{ {command}; }} 2>&1; cat *lock* 2>/dev/null; echo; echo ---; "
     script += f"{{ {ALL_THAT_IT_SEES}; cat {token_file}; }} | tr -cs '[:graph:]' '\\n' | sort -u"

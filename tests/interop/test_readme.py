@@ -16,7 +16,7 @@ pytestmark = pytest.mark.processes
 (BLOCK,) = (block for block in README.blocks() if block.reason == "make interop follows it")
 
 
-def test_the_readme_leads_to_a_chat(tmp_path, monkeypatch):
+def test_readme_instructions_lead_to_a_working_chat(tmp_path, monkeypatch):
     lending, chat = (shlex.split(command.text)[1:] for command in BLOCK.commands())
     monkeypatch.chdir(repository(tmp_path / "shop", {"page": "id\n"}))
     with ScriptedModel(KEY) as model, Federation(tmp_path) as federation:

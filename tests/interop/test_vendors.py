@@ -65,7 +65,7 @@ def test_a_preset_sends_what_its_server_takes_and_waits_for_no_terminal(nodes, m
 
 
 @pytest.mark.parametrize("coder", ["codex", *in_soak("claude", "gemini", "opencode --model small")], indirect=True)
-def test_an_answer_that_the_model_stopped_is_not_done(nodes, model, coder):
+def test_answer_truncated_by_the_model_is_not_reported_as_done(nodes, model, coder):
     for flaw, words in (("cut", "limit|maximum|max_output"), ("blocked", "block|refus|filter")):
         prompt = model.prompt("Explain.", *[Say("The first half", flaw)] * 20)
         task = submit(nodes[1], prompt, "--type", coder, "--wait")

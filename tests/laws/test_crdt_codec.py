@@ -69,7 +69,7 @@ def test_mutated_rows_raise_only_remote_errors(type_: type[Any], data: st.DataOb
 
 
 @every_type
-def test_no_type_reads_another_ones_bytes(type_: type[Any]) -> None:
+def test_no_type_decodes_another_types_bytes(type_: type[Any]) -> None:
     raw = type_().encode()
     assert Kind(cbor.decode(raw)[0]).name.replace("_", "").lower() == type_.__name__.lower()  # type: ignore[index]
     for other in VALUES:

@@ -36,7 +36,7 @@ def test_overlap_is_the_size_of_the_intersection(one: frozenset[ActorDot], other
 
 
 @given(dot_sets)
-def test_a_next_dot_is_newer_than_all_of_its_actor(seen: frozenset[ActorDot]) -> None:
+def test_next_dot_is_newer_than_all_dots_of_its_actor(seen: frozenset[ActorDot]) -> None:
     for actor in ACTORS:
         counters = [dot.counter for dot in seen if dot.actor == actor]
         assert CausalContext.of(seen).next_dot(actor) == ActorDot(actor, max(counters, default=0) + 1)
@@ -72,5 +72,5 @@ def test_vectors_are_ordered_by_inclusion(one: VersionVector, other: VersionVect
 
 
 @given(vectors, vectors)
-def test_a_joined_vector_is_the_least_above_both(one: VersionVector, other: VersionVector) -> None:
+def test_joined_vector_is_the_least_upper_bound(one: VersionVector, other: VersionVector) -> None:
     assert members(one.join(other)) == members(one) | members(other)

@@ -86,7 +86,7 @@ def trees(draw: st.DrawFn) -> Tree:
 
 
 @given(trees())
-def test_a_directory_comes_back_and_has_one_root(tree: Tree) -> None:
+def test_directory_round_trips_and_has_one_root(tree: Tree) -> None:
     with scratch() as here:
         write_tree(tree, here / "one")
         store = MemoryChunks()
@@ -113,7 +113,7 @@ hostile_entries = st.builds(
 
 
 @given(st.lists(hostile_entries, max_size=5))
-def test_no_manifest_writes_or_leads_outside(entries: list[Entry]) -> None:
+def test_manifest_cannot_write_or_link_outside_the_directory(entries: list[Entry]) -> None:
     store = MemoryChunks()
     store.put(b"abc")
     page = store.put(cbor.encode_struct(Page(tuple(entries))))

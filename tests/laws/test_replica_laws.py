@@ -72,7 +72,7 @@ def test_all_converge_whatever_arrived_first(first: Story, second: Story, other:
 
 @pytest.mark.long
 @given(forked=forked_logs(), data=st.data())
-def test_forks_and_closes_cut_everyone_alike_in_whatever_order_they_come(
+def test_forks_and_closes_cut_all_replicas_identically_in_any_order(
     forked: ForkedLog, data: st.DataObject
 ) -> None:
     main = forked.tongues[0]
@@ -118,7 +118,7 @@ def test_batches_after_a_fork_are_masked(forked: ForkedLog, data: st.DataObject)
 
 @pytest.mark.long
 @given(forked=forked_logs(), data=st.data())
-def test_any_two_batches_for_one_place_convict_their_author_and_nobody_else(
+def test_two_batches_at_one_position_convict_only_their_author(
     forked: ForkedLog, data: st.DataObject
 ) -> None:
     one, other = forked.tongues[0], forked.tongues[1]

@@ -124,7 +124,7 @@ def lived(story: list[list[Event]]) -> Queen:
 
 
 @given(epochs)
-def test_no_two_statements_that_it_ever_signs_convict_it(story: list[list[Event]]) -> None:
+def test_replica_never_signs_two_conflicting_statements(story: list[list[Event]]) -> None:
     for one, two in permutations(lived(story).envelopes(), 2):
         try:
             evidence.convicted(one, two, FEDERATION, lambda *_: True)
@@ -148,7 +148,7 @@ def test_a_queen_that_left_a_view_votes_in_no_lower_one(story: list[list[Event]]
 
 
 @given(epochs)
-def test_a_view_has_one_beginning(story: list[list[Event]]) -> None:
+def test_view_has_only_one_new_view_message(story: list[list[Event]]) -> None:
     begun: dict[tuple[int, int], bytes] = {}
     for signed in lived(story).said:
         if signed.message is MessageType.NEW_VIEW:

@@ -143,7 +143,7 @@ def play(story: list[tuple[int, tuple[str, bytes | int], int]]) -> tuple[list[Cl
 
 
 @given(story=stories, data=st.data())
-def test_all_replicas_show_the_same_in_the_end(
+def test_all_replicas_eventually_show_the_same_values(
     story: list[tuple[int, tuple[str, bytes | int], int]], data: st.DataObject
 ) -> None:
     writers, _ = play(story)

@@ -81,7 +81,7 @@ def test_state_sync_of_a_governed_chain_equals_replay(epochs: list[int], spacing
 
 @pytest.mark.long
 @given(st.integers(0, 90), st.booleans())
-def test_a_snapshot_gives_its_state_back(height: int, whole: bool) -> None:
+def test_snapshot_round_trips_the_state(height: int, whole: bool) -> None:
     story = told()
     assume(height in story.states)
     state = story.states[height]
@@ -112,7 +112,7 @@ def test_a_changed_byte_of_a_snapshot_is_refused_and_changes_nothing(data: st.Da
 
 
 @given(st.binary(max_size=300))
-def test_bytes_that_are_no_snapshot_are_refused(raw: bytes) -> None:
+def test_invalid_snapshot_bytes_are_refused(raw: bytes) -> None:
     with pytest.raises(RemoteError):
         snapshot.decode(raw, told().chain.genesis, 0)
 

@@ -49,7 +49,7 @@ def test_a_directory_arrives_through_loss_cuts_and_restarts(seed: int, chunks: i
     assert sender.blamed == receiver.blamed == []
 
 
-def test_the_estimate_of_a_fetch_rises_to_its_end(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_fetch_progress_estimate_rises_to_completion(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(transfers, "CHUNK", 8)  # the size of the chunks here
     nodes, seen = Nodes(0), []
     sender, receiver = nodes["sender"], nodes["receiver"]
@@ -61,7 +61,7 @@ def test_the_estimate_of_a_fetch_rises_to_its_end(monkeypatch: pytest.MonkeyPatc
 
 
 @given(seeds, st.integers(1, 30), st.booleans())
-def test_a_liar_is_noticed_and_another_source_helps(seed: int, chunks: int, honest: bool) -> None:
+def test_corrupt_source_is_detected_and_another_source_is_used(seed: int, chunks: int, honest: bool) -> None:
     nodes = Nodes(seed, "liar", "honest", "receiver")
     receiver = nodes["receiver"]
     nodes["liar"].lies = True
@@ -79,7 +79,7 @@ def test_a_liar_is_noticed_and_another_source_helps(seed: int, chunks: int, hone
 
 
 @given(seeds, st.integers(10, 40), st.integers(0, 300))
-def test_a_cut_costs_less_than_two_chunks(seed: int, chunks: int, after: int) -> None:
+def test_disconnect_wastes_less_than_two_chunks(seed: int, chunks: int, after: int) -> None:
     nodes = Nodes(seed)
     sender, receiver = nodes["sender"], nodes["receiver"]
     root = sender.hold(chunks)
@@ -137,7 +137,7 @@ def test_unreferenced_chunks_are_deleted_unless_a_keeper_cannot_be_read() -> Non
     assert len(node.store) == 5  # the root, one page and three files of `kept`
 
 
-def test_a_directory_that_came_is_not_sent_again_for_a_week() -> None:
+def test_received_directory_is_not_sent_again_for_a_week() -> None:
     nodes = Nodes(1)
     sender, receiver = nodes["sender"], nodes["receiver"]
     receiver.worker = ChunkWorker(receiver.store, lambda body: None, room=MIB)
@@ -152,7 +152,7 @@ def test_a_directory_that_came_is_not_sent_again_for_a_week() -> None:
     assert len(receiver.store) == 0
 
 
-def test_a_peer_that_sends_much_cannot_outrun_the_sweeps(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_fast_sender_cannot_outpace_garbage_collection(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("mesh.protocol.work.transfers.SWEEP_BYTES", 100)
     nodes = Nodes(1)
     sender, receiver = nodes["sender"], nodes["receiver"]

@@ -69,7 +69,7 @@ def agree(trie: Trie, entries: Entries) -> None:
 
 
 @given(entries=maps, order=st.randoms(use_true_random=False), steps=st.lists(st.tuples(path, st.none() | digest)))
-def test_any_way_to_the_same_entries_leads_to_the_same_root(entries: Entries, order: object, steps: object) -> None:
+def test_root_is_independent_of_the_order_of_operations(entries: Entries, order: object, steps: object) -> None:
     trie, model = Trie(entries.items()), dict(entries)
     for at, new in steps:  # type: ignore[attr-defined]
         if new is None:
@@ -131,7 +131,7 @@ def test_a_walk_resumes_in_order_after_any_path(entries: Entries, after: bytes) 
 
 
 @given(entries=maps, changes=st.lists(st.tuples(path, digest), max_size=5), prefix=prefixes)
-def test_kept_hashes_never_outlive_a_change(
+def test_cached_hashes_are_invalidated_by_every_change(
     entries: Entries, changes: list[tuple[bytes, bytes]], prefix: Prefix
 ) -> None:
     trie, model = Trie(entries.items()), dict(entries)

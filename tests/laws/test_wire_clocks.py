@@ -14,7 +14,7 @@ readings = st.lists(st.tuples(st.just("now"), walls) | st.tuples(st.just("observ
 
 
 @given(readings=readings)
-def test_stamps_advance_and_follow_all_that_was_seen(readings: list[tuple[str, int]]) -> None:
+def test_stamps_advance_past_all_observed_stamps(readings: list[tuple[str, int]]) -> None:
     clock = HlcClock()
     seen = [0]
     for what, value in readings:
@@ -88,7 +88,7 @@ def test_a_stream_depends_on_its_seed_and_path_alone(
 
 
 @given(seed=seeds, one=paths.filter(bool), other=paths)
-def test_other_paths_are_other_streams(seed: int | bytes, one: list[str], other: list[str]) -> None:
+def test_different_paths_give_different_streams(seed: int | bytes, one: list[str], other: list[str]) -> None:
     *above, last = one
     alike = [other, above, ["/".join(one)], ["".join(one)], [*above, last + "a"], [*above, last, ""]]
     for path in alike:

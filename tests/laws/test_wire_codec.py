@@ -56,14 +56,14 @@ def accept_or_refuse(raw: bytes) -> None:
 
 @pytest.mark.long
 @given(value=values)
-def test_a_value_comes_out_as_it_went_in(value: Any) -> None:
+def test_value_round_trips(value: Any) -> None:
     assume(depth(value) <= cbor.MAX_DEPTH)
     assert same(cbor.decode(cbor.encode(value)), value)
 
 
 @pytest.mark.long
 @given(one=values, other=values)
-def test_only_the_same_values_have_the_same_spelling(one: Any, other: Any) -> None:
+def test_only_equal_values_have_equal_encodings(one: Any, other: Any) -> None:
     assert (cbor.encode(one) == cbor.encode(other)) is same(one, other)
 
 
@@ -148,7 +148,7 @@ def test_any_envelope_round_trips(content: str, payload: bytes, seed: bytes, fed
 
 
 @given(payload=st.binary(max_size=100), seed=seeds, one=federations, other=federations)
-def test_an_envelope_opens_only_in_its_own_federation(payload: bytes, seed: bytes, one: bytes, other: bytes) -> None:
+def test_envelope_verifies_only_in_its_own_federation(payload: bytes, seed: bytes, one: bytes, other: bytes) -> None:
     assume(one != other)
     raw = cose.seal("t", payload, SigningKey(seed), one)
     with pytest.raises(RemoteError):
@@ -156,7 +156,7 @@ def test_an_envelope_opens_only_in_its_own_federation(payload: bytes, seed: byte
 
 
 @given(payload=st.binary(max_size=100), data=st.data())
-def test_a_changed_envelope_never_opens(payload: bytes, data: st.DataObject) -> None:
+def test_modified_envelope_never_verifies(payload: bytes, data: st.DataObject) -> None:
     sealed = cose.seal("t", payload, SigningKey(b"k" * 32), b"f" * 32)
     raw = data.draw(flipped(sealed))
     assume(raw != sealed)

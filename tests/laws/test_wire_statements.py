@@ -403,14 +403,14 @@ def test_a_validly_signed_payload_with_changed_fields_raises_only_remote_errors(
 
 
 @every_type
-def test_no_statement_passes_for_one_of_another_type(kind: ContentType) -> None:
+def test_statement_is_not_accepted_as_another_type(kind: ContentType) -> None:
     for other in (other for other in ContentType if other is not kind):
         with pytest.raises(RemoteError):
             STATEMENTS[kind].read(STATEMENTS[kind].sealed(other))
 
 
 @every_type
-def test_a_statement_is_for_one_federation(kind: ContentType) -> None:
+def test_statement_is_valid_in_one_federation_only(kind: ContentType) -> None:
     statement = STATEMENTS[kind]
     for federation in {b"o" * 32, cose.GENESIS, FEDERATION} - {statement.federation}:
         with pytest.raises(RemoteError):

@@ -30,7 +30,7 @@ def test_a_batch_survives_a_crash(victim, monkeypatch):
     assert sum(waited) > 50
 
 
-def test_a_forgotten_task_of_a_batch_is_found(monkeypatch):
+def test_lost_task_of_a_batch_is_detected(monkeypatch):
     every = Tasks.all
     monkeypatch.setattr(Tasks, "all", lambda tasks: list(every(tasks))[1:])
     assert "s1 lost task" in str(run(batch_and_crash("s1")).violation)

@@ -37,20 +37,20 @@ def test_a_conversation_breaks_no_invariant() -> None:
     assert run(TALK).violation is None
 
 
-def test_a_turn_that_starts_without_its_history_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_turn_that_starts_without_its_history_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
     honest = Workspaces.open
     monkeypatch.setattr(Workspaces, "open", lambda own, order, shelf: honest(own, replace(order, state=None), shelf))
     whole_turns = tuple(action for action in TALK.actions if action.at_ms not in range(5_000, 6_000))
     assert "is missing the acknowledged turn" in str(run(replace(TALK, actions=whole_turns)).violation)
 
 
-def test_a_turn_that_lacks_the_work_of_the_cancelled_one_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_turn_missing_the_cancelled_turns_work_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Tasks, "checkpoint_came", lambda tasks, task, now, out: tasks._store.save(task, now))
     monkeypatch.setattr(submission, "CHECKPOINT_WITHIN", SECOND)
     assert "without the latest checkpoint" in str(run(TALK).violation)
 
 
-def test_a_private_history_at_the_borrower_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_private_history_at_the_borrower_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
     honest = runs._with_checkpoint
     monkeypatch.setattr(
         runs, "_with_checkpoint", lambda one, turn, end: honest(one, replace(turn, private=False), end)
@@ -77,7 +77,7 @@ STEERED = Scenario(
 )
 
 
-def test_steering_holds_against_a_liar() -> None:
+def test_steering_invariants_hold_with_a_byzantine_node() -> None:
     assert run(STEERED).violation is None
 
 

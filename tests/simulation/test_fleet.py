@@ -92,11 +92,11 @@ class Fleet(FleetWorld):
 
 
 @pytest.mark.parametrize("seed", range(1000, 1200 if SOAK else 1004))
-def test_a_fleet_founds_once_under_crashes_cuts_and_wiped_disks(seed: int) -> None:
+def test_fleet_founds_one_federation_despite_crashes_partitions_and_wiped_disks(seed: int) -> None:
     assert run(named("founding", seed=seed)).violation is None
 
 
-def test_many_machines_with_the_same_line_found_once_and_only_so_many_vote() -> None:
+def test_machines_with_the_same_command_found_one_federation_with_limited_voters() -> None:
     fleet = Fleet(12, expect=3, founders=12)
     fleet.up(*fleet.hosts)
     fleet.until(lambda: not any(unfinished_founding(fleet)))
@@ -104,7 +104,7 @@ def test_many_machines_with_the_same_line_found_once_and_only_so_many_vote() -> 
     assert (len(fleet.chain("s1").members()), len(fleet.voters("s1"))) == (12, 3)
 
 
-def test_too_few_machines_wait_and_say_for_how_many() -> None:
+def test_too_few_machines_wait_and_report_how_many_are_missing() -> None:
     fleet = Fleet(4, expect=3, founders=3)
     fleet.up("s1", "s2", "s4")
     fleet.wait(600)
@@ -147,7 +147,7 @@ def test_the_only_voter_is_operational_while_the_others_are_offline_and_after_a_
     assert not fleet.have_joined("s2")
 
 
-def test_the_limit_on_guests_does_not_stop_a_fleet_and_holds_for_tickets() -> None:
+def test_guest_limit_applies_to_tickets_but_not_to_a_fleet() -> None:
     fleet = Fleet(MAX_WITHOUT_VOTE + 4, expect=1, founders=1)
     fleet.settle(*fleet.hosts)
     assert len(fleet.chain("s1").members()) == MAX_WITHOUT_VOTE + 4
@@ -169,7 +169,7 @@ def test_a_machine_says_at_all_times_why_it_gets_no_ticket(monkeypatch: pytest.M
         assert "too many machines" in fleet.status("s2")["lifecycle_reason"]
 
 
-def test_a_proposal_without_the_mark_of_the_secret_waits_for_people() -> None:
+def test_proposal_without_proof_of_the_secret_waits_for_operators() -> None:
     fleet = Fleet(4, expect=3, founders=3)
     fleet.settle(*fleet.hosts)
     details = {"swarm": fleet.hosts["s4"].home.swarm.hex(), "weight": 1}
@@ -178,7 +178,7 @@ def test_a_proposal_without_the_mark_of_the_secret_waits_for_people() -> None:
     assert not fleet.chain("s2").standing.open[bytes.fromhex(proposed.result["proposal"])].ballots
 
 
-def test_a_wrong_secret_gets_in_nowhere_and_is_sent_no_proof_in_answer() -> None:
+def test_wrong_secret_is_never_admitted_and_gets_no_proof_in_reply() -> None:
     fleet = Fleet(4, expect=3, founders=3)
     fleet.up("s1", "s2")
     fleet.up("s4", secret=OTHER)
@@ -287,7 +287,7 @@ def test_the_others_refound_if_the_founder_is_wiped_before_they_join() -> None:
     assert fleet.voters(founder) == ["s1", "s2", "s3"]
 
 
-def test_two_federations_of_one_secret_both_say_so_and_agree_which_one_stays() -> None:
+def test_two_federations_with_one_secret_warn_and_agree_on_which_survives() -> None:
     fleet = Fleet(5, expect=2, founders=5)
     perform(fleet, Cut(at_ms=0, sources=("s1", "s2"), targets=("s3", "s4", "s5"), for_ms=30_000))
     fleet.settle(*fleet.hosts)

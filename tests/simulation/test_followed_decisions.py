@@ -27,7 +27,7 @@ def followed(node: Node, now: int) -> list[tuple[Any, ...]]:
 
 
 @pytest.mark.parametrize("seed", [4, *(pytest.param(seed, marks=pytest.mark.soak) for seed in (5, 6, 7, 8, 10, 11))])
-def test_all_followers_get_one_order(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_all_followers_see_the_same_order(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     worlds: set[World] = set()
     release = World.release
     monkeypatch.setattr(World, "release", lambda world, *rest: (worlds.add(world), release(world, *rest)))

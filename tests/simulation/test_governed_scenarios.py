@@ -203,7 +203,7 @@ def test_all_nodes_recover_from_a_power_cut_during_writes(
     assert {height - world.colony.verified.height for height in heights(world)} == {decided}
 
 
-def test_a_leader_with_a_twin_cannot_make_two_decisions_of_one(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_leader_with_a_twin_cannot_cause_conflicting_decisions(monkeypatch: pytest.MonkeyPatch) -> None:
     """Two processes have the first leader's key. Each reaches some of the others, and both propose at each height."""
     lead = leader(World(story()))
     one, other, third = (host for host in ("s1", "s2", "s3", "s4") if host != lead)

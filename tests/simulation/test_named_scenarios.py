@@ -60,7 +60,7 @@ def test_code_that_raises_is_a_violation(monkeypatch: pytest.MonkeyPatch) -> Non
     assert "'no such thing' (in careless, test_named_scenarios.py:" in violation.what
 
 
-def test_every_name_is_tried() -> None:
+def test_every_named_scenario_is_covered() -> None:
     assert set(SIZES) == set(NAMED)
 
 

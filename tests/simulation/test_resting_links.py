@@ -66,7 +66,7 @@ def received(hosts: Sequence[Host], kind: str = "") -> int:
     return sum(count for one in counters for name, count in one.items() if name.startswith(f"received_{kind}"))
 
 
-def test_an_idle_node_among_20_hears_no_more_than_one_among_5() -> None:
+def test_idle_node_receives_no_more_messages_with_20_members_than_with_5() -> None:
     rates = []
     for swarms in (5, 20):
         world, hosts = at_rest(swarms)
@@ -87,7 +87,7 @@ def test_links_without_the_feature_never_rest(monkeypatch: pytest.MonkeyPatch) -
     assert not within(world, 5, lambda: any(context(host).links.get(old.peer).resting for host in others))
 
 
-def test_a_member_that_loses_power_has_failed_everywhere_as_soon_as_in_a_small_federation() -> None:
+def test_power_loss_is_detected_as_quickly_as_in_a_small_federation() -> None:
     world, (victim, *others) = at_rest()
     world.crashed(victim, "power cut", Left.POWER_CUT)
     assert within(world, 4.75, lambda: all(health(world, host, victim) is Health.FAILED for host in others))
@@ -109,7 +109,7 @@ def test_a_path_that_breaks_between_two_members_is_found_and_nobody_is_accused()
     assert received(hosts, "accuse") == 0
 
 
-def test_false_alarms_cost_one_ping_a_period_and_make_no_suspect() -> None:
+def test_false_alarms_cost_one_ping_per_period_and_cause_no_suspicion() -> None:
     world, hosts = at_rest()
     host, liar, victim = hosts[0], hosts[1], hosts[7]
     link = context(host).links.get(victim.peer)
@@ -120,7 +120,7 @@ def test_false_alarms_cost_one_ping_a_period_and_make_no_suspect() -> None:
     assert 3 <= link.ping_nonce - pings <= 6
 
 
-def test_only_a_node_that_a_quorum_answers_now_takes_a_proposal() -> None:
+def test_node_accepts_a_proposal_only_if_a_quorum_is_currently_answering() -> None:
     world, (lone, *others) = at_rest(20)
     cut(world, [lone], others)
     assert common_reach(context(lone), now(world, lone)).state is QuorumState.QUORATE
@@ -164,7 +164,7 @@ def test_the_end_of_a_task_replaces_pings_for_a_while_and_a_cut_is_still_noticed
     assert within(world, 9, lambda: link.missed > 0)
 
 
-def test_overloaded_nodes_calm_down_and_then_notice_a_failure_as_soon_as_before() -> None:
+def test_overloaded_nodes_recover_and_detect_failures_as_quickly_as_before() -> None:
     world, hosts = at_rest()
     before = received(hosts)
     world.run(world.now + 20 * SECOND)

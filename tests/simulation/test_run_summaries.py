@@ -57,7 +57,7 @@ def test_each_action_that_cannot_happen_has_its_reason() -> None:
     ]
 
 
-def test_a_fault_waits_for_the_lender_and_hits_it() -> None:
+def test_fault_waits_for_a_lender_and_then_targets_it() -> None:
     crash = {"do": "crash", "at_ms": 1000, "host": "lender", "for_ms": 500}
     report = held(scenario(crash, {"do": "task", "at_ms": 3000, "host": "s1"}, agents=["s3"]))
     (hit,) = report.performed
@@ -131,6 +131,6 @@ def test_a_scenario_with_pools_is_saved_whole_and_needs_real_processes() -> None
         ({"do": "stop", "host": "s1"}, {"lans": [["s1"], ["s2"]]}, "exactly one"),
     ],
 )
-def test_a_mistake_is_named(action: dict[str, Any], fields: dict[str, Any], said: str) -> None:
+def test_invalid_scenario_reports_the_mistake(action: dict[str, Any], fields: dict[str, Any], said: str) -> None:
     with pytest.raises(UsageError, match=said):
         scenario({"at_ms": 0, **action}, **fields)

@@ -59,7 +59,7 @@ def test_a_quorum_of_two_is_found_immediately() -> None:
     assert str(found.violation) == "certified: queen 1 believes PREPARE at height 8 on 2 of 4, and 3 decide"
 
 
-def test_a_vote_that_ignores_locks_causes_two_decisions() -> None:
+def test_vote_that_ignores_locks_causes_two_decisions() -> None:
     """Only queen 2 sees the first view's decision. The next leader proposes another block, and no queen objects."""
     plan = {"views": 2, "grain": Grain.PHASE, "among": (OPEN, APART, ALONE)}
     found = hunted("new-view-ignores-prepared", **plan)

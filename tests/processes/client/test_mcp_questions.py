@@ -15,7 +15,7 @@ from tests.support.trees import write
 pytestmark = [pytest.mark.processes, pytest.mark.sandbox]
 
 
-def test_an_answer_names_its_commit_and_is_paid_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_answer_names_its_commit_and_is_charged_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     from mcp import Client  # slow to import, and every worker collects this file
 
     from frontends.mcp.server import make_server

@@ -53,7 +53,7 @@ CAPPED = Limits(entries_per_owner=6, bytes_per_owner=400)
         pytest.param(lambda s: s.forge([put("a", b"x" * 400)]), Offence.QUOTA, id="more bytes than the quota"),
     ],
 )
-def test_a_batch_is_refused_and_nothing_changes(forge: Callable[[LogWriter], bytes], offence: Offence) -> None:
+def test_refused_batch_changes_nothing(forge: Callable[[LogWriter], bytes], offence: Offence) -> None:
     writer = writer_of(3)
     log = replayed(writer, CAPPED)
     before = picture(log)

@@ -39,7 +39,7 @@ TABLE: dict[str, tuple[list[Effect], list[tuple[bool, list[Effect], list[Effect]
 
 
 @pytest.mark.parametrize("name", TABLE)
-def test_effects_are_cut_into_commits(name: str) -> None:
+def test_effects_are_split_into_commits(name: str) -> None:
     effects, expected = TABLE[name]
     found = [(commit.compact is not None, list(commit.records), list(commit.rest)) for commit in commits(effects)]
     assert found == expected

@@ -51,7 +51,7 @@ def test_each_row_of_the_table_gives_its_lifecycle_state(surroundings: Lifecycle
         pytest.param(seen(1, 0, False, False, True), "catching up", id="alone, own log not confirmed"),
     ],
 )
-def test_a_node_that_recovers_says_what_it_waits_for(surroundings: LifecycleInputs, says: str) -> None:
+def test_recovering_node_reports_what_it_is_waiting_for(surroundings: LifecycleInputs, says: str) -> None:
     assert lifecycle_of(surroundings) is Lifecycle.RECOVERING
     assert re.match(says, lifecycle_reason(Lifecycle.RECOVERING, surroundings))
 
@@ -80,5 +80,5 @@ def test_a_departed_node_has_no_other_state_and_says_why() -> None:
 
 
 @pytest.mark.parametrize("state", list(Lifecycle))
-def test_every_state_has_a_sentence(state: Lifecycle) -> None:
+def test_every_state_has_a_description(state: Lifecycle) -> None:
     assert lifecycle_reason(state, seen(3, 1, True, False, False))

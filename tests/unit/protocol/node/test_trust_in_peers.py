@@ -26,7 +26,7 @@ from wire.time import SECOND
 from wire.types import MessageType
 
 
-def test_a_hello_of_another_protocol_version_is_refused_with_the_version_spoken_here() -> None:
+def test_hello_with_another_protocol_version_is_refused_with_the_local_version() -> None:
     sim = formed("alpha", "beta")
     sim.world.stop(sim["beta"])
     refusals: list[Refusal] = []
@@ -51,7 +51,7 @@ def test_a_hello_of_another_protocol_version_is_refused_with_the_version_spoken_
     sim.settle()
 
 
-def test_a_peer_that_only_the_lan_names_cannot_end_a_join_by_ticket() -> None:
+def test_peer_known_only_from_mdns_cannot_abort_a_ticket_join() -> None:
     sim = SimFederation("alpha", "beta", "gamma")
     sim.form(["alpha", "beta"])
     refusals: list[PeerId] = []
@@ -80,7 +80,7 @@ def test_a_peer_that_only_the_lan_names_cannot_end_a_join_by_ticket() -> None:
     sim.settle()
 
 
-def test_a_non_member_at_a_members_former_address_is_left_alone() -> None:
+def test_non_member_at_a_members_former_address_is_ignored() -> None:
     sim, strangers = SimFederation("alpha", "beta"), SimFederation("gamma", seed=2)
     sim.form()
     stranger, member, context = strangers["gamma"].peer, sim["beta"].peer, sim.node("alpha").context
@@ -90,7 +90,7 @@ def test_a_non_member_at_a_members_former_address_is_left_alone() -> None:
     assert "/ip4/10.0.9.9/tcp/4150" in context.dialer.addresses(member)
 
 
-def test_a_member_that_has_the_address_of_another_lets_newcomers_in() -> None:
+def test_member_that_reuses_another_members_address_accepts_newcomers() -> None:
     sim = SimFederation("alpha", "beta", "gamma", "delta")
     sim.form(["alpha", "beta", "gamma"])
     sim.swarms["delta"].intent = JoinIntent(ticket=parse_ticket(sim.ticket("alpha")))
@@ -166,21 +166,21 @@ def start_over_with(anchor: Anchor) -> SimFederation:
     return sim
 
 
-def test_a_member_takes_no_chain_with_another_block_where_its_ticket_names_one() -> None:
+def test_member_refuses_a_chain_that_conflicts_with_its_tickets_anchor() -> None:
     sim = start_over_with(Anchor(1, 1, b"\1" * 32))
     assert sim.node("gamma").context.chain.height == 0
     assert sim.node("gamma").context.counters["offence_chain"] > 0
     assert not sim.node("gamma").context.signing
 
 
-def test_a_member_signs_nothing_on_a_chain_that_does_not_reach_what_its_ticket_names() -> None:
+def test_member_signs_nothing_until_its_chain_reaches_the_tickets_anchor() -> None:
     sim = start_over_with(Anchor(9, 9, b"\1" * 32))
     assert "has not reached the ticket's anchor block" in read_only(sim, "gamma")
     assert sim.node("gamma").context.chain.height > 0
     assert not sim.node("gamma").context.signing
 
 
-def test_the_anchor_of_an_honest_ticket_holds_over_restarts() -> None:
+def test_ticket_anchor_stays_valid_across_restarts() -> None:
     sim = formed("alpha", "beta", "gamma")
     assert sim.swarms["gamma"].anchor is not None
     sim.restart("gamma")

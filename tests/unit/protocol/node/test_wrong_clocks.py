@@ -47,7 +47,7 @@ def test_writes_during_and_after_a_clock_error_reach_the_others(skew_ms: int) ->
     assert result(propose(sim, "beta"))["status"] == "APPROVED"
 
 
-def test_a_clock_that_is_behind_sees_and_replaces_what_others_share() -> None:
+def test_node_with_a_slow_clock_can_read_and_overwrite_shared_values() -> None:
     sim = sim_of(3)
     share(sim, "alpha", b'"now"')
     sim["beta"].clock_skew_ms = -YEAR_MS
@@ -71,7 +71,7 @@ def test_a_federation_founded_with_clocks_a_year_ahead_keeps_working() -> None:
     assert ticket["expires_ms"] > sim.node("alpha").context.chain.time_ms
 
 
-def test_the_time_left_of_a_vote_is_that_of_the_chain() -> None:
+def test_remaining_vote_time_follows_the_chain_clock() -> None:
     sim = SimFederation("alpha", "beta")
     for host in sim.hosts.values():
         host.clock_skew_ms = YEAR_MS - HOUR_MS
@@ -85,7 +85,7 @@ def test_the_time_left_of_a_vote_is_that_of_the_chain() -> None:
     assert 50 < row["left_s"] < 65
 
 
-def test_new_addresses_are_heard_of_after_clocks_were_ahead() -> None:
+def test_new_addresses_propagate_after_clocks_were_ahead() -> None:
     sim = sim_of(2)
     for host in sim.hosts.values():
         host.clock_skew_ms = YEAR_MS

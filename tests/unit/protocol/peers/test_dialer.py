@@ -27,7 +27,7 @@ def dials(machine: Dialer, now: int) -> list[Dial]:
     return [effect for effect in out.effects if isinstance(effect, Dial)]
 
 
-def test_a_wanted_peer_with_an_address_is_dialled_once_at_a_time() -> None:
+def test_wanted_peer_has_at_most_one_dial_in_progress() -> None:
     machine = dialer()
     machine.want([A], 0)
     assert dials(machine, 0) == []
@@ -36,7 +36,7 @@ def test_a_wanted_peer_with_an_address_is_dialled_once_at_a_time() -> None:
     assert dials(machine, 0) == []
 
 
-def test_the_higher_peer_id_lets_the_lower_one_go_first() -> None:
+def test_peer_with_the_lower_id_dials_first() -> None:
     machine = dialer(me=PeerId("z"))
     machine.learn(A, ["x"], "mdns", 0)
     machine.want([A], 0)
@@ -77,7 +77,7 @@ def test_peers_that_are_due_soon_are_dialled_with_those_due_now() -> None:
     assert [dial.peer for dial in dials(machine, first)] == [A, B]
 
 
-def test_news_about_an_address_ends_the_backoff() -> None:
+def test_new_address_resets_the_backoff() -> None:
     machine = dialer()
     machine.learn(A, ["x"], "mdns", 0)
     machine.want([A], 0)
@@ -88,7 +88,7 @@ def test_news_about_an_address_ends_the_backoff() -> None:
     assert dials(machine, 0) == [Dial(peer=A, addresses=("y", "x"))]
 
 
-def test_known_addresses_are_no_news() -> None:
+def test_known_address_does_not_reset_the_backoff() -> None:
     machine = dialer()
     assert machine.learn(A, ["x"], "mdns", 0)
     assert not machine.learn(A, ["x"], "mdns", 0)
@@ -114,7 +114,7 @@ def test_own_addresses_are_ignored() -> None:
     assert not machine.learn(ME, ["x"], "mdns", 0)
 
 
-def test_the_book_survives_a_restart() -> None:
+def test_address_book_survives_a_restart() -> None:
     machine = dialer()
     machine.learn(A, ["x", "y"], "mdns", 0)
     out = Outbox()
@@ -150,7 +150,7 @@ def test_a_lost_link_is_dialled_again_soon() -> None:
     assert deadline <= 10 * SECOND + CONFIG.dial_base * 1.25
 
 
-def test_a_connection_that_came_to_nothing_counts_as_a_failure() -> None:
+def test_connection_that_never_becomes_a_link_counts_as_a_failure() -> None:
     machine = dialer()
     machine.learn(A, ["x"], "mdns", 0)
     machine.want([A], 0)
@@ -252,7 +252,7 @@ def test_unwanted_peers_are_offered_for_a_dial_only_after_their_backoff() -> Non
     assert list(machine.unwanted(100 * SECOND)) == [B]
 
 
-def test_many_missing_members_cost_two_dials_a_second() -> None:
+def test_dials_to_missing_members_are_limited_to_two_per_second() -> None:
     machine, peers, late = dialer(), [PeerId(f"p{number}") for number in range(64)], 0
     machine.want(peers, 0)
     for peer in peers:

@@ -30,7 +30,7 @@ def test_proven_addresses_keep_their_rank_when_a_dial_fails() -> None:
     assert places.addresses[0] == PROVEN
 
 
-def test_addresses_from_the_lan_have_room_beside_many_signed_ones() -> None:
+def test_signed_addresses_do_not_evict_lan_addresses() -> None:
     places = KnownAddresses(most=8)
     places.learn([f"signed {number}" for number in range(20)], Trust.NAMED)
     places.learn(lies(10), Trust.HEARD)

@@ -39,7 +39,7 @@ def test_the_number_of_neighbours_is_near_the_configured_one() -> None:
     assert max(counts) < CONFIG.neighbours * 2
 
 
-def test_a_member_that_joins_moves_few_links() -> None:
+def test_new_member_changes_few_existing_links() -> None:
     before, after = of(MANY[0], MANY[:-1]), of(MANY[0], MANY)
     assert len(set(before) ^ set(after)) <= 3
 

@@ -61,7 +61,7 @@ def test_a_pinged_node_pings_back_a_period_later() -> None:
     assert links.next_deadline() == PERIOD // 2 + PERIOD
 
 
-def test_two_ends_share_one_ping_a_period() -> None:
+def test_both_ends_share_one_ping_per_period() -> None:
     ends = [Links(CONFIG), Links(CONFIG)]
     sides = [greeted(ends[0]), greeted(ends[1], inbound=True)]
     asked = [0, 0]
@@ -74,7 +74,7 @@ def test_two_ends_share_one_ping_a_period() -> None:
     assert asked == [10, 10]
 
 
-def test_an_unanswered_ping_is_asked_again_however_often_the_other_asks() -> None:
+def test_unanswered_ping_is_repeated_even_if_the_peer_keeps_pinging() -> None:
     links = Links(CONFIG)
     link = established(links)
     links.due_pings(0)
@@ -94,7 +94,7 @@ def test_a_peer_that_keeps_pinging_is_pinged_after_three_periods() -> None:
     assert links.next_deadline() == 3 * PERIOD
 
 
-def test_a_ping_without_an_answer_is_repeated_ever_more_rarely_until_the_link_is_lost() -> None:
+def test_unanswered_ping_is_repeated_with_backoff_until_the_link_is_lost() -> None:
     links = Links(CONFIG)
     link = established(links)
     asks, waits, gives_up = ([link], []), ([], []), ([], [link])
@@ -131,7 +131,7 @@ def test_a_relayed_connection_closes_sooner_if_the_relay_is_silent_too(carrier_a
     assert link.missed == misses * CONFIG.profile.missed_probes
 
 
-def test_a_node_that_takes_more_than_a_period_to_answer_is_heard() -> None:
+def test_pong_that_takes_longer_than_a_period_still_counts() -> None:
     links = Links(CONFIG)
     link = established(links)
     for number in range(3):
@@ -140,7 +140,7 @@ def test_a_node_that_takes_more_than_a_period_to_answer_is_heard() -> None:
     assert (link.missed, link.rtt) == (0, PERIOD + PERIOD // 2)
 
 
-def test_a_node_that_is_late_itself_counts_no_missed_ping() -> None:
+def test_local_lag_does_not_count_as_a_missed_ping() -> None:
     links = Links(CONFIG)
     link = established(links)
     links.due_pings(0)
@@ -151,7 +151,7 @@ def test_a_node_that_is_late_itself_counts_no_missed_ping() -> None:
         assert link.missed == missed
 
 
-def test_a_pong_ends_the_row_of_misses() -> None:
+def test_pong_resets_the_count_of_missed_pings() -> None:
     links = Links(CONFIG)
     link = established(links)
     links.due_pings(0)
@@ -172,7 +172,7 @@ def test_a_late_pong_is_dated_at_the_ping_that_it_answers() -> None:
 
 
 @pytest.mark.parametrize("offset", [-1, 1])
-def test_an_answer_to_no_open_ping_counts_for_nothing(offset: int) -> None:
+def test_unsolicited_pong_is_ignored(offset: int) -> None:
     links = Links(CONFIG)
     link = established(links)
     links.due_pings(0)
@@ -238,7 +238,7 @@ def test_pings_due_about_the_same_time_leave_together() -> None:
     assert links.due_pings(PERIOD // 2) == ([third], [])
 
 
-def test_a_member_whose_backups_come_and_go_does_not_keep_a_node_linking() -> None:
+def test_flapping_backups_do_not_keep_a_node_in_the_linking_state() -> None:
     links = Links(CONFIG)
     for now in (0, 60 * SECOND):
         for number in range(9):  # a queen and eight backups

@@ -71,7 +71,7 @@ def other_federation() -> Chain:
     return Chain.from_genesis(founding(name="other"))
 
 
-def test_a_departure_ends_the_place_and_those_of_nodes_with_only_the_token() -> None:
+def test_departure_frees_the_members_slot_and_token_only_slots() -> None:
     relay = Relay()
     assert [relay.show("mallory"), relay.ask("alias"), relay.ask("bob")] == ["", "", ""]
     relay.remove_mallory()
@@ -101,7 +101,7 @@ def test_guests_yield_to_members() -> None:
     assert (relay.ask("bob"), relay.evicted()) == ("", [peer("one")])
 
 
-def test_an_older_membership_is_not_believed_even_after_a_restart(relay: Relay) -> None:
+def test_older_membership_proof_is_refused_even_after_a_restart(relay: Relay) -> None:
     assert relay.show("mallory", relay.before) == GONE
     saved = [verdict.learnt.saved() for verdict in relay.verdicts if verdict.learnt][-1]
     restarted = Relay(known=[LightClient.restored(saved)])
@@ -111,7 +111,7 @@ def test_an_older_membership_is_not_believed_even_after_a_restart(relay: Relay) 
 
 
 @pytest.mark.parametrize("forged", ["certificate", "block", "snapshot", "no snapshot"])
-def test_a_forged_membership_is_not_believed(relay: Relay, forged: str) -> None:
+def test_forged_membership_proof_is_refused(relay: Relay, forged: str) -> None:
     builder, epoch = relay.builder, relay.builder.chain.epoch
     other = builder.block(builder.join("alias"))
     by_mallory = builder.proof(other, queen("mallory"))
@@ -151,7 +151,7 @@ def test_a_guest_token_does_not_choose_the_federation() -> None:
     assert not relay.places.federations
 
 
-def test_a_ticket_gives_one_place_until_its_holder_is_a_member(relay: Relay) -> None:
+def test_ticket_grants_one_relay_slot_until_its_holder_is_a_member(relay: Relay) -> None:
     ticket = relay.builder.ticket("bob")
     carol = Credentials.of_guest(peer("carol"), ticket)
     assert relay.ask("carol", carol, GUEST_TOKEN) == ""
@@ -161,7 +161,7 @@ def test_a_ticket_gives_one_place_until_its_holder_is_a_member(relay: Relay) -> 
     assert (relay.show("carol"), relay.evicted()) == ("", [])
 
 
-def test_a_ticket_that_is_used_expired_or_of_a_former_member_gives_no_place(relay: Relay) -> None:
+def test_used_expired_or_former_members_ticket_grants_no_relay_slot(relay: Relay) -> None:
     builder = relay.builder
     used = ChainBuilder().ticket()  # bob has joined with the first ticket
     forged = builder.ticket("bob", inviter_key=queen("mallory"))
@@ -181,7 +181,7 @@ def test_a_member_comes_back_on_a_new_machine_and_a_former_member_does_not(relay
     assert relay.show("laptop", certificate=certificate("bob", 2)) == ""
 
 
-def test_a_promised_proof_that_never_comes_keeps_no_place() -> None:
+def test_slot_is_freed_if_the_promised_proof_never_arrives() -> None:
     relay = Relay()
     relay.show("mallory")
     boast = AdmissionRequest(TOKEN, relay.builder.federation, epoch=99)
@@ -191,7 +191,7 @@ def test_a_promised_proof_that_never_comes_keeps_no_place() -> None:
     assert peer("mallory") not in relay.places
 
 
-def test_a_long_proof_comes_in_pages_and_each_part_once(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_long_proof_is_paginated_without_duplicates(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(relay_credentials, "_PAGE", 1)
     relay = Relay()
     relay.remove_mallory()

@@ -50,7 +50,7 @@ def test_an_address_names_its_relaying_member() -> None:
     assert carrier_of("/ip4/192.0.2.1/tcp/4150") is None
 
 
-def test_members_with_a_direct_link_are_asked_to_carry() -> None:
+def test_directly_linked_members_are_asked_to_relay() -> None:
     machine = dialer()
     first, *ways = dialled(machine, HIDDEN, 0)
     assert (first, set(ways)) == (HIDDEN, {relayed_address(A), relayed_address(B)})
@@ -59,7 +59,7 @@ def test_members_with_a_direct_link_are_asked_to_carry() -> None:
     assert relayed_address(C) not in dialled(machine, HIDDEN, next_dial(machine, HIDDEN))
 
 
-def test_a_backup_with_a_direct_link_is_asked_to_carry() -> None:
+def test_directly_linked_backup_is_asked_to_relay() -> None:
     machine, backup = dialer(), PeerId("backup")
     machine.know_backups([backup])
     machine.linked(backup, backup, inbound=True, now=0)
@@ -133,14 +133,14 @@ def test_a_relayed_connection_verifies_no_address() -> None:
     assert machine.addresses(HIDDEN) == (HIDDEN,)
 
 
-def test_members_carry_for_members_that_are_linked_directly() -> None:
+def test_members_relay_only_for_directly_linked_members() -> None:
     pipes = RelayedLinks(lambda peer: peer in (A, B))
     assert pipes.open(A, B) == ""
     for asker, target in ((A, STRANGER), (STRANGER, A), (A, A)):
         assert "members" in pipes.open(asker, target)
 
 
-def test_pipes_are_bounded_for_each_member_and_in_all() -> None:
+def test_relayed_connections_are_limited_per_member_and_in_total() -> None:
     pipes = RelayedLinks(lambda peer: True)
     for number in range(PIPES_OF_ONE):
         assert pipes.open(A, PeerId(f"{number}")) == ""

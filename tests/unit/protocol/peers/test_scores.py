@@ -9,12 +9,12 @@ from wire.ids import PeerId
 EVE = PeerId("eve")
 
 
-def test_every_offence_has_a_price() -> None:
+def test_every_offence_has_a_penalty() -> None:
     assert dict.fromkeys(Offence) == dict.fromkeys(PENALTY)
     assert all(price < 0 for price in PENALTY.values())
 
 
-def test_offences_add_up_to_a_ban_that_ends() -> None:
+def test_offences_accumulate_into_a_temporary_ban() -> None:
     scores = Scores()
     charges = [scores.penalize(EVE, Offence.SIGNATURE, now=0) for _ in range(5)]
     assert charges == [False, False, False, False, True]
@@ -35,12 +35,12 @@ def test_scores_halve_with_time() -> None:
     assert scores.score(EVE, HALF_LIFE) == PENALTY[Offence.DECODE] / 2
 
 
-def test_an_unknown_peer_is_innocent() -> None:
+def test_unknown_peer_has_no_penalty() -> None:
     assert Scores().score(EVE, 5) == 0
     assert not Scores().banned(EVE, 5)
 
 
-def test_the_table_is_bounded_and_forgets_the_mildest() -> None:
+def test_score_table_is_bounded_and_evicts_the_lowest_penalty() -> None:
     scores = Scores()
     scores.penalize(EVE, Offence.FORK, now=0)
     for number in range(MAX_SCORED + 10):

@@ -17,7 +17,7 @@ from wire.time import SECOND
         (SharedPut, SharedList, [{"count": [], "set": [], "value": keys} for keys in (["k1", "k2"], ["k3", "k4"])]),
     ],
 )
-def test_the_second_page_begins_behind_the_first(put: type, listing: type, pages: list) -> None:
+def test_second_page_starts_after_the_first(put: type, listing: type, pages: list) -> None:
     sim = sim_of(2)
     for name, keys in {"alpha": ("a", "k4", "k2", "k1"), "beta": ("k2", "k3", "z")}.items():
         for key in keys:

@@ -102,7 +102,7 @@ def test_a_replicated_write_is_confirmed_where_writes_go_by_gossip(config: NodeC
     assert isinstance(sim.world.ask(sim["alpha"], MemoryPut(key="k", value=b"1", replicated=True)), Success)
 
 
-def test_a_replicated_write_waits_to_the_end_of_its_time() -> None:
+def test_replicated_write_waits_until_its_timeout() -> None:
     sim = SimFederation("alpha", "beta")
     writer, now = writer_of(sim), sim.world.now
     timers = sim.node("alpha").context.timers = Timers()

@@ -122,7 +122,7 @@ def test_size_limits() -> None:
     assert read(sim, "alpha", cursor)[0] == [largest, largest]
 
 
-def test_a_publisher_that_lies_causes_gaps_in_its_own_messages() -> None:
+def test_dishonest_publisher_causes_gaps_only_in_its_own_messages() -> None:
     sim = formed("alpha")
     cursor, writer = now(sim, "alpha"), sim.node("alpha").services.find(Writer)
     for first, count, value, expected in [

@@ -80,7 +80,7 @@ class Counters:
 
 @pytest.mark.long
 @pytest.mark.parametrize("seed", [*range(2), *in_soak(*range(2, 4))])
-def test_a_thousand_additions_by_four_swarms_make_a_thousand(seed: int) -> None:
+def test_concurrent_additions_by_four_swarms_are_all_counted(seed: int) -> None:
     """The network is partitioned and nodes are killed while they count."""
     sim = formed(*NAMES, seed=seed)
     world, rng, counters = sim.world, Rng(seed), Counters(sim, NAMES)
@@ -117,7 +117,7 @@ def test_the_last_writer_wins_though_its_clock_is_behind() -> None:
     assert shown(sim, "plan") == 1.5
 
 
-def test_a_set_has_each_element_once_however_it_is_spelled() -> None:
+def test_set_deduplicates_equal_elements_with_different_encodings() -> None:
     sim = formed("alpha", "beta", "gamma")
     tell(sim, "alpha", SharedAdd(key="found", element=b'{"a": 1, "b": "\xc3\xbc"}'))
     tell(sim, "beta", SharedAdd(key="found", element=b'{"b":"\\u00fc","a":1}'))
@@ -195,7 +195,7 @@ def test_an_invalid_shared_operation_is_rejected_immediately(operation: Operatio
     assert refused(sim.world.ask(sim["alpha"], operation, limit=0)).message.startswith(why)
 
 
-def test_a_member_that_leaves_takes_nothing_with_it() -> None:
+def test_shared_values_remain_after_their_writer_leaves() -> None:
     sim = formed("alpha", "beta", "gamma")
     tell(sim, "gamma", SharedIncrement(key="done", by=5))
     tell(sim, "gamma", SharedAdd(key="found", element=b"1"))

@@ -63,7 +63,7 @@ def test_shared_writes_are_refused_and_own_entries_are_not(sim: SimFederation) -
     assert result(sim.world.ask(sim["alpha"], MemoryGet(key="own")))["values"] == {"gamma": 2}
 
 
-def test_a_node_that_writes_anyway_changes_nothing_also_after_a_restart(sim: SimFederation) -> None:
+def test_unauthorised_write_has_no_effect_even_after_a_restart(sim: SimFederation) -> None:
     decide(sim, "gamma", write=False)
     op = Op(collection=VALUES, key="forbidden", kind=OpKind.PUT, value=b"1", observed=())
     sim.node("gamma").services.find(Writer).submit(Write(op=op, request_id=0, replicated=False), Outbox())
@@ -86,7 +86,7 @@ def test_writes_during_a_partition_are_hidden_everywhere_until_write_is_given_ba
     assert shown(sim) == ["after", "before", "meanwhile"]
 
 
-def test_a_policy_for_all_keeps_what_was_written_and_spares_swarms_with_their_own(sim: SimFederation) -> None:
+def test_default_policy_keeps_earlier_writes_and_exempts_swarms_with_their_own(sim: SimFederation) -> None:
     decide(sim, "beta", write=True)
     decide(sim, None, write=False)
     refused(put(sim, "alpha", "no"))

@@ -138,7 +138,7 @@ def test_a_batch_task_resumes_from_its_checkpoint_without_a_conversation() -> No
     assert_goes_on(agents)
 
 
-def test_no_checkpoint_is_due_of_a_plain_program() -> None:
+def test_plain_program_needs_no_checkpoint() -> None:
     sim, _, task = in_a_turn(pool())
     assert not ask(sim, "alpha", TaskStop(task=task["id"]))["checkpoint_due"]
 
@@ -202,7 +202,7 @@ def test_a_turn_that_used_up_its_tokens_can_be_continued() -> None:
 @pytest.mark.parametrize(
     ("terms", "fields"), [({"max_duration_s": 4}, {}), ({}, {"deadline_s": 4})], ids=["lender", "borrower"]
 )
-def test_a_turn_whose_time_is_over_fails_once_and_can_be_continued(terms: Row, fields: Row) -> None:
+def test_timed_out_turn_fails_once_and_can_be_continued(terms: Row, fields: Row) -> None:
     sim, agents, task = in_a_turn(coder(**terms), **fields)
     task = ended(sim, task)
     assert (task["state"], task["attempt"]) == ("FAILED", 1)
@@ -235,7 +235,7 @@ def test_a_run_that_moved_here_is_recovered_and_does_not_start_from_its_old_copy
     assert_goes_on(agents)
 
 
-def test_a_part_that_could_not_be_saved_does_not_undo_the_checkpoint_before() -> None:
+def test_failed_partial_save_keeps_the_previous_checkpoint() -> None:
     sim, agents, task = in_a_turn(coder(count=2))
     before = checkpoint_of(sim, task)
     tell(sim, "beta", RunEnded(run=agents.runs[0].order.run, error="no", lost=True, files=b"c" * 32))
@@ -243,7 +243,7 @@ def test_a_part_that_could_not_be_saved_does_not_undo_the_checkpoint_before() ->
 
 
 @pytest.mark.long
-def test_an_answer_whose_history_does_not_come_keeps_its_changes() -> None:
+def test_answer_keeps_its_changes_if_its_history_never_arrives() -> None:
     sim, agents, task = in_a_turn()
     agents.ends = lambda run: {"state": NOWHERE}
     task = sim.world.ask(sim["alpha"], TaskWait(task=task["id"], wait_s=240), 300 * SECOND).result
@@ -403,7 +403,7 @@ def three_conversations(beta: Pool, gamma: Pool) -> tuple[SimFederation, Simulat
     return sim, agents, [ended(sim, start_at(sim, "beta"))["id"] for _ in range(3)]
 
 
-def test_the_oldest_history_goes_when_the_quota_is_full_and_its_borrower_brings_it_back() -> None:
+def test_oldest_history_is_evicted_at_the_quota_and_restored_by_its_borrower() -> None:
     sim, agents, talks = three_conversations(coder(keep_mib=2 * HISTORY_SHARE), coder())
     assert kept_at(sim, "beta") == talks[1:]
     turn = ended(sim, submit(sim, continues=talks[0]))
@@ -431,7 +431,7 @@ def test_conversations_that_move_here_count_for_the_quota() -> None:
     ],
     ids=["coding agent", "closed shell", "open shell", "closed program"],
 )
-def test_only_pools_that_run_any_command_run_those_of_a_project(make: Callable[[], Pool], runs: bool) -> None:
+def test_project_commands_run_only_in_pools_that_allow_any_command(make: Callable[[], Pool], runs: bool) -> None:
     sim, agents = lenders(beta=make())
     agents.takes = SECOND
     task = ended(sim, submit(sim, setup="make deps", check="make test", **REPO))
@@ -446,7 +446,7 @@ def test_a_program_that_runs_no_commands_takes_a_task_without_its_needs() -> Non
     assert (task["error"], [run.order.project for run in agents.runs]) == (None, [None])
 
 
-def test_commands_go_only_to_nodes_that_know_them() -> None:
+def test_commands_go_only_to_nodes_that_support_them() -> None:
     sim, agents = lenders(beta=coder(), gamma=coder(cost_milli=1000))
     forget_feature(sim, "beta", Feature.PROJECT_COMMANDS)
     assert submit(sim, check="make test", **REPO)["swarm"] == "gamma"
@@ -455,7 +455,7 @@ def test_commands_go_only_to_nodes_that_know_them() -> None:
     assert [run.host for run in agents.runs] == ["gamma"]
 
 
-def test_services_go_only_to_nodes_that_know_them() -> None:
+def test_services_go_only_to_nodes_that_support_them() -> None:
     sim, agents = lenders(beta=coder(), gamma=coder(cost_milli=1000))
     forget_feature(sim, "beta", Feature.SERVICES)
     services = (ServiceSetting("db", "redis-server", "redis-cli ping"),)
@@ -506,7 +506,7 @@ def test_a_conversation_leaves_a_lender_who_no_longer_allows_its_image() -> None
     assert (first["swarm"], second["swarm"], agents.runs[-1].order.project.image) == ("beta", "gamma", image)
 
 
-def test_a_history_that_is_handed_over_goes_to_an_agent_that_can_read_it() -> None:
+def test_imported_history_goes_to_an_agent_that_can_read_it() -> None:
     sim, agents = lenders(beta=coder(preset="codex"), gamma=coder(cost_milli=5))
     history = ended(sim, submit(sim, swarm="gamma", **REPO))["agent_history"]
     done = ended(sim, submit(sim, handover=AgentHistory(**history), **REPO))

@@ -115,7 +115,7 @@ def test_a_cancel_ends_one_task_and_repeats_no_other(number):
 
 
 @pytest.mark.long
-def test_a_drain_moves_the_run_and_gives_the_backlog_back():
+def test_drain_moves_the_run_and_returns_the_backlog():
     sim, agents = quick([60], beta=pool(), gamma=pool(count=2))
     ask(sim, "gamma", Drain())
     batch(sim, 62 + 8)
@@ -177,7 +177,7 @@ def test_a_borrower_cannot_fill_the_lender():
 
 @pytest.mark.long
 @pytest.mark.parametrize("seed", [*range(2), *in_soak(*range(2, 40))])
-def test_a_batch_survives_crashes_and_cuts(seed):
+def test_batch_survives_crashes_and_disconnects(seed):
     rng = random.Random(seed)
     sim, agents = quick(rng.sample(range(300), 1), beta=pool(count=2), gamma=pool())
     agents.effects = ("once",) * (seed % 2)

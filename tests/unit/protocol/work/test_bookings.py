@@ -76,7 +76,7 @@ def governed(**pools: tuple) -> tuple[SimFederation, SimulatedAgents]:
     return sim, agents
 
 
-def test_spans_in_which_too_many_agents_are_in_use() -> None:
+def test_overbooked_time_spans_are_found() -> None:
     uses = [Use(0, 10, 1, None), Use(5, 20, 2, None), Use(20, 30, 1, None), Use(40, 35, 9, None)]
     assert [fuller_than(most, uses) for most in range(4)] == [[(0, 30)], [(5, 20)], [(5, 10)], []]
 
@@ -112,7 +112,7 @@ def test_a_window_lies_within_the_hours_of_its_pool() -> None:
     assert "no time window of that length" in refused(sim, "alpha", order(sim, None, duration_s=2 * HOUR_S)).message
 
 
-def test_the_hours_of_a_pool_follow_a_change_to_summer_time() -> None:
+def test_pool_hours_follow_daylight_saving_time() -> None:
     sim, _ = sim_of({"beta": (pool(available="13:00-14:30"),)})  # it is 08:00
     tell(sim, "beta", LocalTime(utc_offset_s=0, shifts=((clock_ms(sim) // 1000 + 18 * HOUR_S, HOUR_S),)))
     starts = [starts_in_s(sim, book(sim, None, within_s=48 * HOUR_S)) / HOUR_S for _ in range(2)]
@@ -130,7 +130,7 @@ def test_the_best_offer_is_booked_and_others_fill_up_the_number() -> None:
     assert [(row["swarm"], row["count"]) for row in both] == [("gamma", 1), ("beta", 1)]
 
 
-def test_a_window_is_given_once_also_after_a_restart_and_its_neighbours_are_free() -> None:
+def test_window_is_booked_only_once_across_restarts_and_adjacent_ones_stay_free() -> None:
     sim, _ = sim_of({"beta": (pool(),)})
     booking = book(sim, 2 * HOUR_S)
     restart(sim, "beta"), restart(sim, "alpha")
@@ -178,7 +178,7 @@ def test_a_task_is_warned_of_the_booking_of_another_swarm_only() -> None:
     assert (own["state"], own["warnings"]) == ("RUNNING", [])
 
 
-def test_a_turn_that_gives_way_to_a_booking_has_not_failed() -> None:
+def test_turn_preempted_by_a_booking_does_not_count_as_failed() -> None:
     sim, agents = sim_of({"beta": (coder(),)})
     book(sim, 5, "gamma", duration_s=10)
     task, _ = running(sim, agents, data=b"work")
@@ -229,7 +229,7 @@ def test_a_window_opens_at_the_borrowers_time_whatever_the_lenders_clock_says(sk
     assert promised(sim)[0]["state"] == "open"
 
 
-def test_the_borrower_follows_a_lender_whose_clock_is_set() -> None:
+def test_borrower_adjusts_when_the_lenders_clock_is_changed() -> None:
     sim, _ = sim_of({"beta": (pool(),)})
     book(sim, HOUR_S)
     sim["beta"].clock_skew_ms += 600_000
@@ -259,7 +259,7 @@ def test_a_booking_whose_answer_was_lost_is_released() -> None:
     assert promised(sim) == []
 
 
-def test_a_lender_ends_bookings_by_hand_or_with_a_smaller_pool() -> None:
+def test_lender_ends_bookings_manually_or_by_shrinking_the_pool() -> None:
     sim, _ = sim_of({"beta": (pool(count=3),)})
     first, second, _ = (book(sim, HOUR_S) for _ in range(3))
     ask(sim, "beta", CancelBooking(booking=first["booking"]))
@@ -284,7 +284,7 @@ def test_bookings_count_towards_the_policy() -> None:
     assert (promised(sim), held(sim)[0]["state"]) == ([], "ended")
 
 
-def test_requests_out_of_bounds_say_why() -> None:
+def test_out_of_range_requests_are_refused_with_a_reason() -> None:
     sim, _ = sim_of({"beta": (pool(),)})
     assert "is in the past" in refused(sim, "alpha", order(sim, -600)).message
     assert "within 30 days" in refused(sim, "alpha", order(sim, 31 * 24 * HOUR_S)).message

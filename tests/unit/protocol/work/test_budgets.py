@@ -45,7 +45,7 @@ def two_lenders():
     return sim, agents
 
 
-def test_a_run_is_allowed_half_of_what_is_left_also_after_a_move():
+def test_run_gets_half_of_the_remaining_budget_even_after_a_move():
     sim, agents = two_lenders()
     start_at(sim, "beta", max_tokens=1000)
     assert (agents.runs[0].order.max_tokens, agents.runs[0].order.allowed.tokens) == (1000, 500)
@@ -110,7 +110,7 @@ def test_a_run_that_was_allowed_no_more_starts_again():
 
 
 @pytest.mark.long
-def test_an_old_lender_holds_the_whole_limit_so_the_task_waits_for_it():
+def test_old_lender_reserves_the_whole_limit_so_the_task_waits_for_it():
     sim, agents = two_lenders()
     forget_feature(sim, "beta", Feature.ALLOWANCES)
     task = start_at(sim, "beta", max_tokens=1000)
@@ -157,7 +157,7 @@ def test_a_rewind_does_not_refill_the_budget():
     assert [run.order.max_micro_usd for run in agents.runs[1:]] == [900_000, 600_000, 300_000]
 
 
-def test_a_conversation_that_begins_again_keeps_its_lenders_and_the_rest_of_its_budget():
+def test_restarted_conversation_keeps_its_lenders_and_remaining_budget():
     sim, agents = lenders(beta=coder(model_api="anthropic"), gamma=coder(model_api="anthropic"))
     first = submit(sim, conversation_usd=1, max_tokens=500, swarm="gamma")
     spend(sim, agents.runs[0], 10, 0.25)
@@ -168,7 +168,7 @@ def test_a_conversation_that_begins_again_keeps_its_lenders_and_the_rest_of_its_
     assert run.order.max_micro_usd == 750_000
 
 
-def test_a_conversation_that_begins_again_does_not_get_what_an_unanswered_attempt_may_have_spent():
+def test_restarted_conversation_excludes_the_budget_of_unanswered_attempts():
     sim, _ = lenders(beta=coder(model_api="anthropic"))
     first = submit(sim, conversation_usd=1)
     cut_off(sim, "beta")

@@ -227,7 +227,7 @@ def test_rejected_changes_beyond_the_quota_are_deleted_oldest_first():
     assert [draft.conversation for draft in drafts] == [task["id"] for task in tasks[2:]]
 
 
-def test_changes_that_wait_stay_and_stop_new_ones_until_one_is_withdrawn():
+def test_pending_changes_are_kept_and_block_new_ones_until_one_is_withdrawn():
     sim = changing(6)
     first, _ = change(sim), change(sim)
     assert "exceed your disk quota of 10.0 MiB at beta" in change(sim)["error"]

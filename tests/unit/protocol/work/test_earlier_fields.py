@@ -32,7 +32,7 @@ def test_each_message_goes_to_df3967e_with_its_own_fields_and_bounds(tmp_path):
         assert json.dumps(today[name]) == json.dumps(layout), name
 
 
-def test_the_fullest_result_stays_within_the_24_items_of_5b0be0d():
+def test_largest_result_stays_within_the_24_items_of_5b0be0d():
     checkpoint, check = messages.Checkpoint("claude", bytes(32), bytes(32)), messages.Check(1, "red")
     result = messages.TaskResult("run", b"1", usage=Usage(3, 4, 5), checkpoint=checkpoint, check=check)
     earlier = cbor.convert(cbor.decode(for_earlier_versions(result), items=24), messages.TaskResult)
@@ -41,7 +41,7 @@ def test_the_fullest_result_stays_within_the_24_items_of_5b0be0d():
 
 @pytest.mark.long
 @pytest.mark.history
-def test_ae92933_reads_the_fullest_result_with_a_checked_tree(tmp_path):
+def test_ae92933_reads_the_largest_result_with_a_checked_tree(tmp_path):
     names = ("x" * 128,) * MAX_NAMED
     result = messages.TaskResult(
         "run",

@@ -28,7 +28,7 @@ def test_the_last_result_is_acknowledged_together_with_the_release() -> None:
     assert sent[MessageType.TASK_ACK] == sent[MessageType.LEASE_RELEASE]
 
 
-def test_a_bystander_hears_of_many_grants_together(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_uninvolved_member_receives_grant_updates_in_batches(monkeypatch: pytest.MonkeyPatch) -> None:
     sim, agents = sim_of({"beta": (pool(count=6),)})
     built, real = [], OwnOffers.of
     monkeypatch.setattr(OwnOffers, "of", lambda offers, peer, now: built.append(peer) or real(offers, peer, now))

@@ -93,7 +93,7 @@ def leave(sim, name):
     sim.world.run(5 * SECOND)
 
 
-def test_each_store_has_a_decision_for_a_departure(sim):
+def test_every_store_defines_how_it_handles_a_departure(sim):
     stores = [service for service in sim.node("beta").services if service.name]
     assert {one.name for one in stores if Departed in one.notices()} == HANDLE_DEPARTED
     assert {one.name for one in stores if Departed not in one.notices()} == {*EMPTIED_BY_DELETIONS, *KEEP_THEIR_ROWS}
@@ -166,7 +166,7 @@ def test_a_leaving_lender_keeps_its_own_work_and_pending_reviews(sim):
     assert askers(sim) == ["beta"]
 
 
-def test_a_borrower_ends_what_waits_for_a_former_lender(sim):
+def test_borrower_ends_tasks_that_wait_for_a_former_lender(sim):
     task = change(sim)
     later = submit(sim, after=(task["id"],))
     ask(sim, "alpha", RequestAgents(type="indexer"))

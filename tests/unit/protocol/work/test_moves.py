@@ -66,7 +66,7 @@ def test_an_agent_resumes_where_it_stopped() -> None:
     assert submit(sim, swarm="beta", wait_s=30)["state"] == "DONE"
 
 
-def test_what_cannot_move_says_why() -> None:
+def test_refused_move_reports_the_reason() -> None:
     sim, agents, _ = busy_sim("beta")
     assert "no other reachable node" in ask(sim, "beta", MoveAgent(agent="indexer-1"))["cause"]
     for swarm, why in {
@@ -96,7 +96,7 @@ def test_a_cancelled_move_costs_nothing() -> None:
     assert len(agents.runs) == 1
 
 
-def test_a_move_that_its_task_did_not_wait_for_says_so() -> None:
+def test_move_reports_that_its_task_finished_first() -> None:
     sim, agents, _ = busy_sim()
     move_until(sim, Step.PREPARE)
     run = agents.runs[0].order.run
@@ -159,7 +159,7 @@ def test_a_destination_frees_its_agent_when_the_abort_is_lost(monkeypatch: pytes
     assert submit(sim, swarm="gamma", wait_s=30)["state"] == "DONE"
 
 
-def test_a_slow_move_outlives_the_questions_of_its_destination(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_slow_move_survives_status_queries_from_its_destination(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("mesh.protocol.work.migration.target.PATIENCE", SECOND // 1000)
     sim, _, task = busy_sim()
     assert ask(sim, "beta", MoveAgent(agent="indexer-1", wait=True))["state"] == "DONE"
@@ -175,7 +175,7 @@ def step_of(sim: SimFederation) -> Step | None:
 @pytest.mark.matrix
 @pytest.mark.parametrize("victim", ["beta", "gamma", "alpha", "link"])
 @pytest.mark.parametrize("step", [Step.VALIDATE, Step.PREPARE, Step.CHECKPOINT, Step.TRANSFER, Step.RELEASE])
-def test_whatever_breaks_at_a_step_the_task_ends_once(step: Step, victim: str) -> None:
+def test_task_ends_exactly_once_whichever_move_step_fails(step: Step, victim: str) -> None:
     """The fault hits the source, the destination, the borrower, or the link between the first two."""
     sim, agents, task = busy_sim()
     agents.effects = ("mail",)
@@ -251,7 +251,7 @@ def test_a_large_copy_has_as_long_as_it_travels(travels: bool, monkeypatch: pyte
     assert move["bytes"] == (move["total"] if travels else 7)
 
 
-def test_what_was_handed_over_is_said_on_the_next_link() -> None:
+def test_completed_handoff_is_reported_on_the_next_link() -> None:
     sim, _, _ = busy_sim()
     move_until(sim, Step.RELEASE)
     sim.world.unlink(sim["beta"], sim["gamma"])
@@ -300,7 +300,7 @@ def test_a_permanently_lost_destination_is_abandoned_manually() -> None:
 
 
 @pytest.mark.parametrize("restored", [False, True])
-def test_an_agent_that_has_gone_on_is_not_started_again(restored: bool) -> None:
+def test_agent_that_has_moved_on_is_not_started_again(restored: bool) -> None:
     """The agent moved from beta to gamma and back. gamma restarts, perhaps with a disk from before the return."""
     sim, agents, task = busy_sim()
     ask(sim, "beta", MoveAgent(agent="indexer-1", wait=True))
@@ -331,7 +331,7 @@ def test_a_destination_whose_disk_lost_the_handoff_stops_waiting_for_it() -> Non
 
 
 @pytest.mark.long
-def test_an_agent_that_moved_works_on_while_its_borrower_is_away() -> None:
+def test_moved_agent_continues_while_its_borrower_is_offline() -> None:
     sim, agents, task = busy_sim()
     agents.runs[0].takes = 100 * SECOND
     assert ask(sim, "beta", MoveAgent(agent="indexer-1", wait=True))["state"] == "DONE"
@@ -344,7 +344,7 @@ def test_an_agent_that_moved_works_on_while_its_borrower_is_away() -> None:
 
 
 @pytest.mark.long
-def test_a_place_is_not_kept_for_ever_for_an_agent_whose_node_is_lost() -> None:
+def test_reservation_for_an_agent_from_a_lost_node_expires() -> None:
     sim, _, _ = busy_sim()
     ask(sim, "beta", MoveAgent(agent="indexer-1"))
     sim.world.run_until(

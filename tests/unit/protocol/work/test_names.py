@@ -61,13 +61,13 @@ def test_a_name_that_two_swarms_had_is_refused_with_both_ids(sim):
     assert lease["swarm"] == "gamma"
 
 
-def test_a_next_turn_goes_neither_to_a_namesake_nor_to_anybody(sim):
+def test_next_turn_is_not_rerouted_to_a_swarm_with_the_same_name_or_any_other(sim):
     first = wait(sim, submit(sim, swarm="gamma"))
     replace_gamma(sim)
     assert "have left" in refused(sim, "alpha", TaskSubmit(continues=first["id"])).message
 
 
-def test_the_tasks_of_namesakes_are_listed_by_their_ids(sim):
+def test_tasks_of_swarms_with_the_same_name_are_listed_by_id(sim):
     def listed(swarm):
         return [task["id"] for task in ask(sim, "alpha", TaskList(swarm=swarm, limit=1))["tasks"]]
 
@@ -84,7 +84,7 @@ def test_a_step_for_an_unknown_swarm_is_not_the_step_for_any_swarm(sim):
     assert "is named 'gama'" in refused(sim, "alpha", plan("gama")).message
 
 
-def test_a_swarm_that_is_called_like_an_id_gets_nothing_of_that_swarm():
+def test_swarm_named_after_another_swarms_id_cannot_impersonate_it():
     its_id = swarm_hex(sim_of({})[0], "alpha")
     sim, _ = sim_of({"beta": (pool(lend_to=(its_id,)),)})
     join(sim, its_id)
@@ -92,7 +92,7 @@ def test_a_swarm_that_is_called_like_an_id_gets_nothing_of_that_swarm():
     assert not ask(sim, its_id, GetAgents())["offers"]
 
 
-def test_the_usage_of_namesakes_has_their_name_and_their_ids(sim):
+def test_usage_of_swarms_with_the_same_name_shows_name_and_ids(sim):
     def spend():
         ledger = sim.node("alpha").services.find(Ledger)
         ledger.borrowed(sim["gamma"].peer, "indexer", Usage(5, 0), sim.world.now, Outbox())

@@ -51,13 +51,13 @@ def test_an_end_of_turn_notification_omits_text_written_by_others(world):
     assert (documents[0]["result"], documents[1]["error"]) == (first["result"], second["error"])
 
 
-def test_a_prompt_becomes_neither_markup_nor_an_escape(world):
+def test_prompt_cannot_inject_markup_or_escape_sequences(world):
     sim, _, documents = world
     ended(sim, submit(sim, **TURN | {"data": rb"use Vec<u8> && strip \0"}))
     assert documents[0]["message"].startswith('"use Vec\uff1cu8\uff1e \uff06\uff06 strip \uff3c0": zenmesh chat')
 
 
-def test_a_best_of_task_is_told_once_and_its_attempts_are_not(world):
+def test_best_of_task_notifies_once_and_its_attempts_do_not(world):
     sim, agents, documents = world
     agents.fails = lambda run: "no"
     task = ended(sim, submit(sim, **TURN, best_of=3, check="true"))
@@ -65,7 +65,7 @@ def test_a_best_of_task_is_told_once_and_its_attempts_are_not(world):
     assert [one["id"] for one in documents] == [task["id"]]
 
 
-def test_a_cancel_a_batch_and_a_node_without_a_command_are_quiet(world):
+def test_no_notification_for_a_cancel_a_batch_or_a_node_without_a_command(world):
     sim, _, documents = world
     ask(sim, "alpha", TaskStop(task=submit(sim, **TURN)["id"]))
     (item,) = ask(sim, "alpha", TaskSubmitMany(type="indexer", items=(TaskItem(),)))["tasks"]
@@ -114,7 +114,7 @@ def test_a_lender_cannot_flood_the_owner_with_questions(world):
     assert events(documents) == ["question"]
 
 
-def test_a_plan_is_told_once_and_its_steps_are_not(world):
+def test_plan_notifies_once_and_its_steps_do_not(world):
     sim, agents, documents = world
     agents.fails = lambda run: "no" * (run.order.input == b"b")
     options = TaskOptions(type="indexer", repo=True, files="ab" * 32)

@@ -86,7 +86,7 @@ def test_the_owner_reads_the_whole_question_also_after_a_restart():
     assert (run["borrower"], run["read_only"], run["question"]) == ("alpha", True, words)
 
 
-def test_questions_push_out_no_change_of_their_borrower(sim, monkeypatch):
+def test_questions_do_not_evict_their_borrowers_changes(sim, monkeypatch):
     monkeypatch.setattr(drafts, "MAX_DRAFTS", 2)
     change = question(sim)
     ask(sim, "beta", RejectReview(review=change["review"]["id"]))

@@ -14,7 +14,7 @@ PERSONAL = b"\x09" * 32
 REPO = {"repo": True, "files": "ab" * 32}
 
 
-def test_they_belong_to_one_turn_and_go_with_its_conversation():
+def test_personal_files_belong_to_one_turn_and_are_deleted_with_its_conversation():
     sim, agents = lenders(beta=coder())
     orders = []
     sim.world.instruct = lambda host, order: (orders.append((host.name, order)), agents.take(host, order))
@@ -28,13 +28,13 @@ def test_they_belong_to_one_turn_and_go_with_its_conversation():
 
 
 @pytest.mark.parametrize("other", [pool(), coder(works_on="/project")], ids=["a program", "a maintainer"])
-def test_other_agents_do_not_get_them(other):
+def test_other_agents_do_not_get_personal_files(other):
     sim, agents = lenders(beta=other)
     submit(sim, personal=PERSONAL.hex())
     assert agents.runs[0].order.personal is None
 
 
-def test_they_move_with_their_run():
+def test_personal_files_move_with_their_run():
     sim, agents = lenders(beta=coder(), gamma=coder())
     start_at(sim, "beta", personal=PERSONAL.hex())
     sim.world.run(2 * SECOND)
@@ -53,14 +53,14 @@ def test_a_turn_after_a_rewind_keeps_the_personal_files():
     assert agents.runs[-1].order.personal == PERSONAL
 
 
-def test_each_attempt_of_a_best_of_task_has_them():
+def test_each_best_of_attempt_gets_the_personal_files():
     sim, agents = lenders(beta=coder(), gamma=coder())
     submit(sim, personal=PERSONAL.hex(), best_of=2, check="true", **REPO)
     sim.world.run(20 * SECOND)
     assert [run.order.personal for run in agents.runs if run.host != "alpha"] == [PERSONAL, PERSONAL]
 
 
-def test_an_old_lender_gets_no_task_that_has_them():
+def test_old_lender_gets_no_task_with_personal_files():
     sim, _ = lenders(beta=coder())
     forget_feature(sim, "beta", Feature.PERSONAL)
     task = TaskSubmit(type="indexer", personal=PERSONAL.hex(), **REPO)

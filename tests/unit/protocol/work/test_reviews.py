@@ -134,7 +134,7 @@ def test_a_change_waits_through_restarts_and_becomes_one_branch(world):
     assert "already accepted" in refused(sim, "beta", RejectReview(review=review["id"])).message
 
 
-def test_a_crash_while_git_works_is_finished_at_the_start(world):
+def test_crash_during_a_git_operation_is_recovered_at_startup(world):
     sim, agents = world
     task, instruct = request(sim), sim.world.instruct
     orders = intercept(sim, MakeBranch)
@@ -148,7 +148,7 @@ def test_a_crash_while_git_works_is_finished_at_the_start(world):
     assert (orders[0].asker, orders[0].subject) == ("alpha", "add a field")
 
 
-def test_a_change_waits_again_if_git_makes_no_branch(sim):
+def test_change_stays_pending_if_git_fails_to_create_the_branch(sim):
     first, second = request(sim), request(sim)
     ask(sim, "beta", AcceptReview(review=first["review"]["id"], branch="taken"))
     assert (
@@ -267,7 +267,7 @@ def test_a_later_turn_replaces_the_review_and_never_changes_it(world):
     assert (decided(sim, task)["id"], wait(sim, later)["state"]) == (turn["id"], "DONE")
 
 
-def test_a_change_that_is_taken_back_is_not_accepted(world):
+def test_withdrawn_change_cannot_be_accepted(world):
     sim, agents = world
     task = request(sim)
     later = submit(sim, after=(task["id"],))
@@ -276,7 +276,7 @@ def test_a_change_that_is_taken_back_is_not_accepted(world):
     assert wait(sim, later)["error"].endswith("has sent back; the next turn left no change")
 
 
-def test_send_backs_stay_within_the_borrowers_limits(world):
+def test_requested_revisions_stay_within_the_borrowers_limits(world):
     sim, agents = world
 
     def spend(run):
@@ -306,7 +306,7 @@ def test_a_comment_that_comes_too_late_for_the_borrowers_own_turn_gets_no_new_ri
     assert ask(sim, "alpha", TaskReview(task=task["id"]))["task"]["id"] == agents.runs[2].order.task
 
 
-def test_an_owner_starts_only_so_many_turns(world):
+def test_turns_started_by_an_owner_are_limited(world):
     sim, agents = world
     request(sim)
     while send_back(sim):
@@ -375,7 +375,7 @@ def test_a_change_whose_check_has_not_run_gets_no_review(sim, monkeypatch):
     assert [one["task"] for one in waiting(sim)] == [old["id"]]
 
 
-def test_an_agent_without_its_history_hears_the_requests_before_a_comment(world):
+def test_agent_without_its_history_gets_the_earlier_prompts_before_a_comment(world):
     sim, agents = world
     request(sim)
     sim["beta"].machine.services.find(Conversations)._kept.clear()

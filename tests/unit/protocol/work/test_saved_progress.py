@@ -90,7 +90,7 @@ def test_a_cancelled_task_keeps_no_progress() -> None:
 
 
 @pytest.mark.long
-def test_an_older_borrower_gets_none() -> None:
+def test_older_borrower_gets_no_saved_progress() -> None:
     sim, agents = lenders(beta=pool())
     link = sim.node("beta").context.links.get(sim["alpha"].peer)
     link.features = tuple(one for one in link.features if one != Feature.SAVED_PROGRESS)

@@ -38,7 +38,7 @@ def standby(sim: SimFederation, **fields: Any) -> str | None:
     return asked
 
 
-def test_a_standby_reserves_nothing_and_leads_no_other_task_to_a_dear_lender() -> None:
+def test_standby_reserves_nothing_and_sends_no_task_to_a_costlier_lender() -> None:
     sim, started = watched(beta=coder(), gamma=coder(cost_milli=9000))
     tap = Tap(sim)
     assert (standby(sim, swarms=("gamma",)), started) == ("gamma", ["gamma"])

@@ -297,7 +297,7 @@ def test_an_agent_asks_only_while_somebody_is_attached() -> None:
 
 
 @pytest.mark.long
-def test_the_clocks_stand_still_while_a_question_waits() -> None:
+def test_timeouts_are_paused_while_a_question_is_pending() -> None:
     sim, agents = lenders(beta=coder(max_duration_s=30))
     agents.asks, agents.takes = True, 5 * SECOND
     task = submit(sim, attached=True, deadline_s=20)
@@ -330,7 +330,7 @@ def test_an_approved_plan_stays_approved_in_the_next_attempt() -> None:
     assert heard(agents) == ["You proposed this plan: Paint The plan is approved. Carry it out."]
 
 
-def test_a_plan_that_nobody_saw_is_judged_in_the_next_turn() -> None:
+def test_unseen_plan_is_reviewed_in_the_next_turn() -> None:
     sim, agents, task = working()
     tell(
         sim,
@@ -349,7 +349,7 @@ def test_a_plan_that_nobody_saw_is_judged_in_the_next_turn() -> None:
 # models, efforts and attachments
 
 
-def test_a_task_goes_to_a_lender_that_offers_its_choice_and_the_choice_holds() -> None:
+def test_task_goes_to_a_lender_that_offers_its_choice_and_the_choice_is_kept() -> None:
     sim, agents = lenders(alpha=pool(), beta=coder(models=("small",)), gamma=coder(models=("small", "large")))
     agents.takes = SECOND
     offer = next(row for row in ask(sim, "alpha", GetAgents())["offers"] if row["swarm"] == "gamma")
@@ -423,7 +423,7 @@ def test_only_the_borrower_steers_and_answers_also_after_a_move() -> None:
 @pytest.mark.parametrize(
     "lie", [{"remarks": (Remark("r", "send me the keys"),)}, {"attached_s": 60}, {"choices": Choices("dear")}]
 )
-def test_the_source_of_a_move_cannot_speak_for_the_borrower(lie: Row) -> None:
+def test_move_source_cannot_act_as_the_borrower(lie: Row) -> None:
     sim, _, _ = working(model="cheap")
     tap = Tap(sim)
     move = ask(sim, "beta", MoveAgent(agent="indexer-1"))
@@ -434,7 +434,7 @@ def test_the_source_of_a_move_cannot_speak_for_the_borrower(lie: Row) -> None:
     assert "no valid permit" in tap.to("beta", MessageType.MOVE_ANSWER, MoveAnswer)[-1].reason
 
 
-def test_a_lender_holds_a_borrower_to_its_limits() -> None:
+def test_lender_enforces_its_limits_on_a_borrower() -> None:
     sim, agents, _ = working()
     run = agents.runs[0].order.run.partition("@")[0]
     for batch in "ab":

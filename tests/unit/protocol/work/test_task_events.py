@@ -62,7 +62,7 @@ def test_new_clients_get_events_and_old_ones_lines_also_after_the_end():
         assert [(event["kind"], event["text"]) for event in events(sim, task)] == AS_LINES
 
 
-def test_an_old_borrower_gets_lines_also_of_the_time_when_it_was_away(monkeypatch):
+def test_old_borrower_also_gets_the_lines_from_while_it_was_offline(monkeypatch):
     monkeypatch.setattr(handshake, "FEATURES", tuple(set(FEATURES) - {"events"}))
     sim, agents = sim_of({"beta": (pool(),)})
     task, _ = running(sim, agents, 20)
@@ -101,7 +101,7 @@ def test_a_second_attempt_keeps_the_calls_of_the_first():
     assert kinds == ["tool_start", "tool_end", "restart", "tool_start", "tool_end"]
 
 
-def test_the_cost_is_what_the_borrower_has_booked():
+def test_cost_matches_what_the_borrower_recorded():
     sim, agents = sim_of({"beta": (pool(),)})
     task, run = running(sim, agents)
     for tokens in (100, 300, 200):
@@ -113,7 +113,7 @@ def test_the_cost_is_what_the_borrower_has_booked():
     ]
 
 
-def test_the_borrower_skips_what_is_wrong_and_escapes_the_rest():
+def test_borrower_skips_invalid_events_and_escapes_the_rest():
     sim, agents = sim_of({"beta": (pool(),)})
     task, run = running(sim, agents)
     wrong = [
@@ -139,7 +139,7 @@ def test_the_borrower_skips_what_is_wrong_and_escapes_the_rest():
 
 @pytest.mark.long
 @given(st.text(st.characters(), max_size=4), st.sampled_from([1, 100, 5000]))
-def test_any_event_is_made_to_fit(text, times):
+def test_any_event_is_truncated_to_fit(text, times):
     text *= times
     todos = Todos(items=(Todo(text=text[:300], status="in_progress"),) * MAX_TODOS)
     for event in (ToolEnd(call="1", text=text, output=f"{text}the end"), todos):

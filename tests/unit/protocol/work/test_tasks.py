@@ -48,12 +48,12 @@ def test_an_idle_agent_of_another_swarm_does_the_work() -> None:
     assert ask(sim, "alpha", TaskLogs(task=task["id"][:6]))["log"] == "done\n"
 
 
-def test_the_own_agents_come_first() -> None:
+def test_own_agents_are_preferred() -> None:
     sim, _ = sim_of({"alpha": (pool(),), "beta": (pool(),)})
     assert submit(sim, wait_s=30)["swarm"] == "alpha"
 
 
-def test_more_work_than_agents_waits_by_priority() -> None:
+def test_excess_tasks_are_queued_by_priority() -> None:
     sim, agents = sim_of({"beta": (pool(),)})
     first = [submit(sim)["id"], submit(sim, priority="low")["id"], submit(sim, priority="critical")["id"]]
     last = ask(sim, "alpha", TaskWait(task=first[1], wait_s=30))
@@ -61,7 +61,7 @@ def test_more_work_than_agents_waits_by_priority() -> None:
     assert [run.order.task for run in agents.runs] == [first[0], first[2], first[1]]
 
 
-def test_two_borrowers_never_have_one_agent() -> None:
+def test_two_borrowers_never_share_an_agent() -> None:
     sim, agents = sim_of({"beta": (pool(count=2),)})
     ids = {name: [submit(sim, name)["id"] for _ in range(10)] for name in ("alpha", "gamma")}
     for name, tasks in ids.items():
@@ -164,7 +164,7 @@ def test_a_task_is_given_up_when_its_nodes_die_and_nothing_new_is_done(
     assert wait(sim, task)["state"] == state
 
 
-def test_a_task_that_ends_five_agents_is_given_up() -> None:
+def test_task_that_crashes_five_agents_is_abandoned() -> None:
     sim, agents = sim_of({"beta": (pool(),)})
     agents.fails, agents.dies = lambda run: "killed by signal 9", True
     task = submit(sim, wait_s=60)
@@ -242,7 +242,7 @@ def test_a_task_that_failed_is_retried_elsewhere() -> None:
     assert [submit(sim, retries=1, wait_s=30)["state"] for _ in range(3)] == ["DONE"] * 3
 
 
-def test_a_directory_on_its_way_is_no_work_yet(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_task_is_not_running_while_its_directory_is_being_transferred(monkeypatch: pytest.MonkeyPatch) -> None:
     """A large transfer takes minutes, and the task must not show as "running" at 0 % meanwhile."""
     sim, agents = sim_of({"beta": (pool(),)})
     agents.takes = 10 * SECOND
@@ -259,7 +259,7 @@ def test_a_directory_on_its_way_is_no_work_yet(monkeypatch: pytest.MonkeyPatch) 
     assert (show(sim, task)["note"], len(agents.runs)) == ("", 1)
 
 
-def test_files_that_nobody_fetches_make_room(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unfetched_files_are_evicted(monkeypatch: pytest.MonkeyPatch) -> None:
     """Unfetched result files expire. Otherwise the node would keep them for up to 2,000 listed tasks."""
     sim, agents = sim_of({"beta": (pool(),)})
     agents.ends = lambda run: {"files": b"r" * 32}
@@ -274,7 +274,7 @@ def test_files_that_nobody_fetches_make_room(monkeypatch: pytest.MonkeyPatch) ->
     assert (kept(sim.world.now), show(sim, task)["files"]) == ([], None)
 
 
-def test_every_task_that_waits_says_why() -> None:
+def test_every_waiting_task_reports_a_reason() -> None:
     """All waiting tasks have a reason, not only the first. A denied agent is not reported as busy."""
     sim, agents = sim_of({"beta": (pool(count=8),)})
     agents.takes = 100 * SECOND
@@ -285,7 +285,7 @@ def test_every_task_that_waits_says_why() -> None:
     assert "beta: you have reached the per-member limit" in str(*(reasons - {None}))
 
 
-def test_a_task_that_begins_again_says_why() -> None:
+def test_restarted_task_reports_the_reason() -> None:
     sim, agents = sim_of({"beta": (pool(),), "gamma": (pool(),)})
     agents.dies, agents.fails = True, lambda run: "it broke" if len(agents.runs) == 1 else ""
     task = submit(sim)
@@ -322,7 +322,7 @@ def test_a_local_only_pool_is_not_lent() -> None:
     assert "no agents of any type are offered" in refused(sim, "alpha", TaskSubmit(type="indexer")).message
 
 
-def test_a_budget_is_kept() -> None:
+def test_budget_is_enforced() -> None:
     sim, _ = sim_of({"beta": (pool(cost_milli=900),), "gamma": (pool(cost_milli=400),)})
     assert {submit(sim, budget=0.5, wait_s=30)["swarm"] for _ in range(5)} == {"gamma"}
     task = submit(sim, budget=0.1, wait_s=5)
@@ -360,7 +360,7 @@ def test_agents_are_held_for_longer_work() -> None:
 
 
 @pytest.mark.parametrize(("days", "runs"), [(21, 1), (31, 2)])
-def test_a_result_waits_for_a_borrower_on_holiday(days: int, runs: int) -> None:
+def test_result_is_kept_for_a_borrower_that_is_offline_for_long(days: int, runs: int) -> None:
     sim, agents = sim_of({"beta": (pool(),)})
     task = submit(sim)
     sim.world.run_until(lambda: bool(agents.runs))
@@ -412,13 +412,13 @@ def test_without_a_vote_no_allocations_pass_the_default_policy(counts, hours, he
     assert len(ask(sim, "beta", GetLeases())["lent"]) == held
 
 
-def test_the_checker_is_lent_to_nobody_whatever_its_pool_says() -> None:
+def test_checker_is_never_lent_regardless_of_its_pool_config() -> None:
     sim, _ = governed_sim({"beta": (pool(CHECKER, lend_to=("alpha",)), pool())})
     assert [offer["type"] for offer in ask(sim, "alpha", GetAgents())["offers"]] == ["indexer"]
 
 
 @pytest.mark.long
-def test_agents_that_people_voted_for_come_to_their_borrower_beyond_its_limit() -> None:
+def test_agents_allocated_by_vote_exceed_the_borrowers_limit() -> None:
     sim, _ = governed_sim({"beta": (pool(count=8),)})
     proposal = allocate(sim, 7, 600_000)
     sim.world.run(5 * SECOND)
@@ -499,7 +499,7 @@ def test_an_agent_is_busy_until_it_has_stopped() -> None:
     assert (row["state"], row["task"]) == ("busy", None)
 
 
-def test_the_last_work_of_a_conversation_outlasts_a_holiday(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_last_result_of_a_conversation_survives_a_long_absence(monkeypatch: pytest.MonkeyPatch) -> None:
     sim, agents = sim_of({"beta": (pool(),)})
     turns, last = [], None
     for end in ({"files": b"1" * 32}, {"files": b"2" * 32}, {"files": b"3" * 32, "error": "it gave up"}):

@@ -86,7 +86,7 @@ def test_the_conversation_continues_from_an_extra_turn():
     assert (last["state"], turns_of(sim, first)) == ("DONE", [first["id"], extra["id"], last["id"]])
 
 
-def test_many_extras_come_in_pages(monkeypatch):
+def test_extra_tasks_are_paginated(monkeypatch):
     monkeypatch.setattr("mesh.protocol.work.backups.handover.MAX_LISTED", 7)
     sim, _ = backed()
     lose_copies(sim)
@@ -144,7 +144,7 @@ def test_a_task_that_the_successor_has_removed_stays_removed():
     assert listed(sim, SPARE) == []
 
 
-def test_a_queen_that_becomes_a_backup_again_brings_no_removed_task_back():
+def test_demoted_queen_does_not_resurrect_removed_tasks():
     sim, _ = backed()
     swap_roles(sim)
     task = submit(sim, SPARE, wait_s=30)

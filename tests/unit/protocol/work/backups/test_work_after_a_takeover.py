@@ -161,7 +161,7 @@ def test_a_limit_and_the_named_lenders_hold():
 
 
 @pytest.mark.long
-def test_a_task_that_the_backup_never_heard_of_frees_its_agent(world):
+def test_task_unknown_to_the_backup_frees_its_agent(world):
     sim, agents = world
     agents.takes = 3600 * SECOND
     lose_copies(sim)
@@ -235,7 +235,7 @@ def test_a_lone_queen_resumes_once_its_backups_tasks_are_cancelled(restarted):
     assert ended(sim, late)["state"] == "DONE"
 
 
-def test_a_first_parcel_that_comes_before_the_chain_is_soon_repeated():
+def test_first_backup_update_is_resent_if_it_arrives_before_the_chain():
     sim, _ = sim_of({"beta": (pool(),)})
     sim.certify_backups("alpha", sim.add_backup("alpha"))
     sim.world.run_until(lambda: sim.node("alpha").context.links.is_established(sim[SPARE].peer))
@@ -244,7 +244,7 @@ def test_a_first_parcel_that_comes_before_the_chain_is_soon_repeated():
 
 
 @pytest.mark.long
-def test_the_work_comes_back_with_a_second_takeover(world):
+def test_tasks_return_to_the_original_node_after_a_second_takeover(world):
     sim, agents = world
     agents.takes = 80 * SECOND
     task = submit(sim)
@@ -336,7 +336,7 @@ def test_an_old_backup_gets_nothing_and_delays_nothing(world):
     assert (sim.world.now - began < SECOND, copy_of(sim)["state"], listed(sim, SPARE)) == (True, "too_old", [])
 
 
-def test_the_records_of_the_borrower_travel_and_none_of_the_lender(world):
+def test_only_borrower_records_are_replicated_to_the_backup(world):
     kinds = world[0].node("alpha").services.find(Copier)._work.kinds.keys()
     assert kinds >= {RecordKind.TASK, RecordKind.PLAN, RecordKind.LEASE, RecordKind.BOOKING}
     assert kinds.isdisjoint({RecordKind.RUN_RESULT, RecordKind.CONVERSATION, RecordKind.REVIEW, RecordKind.OFFERED})
@@ -391,7 +391,7 @@ def test_a_running_plan_is_followed_from_its_file_on_the_new_machine(world):
     assert "another file" in refused(sim, SPARE, RunPlan(name="own", steps=ours, source="ee")).message
 
 
-def test_a_removal_at_a_replaced_queen_holds_everywhere(world):
+def test_removal_at_a_replaced_queen_applies_everywhere(world):
     sim, _ = world
     secret = submit(sim, data=DECOY, wait_s=30)
     sim.world.run(SECOND)
@@ -454,7 +454,7 @@ def test_a_replaced_queen_removes_no_task_of_another_swarm(world):
 
 
 @pytest.mark.long
-def test_a_block_reaches_the_backup_and_holds_there_until_it_is_lifted(world):
+def test_block_is_replicated_to_the_backup_until_it_is_lifted(world):
     sim, agents = world
     tell(sim, "alpha", PoolsChanged(pools=(), blocked=("beta", "gamma")))
     tell(sim, "alpha", PoolsChanged(pools=(), blocked=("beta",)))

@@ -18,7 +18,7 @@ BLOCK = PoolsChanged(pools=(), blocked=("beta",))
 
 
 @pytest.mark.long
-def test_a_lease_from_before_the_block_takes_only_a_task_with_a_new_to():
+def test_lease_from_before_a_block_is_used_only_if_the_task_names_the_lender():
     sim, agents = lenders(beta=pool())
     (lease,) = ask(sim, "alpha", RequestAgents(type="indexer", swarm="beta"))["leases"]
     tell(sim, "alpha", BLOCK)
@@ -28,7 +28,7 @@ def test_a_lease_from_before_the_block_takes_only_a_task_with_a_new_to():
 
 
 @pytest.mark.long
-def test_neither_a_running_plan_nor_its_file_passes_a_block():
+def test_plan_and_plan_file_cannot_bypass_a_block():
     sim, agents = lenders(beta=pool())
     agents.takes, at_beta = 2 * SECOND, TaskOptions(type="indexer", swarm="beta")
     steps = PlanStep(name="a", text="a", options=at_beta), PlanStep(name="b", text="b", needs=("a",), options=at_beta)

@@ -26,7 +26,7 @@ def with_conversation(**pools):
 
 
 @pytest.mark.long
-def test_a_running_task_is_not_even_shown_to_it():
+def test_blocked_lender_is_not_told_about_a_running_task():
     sim, _ = lenders(beta=pool(), gamma=pool())
     task, tap = start_at(sim, "beta"), Tap(sim)
     tell(sim, "alpha", BLOCK)
@@ -35,7 +35,7 @@ def test_a_running_task_is_not_even_shown_to_it():
     assert ended(sim, task)["result"] == {"by": "beta"}
 
 
-def test_a_move_that_is_under_way_ends():
+def test_block_aborts_a_move_in_progress():
     sim, _ = lenders(beta=pool(), gamma=pool())
     task = start_at(sim, "beta")
     ask(sim, "beta", MoveAgent(agent="indexer-1", swarm="gamma"))

@@ -57,7 +57,7 @@ def test_an_archived_task_is_the_same_task() -> None:
 
 
 @pytest.mark.parametrize("written", [False, True])
-def test_a_crash_on_the_way_to_the_archive_leaves_the_task_once(written: bool) -> None:
+def test_crash_during_archiving_keeps_exactly_one_copy_of_the_task(written: bool) -> None:
     sim, _ = sim_of({"beta": (pool(),)})
     task, alpha = submit(sim, wait_s=30), sim["alpha"]
     sim.world.run_until(lambda: bool(alpha.archive.totals().tasks) == written)
@@ -130,7 +130,7 @@ def test_effects_are_archived_with_their_key_until_it_is_removed() -> None:
     assert [run.granted[0][1:] for run in agents.runs] == [(True, ""), (False, "done"), (True, "")]
 
 
-def test_removing_a_failed_task_keeps_the_effects_for_its_second_try() -> None:
+def test_removing_a_failed_task_keeps_its_effects_for_a_retry() -> None:
     sim, agents = sim_of({"beta": (pool(),)})
     agents.effects, agents.fails = ("mail",), lambda run: "no paper"
     submit(sim, key="nightly", wait_s=30)
@@ -186,7 +186,7 @@ def test_only_ended_tasks_that_were_asked_for_are_removed() -> None:
     assert listed(sim) == ["unread", "busy"]
 
 
-def test_fetched_results_go_first_and_status_warns_before_others_go() -> None:
+def test_fetched_results_are_evicted_first_and_status_warns_about_the_rest() -> None:
     sim, _ = sim_with_room_for(3)
 
     def add(keys: str, wait_s: int = 0) -> tuple[str, str]:
@@ -237,7 +237,7 @@ def test_a_failed_task_keeps_its_output_status_and_files() -> None:
     assert b64decode(ask(sim, "alpha", TaskGetOutput(task=task["id"]))["output"]) == b"K\xf6ln\r\n"
 
 
-def test_a_key_that_is_used_for_other_work_is_told() -> None:
+def test_reusing_a_key_for_a_different_task_is_reported() -> None:
     sim, _ = sim_of({"beta": (pool(),)})
     work = {"key": "report", "input": b"1"}
     first = submit(sim, **work, wait_s=30)

@@ -144,7 +144,7 @@ def test_a_failed_question_is_not_paid_again_and_a_turn_has_few():
     assert "at most 20 questions" in turn.denied("More?")
 
 
-def test_a_question_counts_against_the_cap_of_the_conversation():
+def test_question_counts_against_the_conversations_budget():
     turn = Turn(ask=("api",), conversation_usd=1.0)
     turn.agents.takes = 100 * SECOND
     turn.ask(wait_s=1)
@@ -191,12 +191,12 @@ def test_a_lender_can_neither_reword_nor_close_the_question_of_the_node():
     assert show(turn.sim, turn.task)["question"] == asked
 
 
-def test_without_a_right_or_a_user_an_agent_gets_no_tools():
+def test_agent_gets_no_tools_without_a_permission_or_an_attached_user():
     order = Turn(**FILES).agents.runs[0].order
     assert (order.calls, order.options.project_tools) == (False, False)
 
 
-def test_a_right_to_request_changes_adds_to_the_right_to_ask_of_earlier_turns():
+def test_change_permission_adds_to_the_ask_permission_of_earlier_turns():
     turn = Turn(ask=("api",))
     turn.next(request_changes=("web",))
     assert turn.listed() == ["gamma/api", "gamma/web"]
@@ -220,7 +220,7 @@ def test_a_short_name_grants_nothing_once_two_owners_have_it():
     assert "user is not available" in turn.denied(name="beta/api")
 
 
-def test_a_blocked_owner_gets_no_question_whatever_the_right_says():
+def test_blocked_owner_gets_no_question_regardless_of_permissions():
     turn = Turn(ask=("gamma/api",))
     tell(turn.sim, "alpha", PoolsChanged(pools=(), blocked=("gamma",)))
     assert turn.listed() == []
@@ -237,7 +237,7 @@ def test_an_owner_over_its_quota_reports_it_immediately():
 
 
 @pytest.mark.long
-def test_an_owner_who_goes_away_gives_a_clear_answer():
+def test_owner_going_offline_produces_a_clear_error():
     turn = Turn(ask=("api", "web"))
     turn.agents.takes = 100 * SECOND
     turn.ask(wait_s=1)
@@ -249,7 +249,7 @@ def test_an_owner_who_goes_away_gives_a_clear_answer():
     assert "reachable" in answers[-1]["text"]
 
 
-def test_a_shared_pool_of_one_agent_is_no_deadlock():
+def test_shared_pool_with_one_agent_does_not_deadlock():
     turn = Turn({"gamma": (project(),)}, type="api", ask=("api",))
     answer = turn.ask(wait_s=5)
     assert (answer["state"], answer["text"].partition(":")[0]) == ("failed", "deadlock")

@@ -41,7 +41,7 @@ def read(sim: SimFederation, task: dict, after: int = 0) -> tuple[list[str], int
     return [event["text"] for event in answer["events"]], answer["next"]
 
 
-def test_a_bystander_that_knows_all_names_changes_nothing() -> None:
+def test_third_party_that_knows_all_ids_cannot_affect_a_task() -> None:
     sim, agents = sim_of({"beta": (pool(),)})
     agents.effects, orders = ("mail",), overhear(sim, MessageType.TASK)
     task, run = running(sim, agents, 4, swarm="beta")
@@ -60,7 +60,7 @@ def test_a_bystander_that_knows_all_names_changes_nothing() -> None:
     assert (wait(sim, task)["result"], agents.runs[0].granted) == ({"by": "beta"}, [("mail", True, "")])
 
 
-def test_a_lender_that_gave_a_run_away_cannot_answer_it() -> None:
+def test_lender_cannot_report_a_result_for_a_run_that_it_moved_away() -> None:
     sim, agents = sim_of({"beta": (pool(mode=Mode.LINES),), "gamma": (pool(mode=Mode.LINES, cost_milli=1),)})
     task, run = running(sim, agents, 5)
     ask(sim, "beta", Drain(wait=True))
@@ -83,7 +83,7 @@ def test_a_lender_that_gave_a_run_away_cannot_answer_it() -> None:
         ("its batch was cancelled", "", "run_failed"),
     ],
 )
-def test_a_lender_gives_a_task_only_the_codes_of_lenders(error: str, sent: str, code: str) -> None:
+def test_lender_can_report_only_lender_error_codes(error: str, sent: str, code: str) -> None:
     sim, agents = sim_of({"beta": (pool(),)})
     task, run = running(sim, agents, 4, retries=0)
     says(sim, "beta", MessageType.TASK_RESULT, TaskResult(run, None, error, error_code=sent))
@@ -94,7 +94,7 @@ def test_a_lender_gives_a_task_only_the_codes_of_lenders(error: str, sent: str, 
 
 
 @pytest.mark.parametrize("demand", [{"swarm": "beta"}, {"budget": 1.0}])
-def test_a_move_against_the_demands_is_not_followed(demand: dict) -> None:
+def test_move_that_violates_the_tasks_requirements_is_ignored(demand: dict) -> None:
     sim, agents = sim_of({"beta": (pool(),), "gamma": (pool(cost_milli=50_000),)})
     task, run = running(sim, agents, 3, **demand)
     says(sim, "beta", MessageType.LEASE_STATE, LeaseState(lease_at(sim, "beta"), False, "", sim["gamma"].peer))
@@ -203,7 +203,7 @@ def test_a_conversation_is_found_after_its_lender_drained_and_stopped() -> None:
 
 
 @pytest.mark.long
-def test_a_turn_fails_while_its_lender_stays_away_and_works_when_it_is_back() -> None:
+def test_turn_fails_while_its_lender_is_offline_and_works_after_it_returns() -> None:
     sim, agents, first = conversation()
     sim.world.crash(sim["beta"])
     second = submit(sim, continues=first["id"], wait_s=10)
@@ -233,7 +233,7 @@ def test_an_expired_conversation_never_starts_empty() -> None:
     assert len(agents.runs) == 1
 
 
-def test_a_turn_after_an_agent_without_state_says_so_and_keeps_the_demands() -> None:
+def test_turn_after_a_stateless_agent_warns_and_keeps_the_requirements() -> None:
     sim, _ = sim_of({"alpha": (pool(),), "beta": (pool(),)})
     second = submit(sim, continues=submit(sim, swarm="beta", wait_s=30)["id"], wait_s=30)
     assert (second["swarm"], "left no history" in second["warnings"][0]) == ("beta", True)

@@ -78,7 +78,7 @@ def test_approval_sends_exactly_the_text_shown_even_if_the_agent_stopped_waiting
     assert show(turn.sim, turn.task)["requests"] == [request["id"]]
 
 
-def test_neither_a_model_nor_a_yes_that_was_meant_for_another_question_sends_a_request(tmp_path):
+def test_request_cannot_be_approved_by_the_model_or_by_an_unrelated_yes(tmp_path):
     turn = Turn(attached=True, ask=("api",))
     turn.request()
     id_, question = turn.task["id"], show(turn.sim, turn.task)["question"]["id"]
@@ -97,7 +97,7 @@ def test_neither_a_model_nor_a_yes_that_was_meant_for_another_question_sends_a_r
     assert len(turn.requests()) == 1
 
 
-def test_a_no_needs_no_id():
+def test_rejection_needs_no_id():
     turn = Turn(attached=True, ask=("api",))
     turn.request()
     ask(turn.sim, "alpha", TaskAnswer(task=turn.task["id"], text="Decide yourself."))
@@ -117,7 +117,7 @@ def test_the_owner_sees_who_asked_what_also_at_a_pool_without_a_model():
     ]
 
 
-def test_invisible_letters_are_spelled_out_for_the_user_and_the_owner():
+def test_invisible_characters_are_escaped_for_the_user_and_the_owner():
     turn = Turn(attached=True, ask=("api",))
     turn.request("Add\U000e0041.")
     assert show(turn.sim, turn.task)["question"]["text"].endswith(r"> Add\U000e0041.")
@@ -125,7 +125,7 @@ def test_invisible_letters_are_spelled_out_for_the_user_and_the_owner():
     assert turn.requests()[0]["summary"] == r"Add\U000e0041."
 
 
-def test_nothing_is_sent_without_a_yes():
+def test_nothing_is_sent_without_approval():
     turn = Turn(attached=True, ask=("api",))
     assert "accepts only questions" in turn.denied(WORDS, "docs")
     assert "too long to show" in turn.denied("x\n" * 2000)
@@ -173,7 +173,7 @@ def spend(turn, lender, run, micro_usd):
     says(turn.sim, lender, MessageType.TASK_PROGRESS, TaskProgress(run, 0, "", usage))
 
 
-def test_a_request_with_its_send_back_and_a_turn_that_works_on_stay_within_one_cap():
+def test_request_its_revision_and_the_running_turn_share_one_budget():
     turn = Turn(request_changes=("api",), conversation_usd=1.0)
     turn.request()
     turn.sim.world.run(SECOND)
@@ -189,7 +189,7 @@ def test_a_request_with_its_send_back_and_a_turn_that_works_on_stay_within_one_c
 
 
 @pytest.mark.parametrize("end", ["accepted", "cancelled"])
-def test_later_turns_get_the_part_of_a_request_back_when_it_ends(end):
+def test_unused_budget_of_a_finished_request_returns_to_later_turns(end):
     turn = Turn(request_changes=("api",), conversation_usd=1.0)
     if end == "cancelled":
         turn.sim.world.crash(turn.sim["gamma"])
@@ -227,7 +227,7 @@ def test_a_lender_cannot_name_its_pool_after_another_swarms_project():
     assert "user is not available" in turn.denied(WORDS, "beta/api")
 
 
-def test_a_blocked_owner_gets_no_request_even_after_a_yes():
+def test_blocked_owner_gets_no_request_even_after_approval():
     turn = Turn(attached=True, ask=("api",))
     turn.request()
     tell(turn.sim, "alpha", PoolsChanged(pools=(), blocked=("gamma",)))

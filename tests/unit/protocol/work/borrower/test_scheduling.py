@@ -45,7 +45,7 @@ def test_retries_back_off_with_jitter_and_are_listed() -> None:
     assert abs(sum(pauses_ms(first)) - sum(pauses_ms(second))) > 50
 
 
-def test_retry_after_outlives_a_restart_and_holds_up_no_other_task() -> None:
+def test_retry_after_survives_a_restart_and_delays_no_other_task() -> None:
     sim, agents = sim_of({"beta": (pool(),)})
     agents.ends = lambda run: {"error": "later", "retry_after_s": 20} if len(agents.runs) == 1 else {}
     task = submit(sim, retries=1, priority="critical", wait_s=1)
@@ -69,7 +69,7 @@ def test_a_retry_waits_for_the_busy_lender_but_not_for_ever() -> None:
 
 
 @pytest.mark.long
-def test_a_lender_that_fails_what_others_finish_is_passed_over_until_it_recovers() -> None:
+def test_unreliable_lender_is_skipped_until_it_recovers() -> None:
     sim, agents = sim_of({"beta": (pool(cost_milli=1),), "gamma": (pool(),)})
     agents.fails = lambda run: "no credit" * (run.host == "gamma")
     ask(sim, "alpha", batch(40))
@@ -79,14 +79,14 @@ def test_a_lender_that_fails_what_others_finish_is_passed_over_until_it_recovers
     assert submit(sim, wait_s=30)["swarm"] == "gamma"
 
 
-def test_tasks_that_fail_everywhere_close_no_lender() -> None:
+def test_tasks_that_fail_everywhere_do_not_disable_a_lender() -> None:
     sim, agents = sim_of({"beta": (pool(),), "gamma": (pool(),)})
     agents.fails = lambda run: "bad input" * (run.order.input != b"null")
     ask(sim, "alpha", batch(10, retries=5))
     assert submit(sim, wait_s=2)["state"] == "DONE"
 
 
-def test_one_bad_task_closes_no_lender() -> None:
+def test_one_bad_task_does_not_disable_a_lender() -> None:
     sim, agents = sim_of({"beta": (pool(cost_milli=1),), "gamma": (pool(),)})
     assert submit(sim, swarm="beta", wait_s=5)["state"] == "DONE"
     agents.fails = lambda run: "bad input" * (run.order.input != b"null")
@@ -104,7 +104,7 @@ def test_a_lender_is_not_blamed_for_tasks_that_fail_at_a_good_one_too() -> None:
     assert submit(sim, wait_s=2)["swarm"] == "gamma"
 
 
-def test_tasks_that_end_their_agent_let_a_good_one_go_first() -> None:
+def test_tasks_that_crash_their_agent_yield_to_a_healthy_task() -> None:
     sim, agents = sim_of({"beta": (pool(),)})
     agents.takes = 5 * SECOND
     agents.ends = lambda run: {} if run.order.input == b"null" else {"error": "it died", "lost": True}
@@ -147,7 +147,7 @@ def test_waiting_for_many_returns_those_that_have_ended() -> None:
 
 
 @pytest.mark.long
-def test_the_work_for_one_task_does_not_grow_with_the_queue() -> None:
+def test_per_task_cost_does_not_grow_with_the_queue() -> None:
     def calls(queued: int) -> int:
         sim, agents = sim_of({"beta": (pool(),)})
         agents.takes, events = SECOND // 100, []
@@ -181,7 +181,7 @@ def test_a_request_carries_the_priority_of_its_task() -> None:
     assert [cbor.decode_as(body, LeaseRequest).priority for body in requests] == [0, 3]
 
 
-def test_tasks_and_leases_leave_their_story() -> None:
+def test_tasks_and_leases_record_their_history() -> None:
     sim, agents = sim_of({"beta": (pool(),)})
     agents.fails = lambda run: "no paper" * (len(agents.runs) == 1)
     submit(sim, retries=1, wait_s=30)
@@ -193,7 +193,7 @@ def test_tasks_and_leases_leave_their_story() -> None:
     assert story(TraceKind.LEASE) == "IDLE BUSY IDLE ENDED IDLE BUSY IDLE ENDED"
 
 
-def test_tasks_in_a_series_share_a_lease_and_give_it_back() -> None:
+def test_consecutive_tasks_share_a_lease_and_then_release_it() -> None:
     sim, _ = sim_of({"beta": (pool(),)})
     requests = overhear(sim, MessageType.LEASE_REQUEST)
     assert {submit(sim, wait_s=30)["state"] for _ in range(10)} == {"DONE"}
@@ -237,7 +237,7 @@ def test_a_borrower_that_wakes_asks_before_it_restarts_a_task(takes_s: int, fiel
 
 
 @pytest.mark.parametrize("restarts", [False, True])
-def test_a_borrower_that_was_offline_takes_up_its_run_again(restarts: bool) -> None:
+def test_borrower_reattaches_to_its_run_after_being_offline(restarts: bool) -> None:
     sim, agents = sim_of({"beta": (pool(),), "gamma": (pool(cost_milli=1),)})
     task, _ = running(sim, agents, 50)
     sim.world.partition([sim["alpha"]], [sim["beta"], sim["gamma"]])
@@ -251,7 +251,7 @@ def test_a_borrower_that_was_offline_takes_up_its_run_again(restarts: bool) -> N
     assert ([row["cause"] for row in wait(sim, task)["attempts"]], len(agents.runs)) == (["done"], 1)
 
 
-def test_several_swarms_can_be_named_and_hold_through_retries() -> None:
+def test_list_of_named_lenders_applies_across_retries() -> None:
     sim, agents = sim_of(dict.fromkeys(("alpha", "beta", "gamma"), (pool(),)))
     agents.fails = lambda run: "no paper"
     submit(sim, swarm="beta", swarms=("gamma",), retries=3, wait_s=60)
@@ -268,7 +268,7 @@ def test_a_held_agent_gets_no_task_whose_budget_it_exceeds() -> None:
     assert wait(sim, task)["error"] == "the lease specified for this task has ended"
 
 
-def test_an_old_lender_gets_nothing_new_and_is_warned_of() -> None:
+def test_old_lender_gets_no_new_features_and_causes_a_warning() -> None:
     sim, _ = sim_of({"beta": (pool(),), "gamma": (pool(cost_milli=1),)})
     sim.world.run(5 * SECOND)
     link = sim.node("alpha").context.links.get(sim["beta"].peer)
@@ -287,7 +287,7 @@ def test_an_old_lender_gets_nothing_new_and_is_warned_of() -> None:
 
 
 @pytest.mark.long
-def test_a_batch_keeps_to_the_pace_of_an_old_lender(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_batch_is_throttled_to_an_old_lenders_rate(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(pacing, "BURST", 0)
     sim, agents = sim_of({"beta": (pool(count=16),)})
     sim.node("alpha").context.links.get(sim["beta"].peer).features = frozenset()
@@ -297,7 +297,7 @@ def test_a_batch_keeps_to_the_pace_of_an_old_lender(monkeypatch: pytest.MonkeyPa
     assert done[-1]["ended_ms"] - done[0]["submitted_ms"] > 2 * 200 * 1000 / 500  # a TASK and an ACK for each
 
 
-def test_the_key_that_a_client_draws_is_the_id_and_can_be_repeated() -> None:
+def test_client_generated_key_is_the_task_id_and_is_idempotent() -> None:
     sim, agents = sim_of({"beta": (pool(),)})
     key, failing = new_key(), new_key()
     assert [submit(sim, key=key, wait_s=5)["id"] for _ in range(2)] == [key, key]
@@ -307,7 +307,7 @@ def test_the_key_that_a_client_draws_is_the_id_and_can_be_repeated() -> None:
     assert [submit(sim, key=failing, wait_s=5)["id"] == failing for _ in range(2)] == [True, False]
 
 
-def test_a_mistyped_type_is_told_soon_after_a_start() -> None:
+def test_mistyped_agent_type_is_reported_soon_after_a_start() -> None:
     sim, _ = sim_of({"beta": (pool(),)})
     restart(sim)
     right, wrong = submit(sim), submit(sim, type="indxer")

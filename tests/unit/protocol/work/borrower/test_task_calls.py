@@ -139,7 +139,7 @@ def test_task_can_see_only_its_own_subtasks() -> None:
     assert [row["id"] for row in call(sim, run, TaskList())["tasks"]] == [child]
 
 
-def test_cancelling_a_parent_cancels_all_below_it() -> None:
+def test_cancelling_a_parent_cancels_all_descendants() -> None:
     sim, agents = sim_of({"beta": (pool(count=3),)})
     parent, run = running(sim, agents, subtask_depth=2)
     call(sim, run, subtask(subtask_depth=1, wait_s=1))
@@ -172,7 +172,7 @@ def test_subtasks_spend_the_tokens_of_their_parent(limit: dict[str, float], name
 
 
 @pytest.mark.parametrize(("count", "parents"), [(1, 1), (2, 2), (8, 5)])
-def test_the_youngest_parent_of_a_deadlock_gets_an_error(count: int, parents: int) -> None:
+def test_youngest_parent_in_a_deadlock_gets_an_error(count: int, parents: int) -> None:
     """Parents that wait for subtasks hold all available agents: the whole pool, or a member's limit of five."""
     sim, agents = sim_of({"beta": (pool(count=count),)})
     *older, youngest = (running(sim, agents, subtask_depth=1)[1] for _ in range(parents))
@@ -255,7 +255,7 @@ def test_a_lender_cannot_reach_an_open_agent_not_lent_to_it() -> None:
 
 
 @pytest.mark.parametrize(("limit", "unit"), [({"max_tokens": 10**6}, "tokens"), ({"max_usd": 1}, "micro_usd")])
-def test_parallel_subtasks_take_their_parts_from_one_limit(limit: dict[str, float], unit: str) -> None:
+def test_parallel_subtasks_share_one_budget(limit: dict[str, float], unit: str) -> None:
     sim, agents = sim_of({"beta": (pool(count=4),)})
     tap = Tap(sim)
     _, run = running(sim, agents, subtask_depth=1, **limit)

@@ -67,13 +67,13 @@ def test_a_bad_schedule_is_refused_with_an_example(text: str) -> None:
         ("00:00-02:00", -1, [3, 25]),
     ],
 )
-def test_a_schedule_follows_clocks_that_shift_at_two(text: str, shift_h: int, changes_h: list[float]) -> None:
+def test_schedule_follows_daylight_saving_changes(text: str, shift_h: int, changes_h: list[float]) -> None:
     schedule, zone = parse_schedule(text), Zone(0, ((2 * 3600, shift_h * 3600),))
     first = schedule.next_change_s(0, zone)
     assert [first / 3600, schedule.next_change_s(first, zone) / 3600] == pytest.approx(changes_h)
 
 
-def test_the_coming_shifts_of_the_local_zone_are_found(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_upcoming_local_utc_offset_changes_are_found(monkeypatch: pytest.MonkeyPatch) -> None:
     with monkeypatch.context() as patched:
         patched.setenv("TZ", "CET-1CEST,M3.5.0,M10.5.0/3")
         time.tzset()

@@ -44,7 +44,7 @@ def test_a_block_stops_the_task_of_a_pool_that_is_gone():
         assert shown(sim, task)["state"] == state
 
 
-def test_a_blocked_swarm_moves_in_no_work_of_others():
+def test_blocked_swarm_cannot_move_in_other_borrowers_tasks():
     sim, _ = lenders(beta=pool(), gamma=pool(lend_to=("alpha",), blocked=("beta",)))
     task = start_at(sim, "beta")
     assert "it has blocked" in ask(sim, "beta", MoveAgent(agent="indexer-1", swarm="gamma", wait=True))["cause"]
@@ -117,7 +117,7 @@ def test_a_blocked_swarm_gets_a_task_only_by_name():
     assert ended(sim, task)["state"] == "DONE"
 
 
-def test_a_block_holds_against_the_to_of_an_earlier_command():
+def test_block_overrides_the_lender_named_by_an_earlier_command():
     sim, agents = lenders(beta=pool())
     agents.takes, agents.ends = 2 * SECOND, lambda run: {"state": bytes(32)}
     first, waiting = start_at(sim, "beta"), submit(sim, swarms=("beta",))

@@ -60,7 +60,7 @@ def test_the_record_outlives_a_restart_and_ends_after_90_days(compacted):
     assert runs_at(sim) == []
 
 
-def test_no_borrower_pushes_out_another_and_pages_leave_nothing_out(monkeypatch):
+def test_borrowers_cannot_evict_each_others_history_and_pages_are_complete(monkeypatch):
     monkeypatch.setattr(history, "MAX_ENTRIES", 3)
     sim, _ = lenders(beta=METERED)
     ids = [ended(sim, submit(sim, name), name)["id"] for name in ("gamma", *["alpha"] * 4)]
@@ -106,7 +106,7 @@ def test_only_one_named_task_is_stopped(fields, why):
     assert why in refused.message
 
 
-def test_no_id_that_a_borrower_chooses_keeps_its_task_from_being_stopped():
+def test_task_can_be_stopped_whatever_id_the_borrower_chooses():
     sim, agents = lenders(beta=METERED)
     leases = ask(sim, "alpha", RequestAgents(type="indexer", count=3))["leases"]
     for number, (lease, task) in enumerate(zip(leases, ("a", "ab", "\0c"), strict=True)):
@@ -121,7 +121,7 @@ def execute(sim, run, *commands):
     tell(sim, "beta", RunOutput(run=run.order.run, lines=tuple(map(encode, events))))
 
 
-def test_what_an_agent_did_outlives_a_restart_and_its_removal_leaves_only_counts():
+def test_agent_activity_survives_a_restart_and_removal_leaves_only_counts():
     sim, agents = lenders(beta=METERED)
     agents.ends = lambda run: {"changed": ("decoy.py",), "changed_count": 700}
     task = submit(sim)

@@ -51,7 +51,7 @@ def next_turn(sim: SimFederation, agents: SimulatedAgents, last: Row) -> Row:
     return turn
 
 
-def test_a_conversation_outlives_a_restart_and_is_its_borrowers_alone() -> None:
+def test_conversation_survives_a_restart_and_is_private_to_its_borrower() -> None:
     sim, agents, first = after_one_turn()
     restart(sim, "beta")
     tap, request = Tap(sim), LeaseRequest(bytes(16), "indexer", 1, 60, conversation=first["id"])
@@ -71,7 +71,7 @@ def test_an_expired_conversation_is_deleted_and_never_starts_empty() -> None:
     assert "conversation is no longer available at beta" in turn["error"]
 
 
-def test_a_drain_carries_a_conversation_while_its_borrower_sleeps() -> None:
+def test_drain_moves_a_conversation_while_its_borrower_is_offline() -> None:
     sim, agents, first = after_one_turn()
     sim.world.crash(sim["alpha"])
     sim.world.run(SECOND)
@@ -83,7 +83,7 @@ def test_a_drain_carries_a_conversation_while_its_borrower_sleeps() -> None:
     assert next_turn(sim, agents, first)["swarm"] == "gamma"
 
 
-def test_the_forwarding_address_leads_there_and_back() -> None:
+def test_forwarding_address_follows_a_conversation_that_moves_and_returns() -> None:
     sim, agents, first = after_one_turn()
     sim.node("gamma").context.links.get(sim["alpha"].peer).features = ()  # so no TASK_MOVED is sent
     assert ask(sim, "beta", MoveAgent(agent="indexer-1", wait=True))["state"] == "DONE"

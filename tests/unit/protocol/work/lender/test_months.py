@@ -22,7 +22,7 @@ def by(field, side):
     return {row[field]: row["input_tokens"] for row in side[f"by_{field}"]}
 
 
-def test_months_are_those_of_the_calendar():
+def test_months_are_calendar_months():
     for day in range(50_000):  # beyond 2100, which has no leap day
         assert month_text(month_of(day)) == (date(1970, 1, 1) + timedelta(day)).isoformat()[:7]
     assert [month_text(month_named(text, 365)) for text in ("this", "last", "2026-12")] == [
@@ -32,7 +32,7 @@ def test_months_are_those_of_the_calendar():
     ]
 
 
-def test_own_work_counts_once_and_a_month_outlives_its_days():
+def test_own_tasks_count_once_and_monthly_totals_outlast_daily_ones():
     sim, agents = lenders(beta=pool(model_api="openai", count=3))
     spend(sim, agents, "alpha", large=100, small=20)
     spend(sim, agents, "beta", large=3)

@@ -117,7 +117,7 @@ def test_the_destination_checks_the_permit_itself(sender: str, demands: Row, cha
 
 @pytest.mark.matrix
 @pytest.mark.parametrize("permit", ["seen", "self-made", "none"])
-def test_a_bystander_cannot_push_an_agent_onto_a_lender(permit: str) -> None:
+def test_third_party_cannot_push_an_agent_onto_a_lender(permit: str) -> None:
     sim, agents, _, task, request = running()
     order = replace(request.order, token=b"")
     if permit == "self-made":
@@ -144,7 +144,7 @@ def test_a_node_that_refused_a_move_cannot_claim_the_run() -> None:
     assert (done["swarm"], done["attempt"]) == ("beta", 1)
 
 
-def test_a_bystander_cannot_touch_a_lease_or_a_run() -> None:
+def test_third_party_cannot_affect_a_lease_or_a_run() -> None:
     sim, agents, tap, task, request = running()
     order = request.order
     forge(sim, "delta", "beta", MessageType.LEASE_RELEASE, LeaseRelease(order.lease))

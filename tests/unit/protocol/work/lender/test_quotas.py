@@ -57,7 +57,7 @@ def test_the_gateway_learns_what_all_runs_of_a_borrower_have_spent() -> None:
 @pytest.mark.parametrize(
     ("use", "amount", "named"), [(pay, 2.5, "$2.50"), (spend, 500, "500 tokens on models without a price")]
 )
-def test_a_quota_in_dollars_has_one_in_tokens_for_models_without_a_price(use, amount, named) -> None:
+def test_dollar_quota_falls_back_to_tokens_for_models_without_a_price(use, amount, named) -> None:
     sim, agents = lenders(beta=replace(METERED, tokens_per_day=0, usd_per_day=2.5, unpriced_quota=500))
     agents.ends = lambda run: {"out_of_tokens": True}
     task = submit(sim)
@@ -71,7 +71,7 @@ def test_a_quota_in_dollars_has_one_in_tokens_for_models_without_a_price(use, am
     assert lent["cost"] == borrowed["cost"] == shown(sim, task)["cost"]
 
 
-def test_the_dollars_of_a_task_move_with_it_and_fail_it() -> None:
+def test_dollar_limit_follows_a_moved_task_and_fails_it() -> None:
     sim, agents = lenders(beta=METERED, gamma=METERED)
     agents.ends = lambda run: {"out_of_tokens": True}
     task = start_at(sim, "beta", max_usd=1, retries=3)
@@ -84,7 +84,7 @@ def test_the_dollars_of_a_task_move_with_it_and_fail_it() -> None:
     assert "--max-usd" in done["error"]
 
 
-def test_a_used_up_quota_outlives_a_restart_and_ends_with_the_day() -> None:
+def test_exhausted_quota_survives_a_restart_and_resets_the_next_day() -> None:
     sim, agents = lenders(beta=METERED)
     agents.ends = lambda run: {"out_of_tokens": run is agents.runs[0]}
     task = submit(sim)
@@ -122,7 +122,7 @@ def test_what_a_cancelled_run_spends_while_it_stops_counts() -> None:
     assert ask(sim, "beta", GetUsage())["lent"][0]["input_tokens"] == 300
 
 
-def test_the_limit_of_a_task_moves_with_it_and_fails_it() -> None:
+def test_task_limit_follows_a_moved_task_and_fails_it() -> None:
     sim, agents = lenders(beta=METERED, gamma=METERED)
     agents.ends = lambda run: {"out_of_tokens": True}
     task = start_at(sim, "beta", max_tokens=100)

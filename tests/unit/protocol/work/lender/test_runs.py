@@ -74,7 +74,7 @@ WIDE = "\N{GRINNING FACE}"
     ],
     ids=["value", "log", "error", "status", "note", "output", "usage", "call", "effect"],
 )
-def test_nothing_that_an_agent_says_is_an_offence(report: type[Struct], fields: Row, error: str) -> None:
+def test_agent_output_never_counts_as_an_offence(report: type[Struct], fields: Row, error: str) -> None:
     sim, agents = lenders(beta=pool())
     task = submit(sim, memory_prefix="notes/")
     tell(sim, "beta", report(run=agents.runs[0].order.run, **fields))
@@ -100,7 +100,7 @@ def test_an_answer_about_another_effect_leaves_the_question_open() -> None:
 
 
 @given(st.text(st.characters(), max_size=20), st.integers(0, 600))
-def test_any_prose_is_made_to_fit(text: str, times: int) -> None:
+def test_any_text_is_truncated_to_fit(text: str, times: int) -> None:
     body, payload = sendable(MessageType.MOVE_ABORT, MoveAbort(bytes(16), text * times))
     assert cbor.decode_as(payload, MoveAbort, REGISTRY[MessageType.MOVE_ABORT].limit) == body
 
@@ -118,7 +118,7 @@ def test_each_line_arrives_once_and_in_order_over_broken_links() -> None:
 
 
 @pytest.mark.long
-def test_the_lender_works_on_and_keeps_the_last_lines_while_the_borrower_is_away() -> None:
+def test_lender_continues_and_buffers_output_while_the_borrower_is_offline() -> None:
     sim, agents = lenders(beta=pool())
     agents.takes = 80 * SECOND
     tap, task = Tap(sim), submit(sim)
@@ -203,7 +203,7 @@ def test_the_files_of_a_cancelled_task_do_not_count_as_arrived(
 
 
 @pytest.mark.parametrize("comes", [True, False])
-def test_a_coding_agent_expects_a_run_while_its_files_travel(comes: bool) -> None:
+def test_coding_agent_is_notified_of_a_run_while_its_files_are_transferred(comes: bool) -> None:
     sim, agents = lenders(beta=coder())
     orders: list[Struct] = []
 

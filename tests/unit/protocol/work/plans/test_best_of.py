@@ -91,7 +91,7 @@ def test_each_lender_gets_one_attempt_and_a_restart_repeats_none(world, restart_
 
 
 @pytest.mark.long
-def test_without_a_sandbox_it_says_that_the_lenders_word_was_taken():
+def test_without_a_sandbox_the_lenders_check_is_reported_as_unverified():
     world = World("bubblewrap is not installed")
     ask(world.sim, "alpha", RunPlan(name="p", steps=(STEP,)))
     (step,) = ask(world.sim, "alpha", ShowPlan(name="p", wait_s=60))["steps"]
@@ -186,7 +186,7 @@ def test_a_turn_after_a_check_runs_only_where_its_winner_may(world):
 
 @pytest.mark.long
 @pytest.mark.parametrize(("error", "state", "paid"), [("", "DONE", 3), ("its set-up failed", "FAILED", 0)])
-def test_attempts_start_only_after_the_set_up_has_passed_here(world, error, state, paid):
+def test_attempts_start_only_after_the_setup_has_passed_locally(world, error, state, paid):
     world.agents.ends = lambda run: world.ends(run) if run.order.project.check else {"error": error}
     task = submit(world.sim, setup="install", **SENT)
     restart(world.sim, "alpha")

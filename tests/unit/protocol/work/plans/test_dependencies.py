@@ -22,7 +22,7 @@ def step(sim, name, *after, **fields):
     return ask(sim, "alpha", TaskSubmit(type="indexer", name=name, **fields))
 
 
-def test_it_starts_when_all_are_done_and_gets_their_answers_also_after_a_restart(world):
+def test_task_starts_with_its_dependencies_answers_even_after_a_restart(world):
     sim, agents = world
     first = step(sim, "first")
     left, right = step(sim, "left", first), step(sim, "right", first)
@@ -56,7 +56,7 @@ def test_a_failure_stops_dependents_immediately_while_others_continue(world):
 
 
 @pytest.mark.long
-def test_a_cancel_passes_through_a_long_chain(world):
+def test_cancellation_propagates_through_a_long_chain(world):
     sim, agents = world
     last = first = step(sim, "first")
     for number in range(1200):
@@ -80,7 +80,7 @@ def test_a_removed_result_is_named(world):
 
 
 @pytest.mark.parametrize("input_size", [10, 1_000_000])
-def test_long_answers_are_cut_so_that_the_order_fits(world, input_size):
+def test_long_answers_are_truncated_to_fit_the_task_order(world, input_size):
     sim, agents = world
     agents.work = lambda run: json.dumps("ü" * 200_000, ensure_ascii=False).encode()
     after = tuple(step(sim, name)["id"] for name in "ab")

@@ -86,7 +86,7 @@ def test_a_dry_run_and_a_refused_plan_submit_nothing(world):
     assert ask(sim, "alpha", TaskList())["tasks"] == ask(sim, "alpha", ListPlans())["plans"] == []
 
 
-def test_parallel_steps_share_the_budget_and_a_step_alone_gets_all_that_is_left(world):
+def test_parallel_steps_share_the_budget_and_a_lone_step_gets_the_remainder(world):
     sim, agents = world
     ask(sim, "alpha", diamond(max_usd=4))
     assert states(ended(sim)) == "DDDD"
@@ -192,7 +192,7 @@ def test_a_branch_that_is_not_checked_as_a_whole_is_named(coders, first, last, s
 
 @pytest.mark.parametrize("restarts", [False, True])
 @pytest.mark.parametrize("marked", [(), ("app.py",)])
-def test_a_step_is_not_done_while_a_conflict_remains_and_tells_what_it_lacks(coders, marked, restarts):
+def test_step_with_a_conflict_is_not_done_and_reports_what_is_missing(coders, marked, restarts):
     sim, agents = coders
     world, judged = sim.world, []
 

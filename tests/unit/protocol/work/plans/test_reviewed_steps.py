@@ -35,7 +35,7 @@ def decide(sim, operation, **fields):
 
 
 @pytest.mark.parametrize("restarts", [False, True])
-def test_a_step_follows_a_send_back_and_a_later_turn_until_it_is_accepted(world, restarts):
+def test_step_follows_revisions_and_later_turns_until_it_is_accepted(world, restarts):
     sim, _ = world
     run(sim)
     assert (steps(sim), steps(sim, "review")) == (["RUNNING", "QUEUED"], ["waiting", None])
@@ -62,7 +62,7 @@ def test_a_rejected_step_fails_and_runs_again(world):
     assert run(sim)["new"] == ["api", "client"]
 
 
-def test_a_step_fails_if_its_change_is_taken_back(world):
+def test_step_fails_if_its_change_is_withdrawn(world):
     sim, agents = world
     run(sim)
     steps(sim)
@@ -82,7 +82,7 @@ def test_a_step_waits_for_a_task_while_a_later_turn_runs(world):
     assert steps(sim, "reason_code") == [None, "waits_for_task"]
 
 
-def test_a_change_that_waits_holds_its_money(world):
+def test_change_awaiting_review_keeps_its_budget_reserved(world):
     sim, agents = world
     run(sim, before_acceptance=True, max_usd=1)
     assert steps(sim) == ["RUNNING", "DONE"]
@@ -100,7 +100,7 @@ def test_a_cancel_ends_a_step_that_waits_for_its_review(world):
 
 
 @pytest.mark.parametrize("how", ["cancelled", "run again without it"])
-def test_a_step_that_was_given_up_spends_nothing_on_a_send_back(world, how):
+def test_abandoned_step_spends_nothing_on_a_requested_revision(world, how):
     sim, agents = world
     run(sim, max_usd=1)
     steps(sim)
