@@ -16,6 +16,6 @@ QUERY = 'console.log(JSON.stringify([search("error: --to").map((one) => one.titl
 
 
 @pytest.mark.node
-def test_the_index_gets_no_operators_and_the_exact_text_comes_first() -> None:
+def test_search_strips_operators_and_ranks_exact_matches_first() -> None:
     script = WORKER + (ROOT / "packaging/site_search.js").read_text() + QUERY
     assert json.loads(subprocess.check_output(["node", "--eval", script])) == [["Lenders", "Errors"], "error to"]

@@ -75,7 +75,7 @@ def edit(old, new):
     return Call("Edit", {"file_path": "cart.py", "old_string": old, "new_string": new})
 
 
-def test_a_question_and_a_request(browser, tmp_path, monkeypatch):
+def test_capture_screenshot_of_a_question_and_a_change_request(browser, tmp_path, monkeypatch):
     monkeypatch.setattr(pyte.Screen, "select_graphic_rendition", with_dim_text)
     with Story(tmp_path) as story:
         story.lend_agents(SHOP)
@@ -85,7 +85,7 @@ def test_a_question_and_a_request(browser, tmp_path, monkeypatch):
         save_terminal(browser, story.chat, "projects.png", omitted=7)
 
 
-def test_a_chat_and_its_thread(browser, tmp_path, monkeypatch):
+def test_capture_screenshots_of_a_chat_and_its_thread(browser, tmp_path, monkeypatch):
     monkeypatch.setattr(pyte.Screen, "select_graphic_rendition", with_dim_text)
     with ScriptedModel(KEY) as model, Federation(tmp_path) as federation:
         alice, bob = federation.form("alice", "bob")
@@ -118,7 +118,7 @@ def test_a_chat_and_its_thread(browser, tmp_path, monkeypatch):
             save(page, "thread.png")
 
 
-def test_the_review_and_the_plan_of_the_demo(browser):
+def test_capture_screenshots_of_the_demos_review_and_plan(browser):
     with QUICK([*ZENMESH, "demo", "--web", "--json"], stdout=subprocess.PIPE, env=dict(os.environ)) as demo:
         try:
             links = json.loads(demo.stdout.readline())
@@ -143,7 +143,7 @@ def test_the_review_and_the_plan_of_the_demo(browser):
             demo.terminate()
 
 
-def test_a_change_of_leader(browser, tmp_path):
+def test_capture_screenshot_of_a_leader_change(browser, tmp_path):
     file = tmp_path / "leader.html"
     assert (
         zenmesh("chaos", "live", "leader", "--for", "8s", "--no-root", "--trace", str(file), patience_s=300).code == 0

@@ -14,7 +14,7 @@ TESTS += "-m", "not soak", "-k", "test_git_command or graph or signed or own_mer
 
 
 @pytest.mark.parametrize("name", ["oldest-git", "newest-git"])
-def test_another_git(name, tmp_path):
+def test_git_tests_pass_with_other_git_versions(name, tmp_path):
     program = npm.CACHE / name / "bin" / "git"
     if not program.exists():
         pytest.skip(f"{program} is missing: .ci/run installs it")

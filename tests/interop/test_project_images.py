@@ -40,7 +40,7 @@ def as_ordinary_user(scratch):
 
 
 @pytest.mark.parametrize("scenarios", ["TestConversations", "TestSandbox", "TestHostileImages"])
-def test_images(scenarios):
+def test_image_scenarios_pass(scenarios):
     for program in ("skopeo", "umoci", "docker-registry"):
         if not shutil.which(program):
             pytest.skip(f"{program} is not installed (on Debian: apt install {program})")

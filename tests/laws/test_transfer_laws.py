@@ -20,7 +20,7 @@ seeds = st.integers(0, 1 << 32)
 
 
 @given(seeds, st.integers(0, 60), st.sampled_from([0.0, 0.1]), st.integers(0, 6))
-def test_a_directory_arrives_through_loss_cuts_and_restarts(seed: int, chunks: int, loss: float, faults: int) -> None:
+def test_transfer_survives_loss_disconnects_and_restarts(seed: int, chunks: int, loss: float, faults: int) -> None:
     nodes = Nodes(seed)
     sender, receiver = nodes["sender"], nodes["receiver"]
     root = sender.hold(chunks)

@@ -117,7 +117,7 @@ async def test_indexer_resumes_after_a_move(tmp_path: Path) -> None:
     assert "0.txt" not in found["apfel"]
 
 
-async def test_the_bare_contract_counts_words(tmp_path: Path) -> None:
+async def test_agent_without_the_helper_library_counts_words(tmp_path: Path) -> None:
     async with examples(tmp_path, "words") as driver:
         assert await driver.result("words-1", "four words to count") == 4
         assert (await driver.work("words-1", 4)).error == "the input must be text: use --text"

@@ -54,7 +54,7 @@ async def test_files_that_do_not_fit_are_not_written(tmp_path: Path, monkeypatch
         assert (await driver.script("", files=small)).error.endswith("free disk space for 3 MiB")
 
 
-async def test_a_sparse_file_is_not_read_to_its_end(tmp_path: Path) -> None:
+async def test_sparse_file_is_not_read_in_full(tmp_path: Path) -> None:
     async with working(tmp_path, shell(disk_mib=4)) as driver:
         ended = await driver.script("truncate -s 3G x", want_files=True)
     assert ended.error.startswith("cannot send the result's files")

@@ -82,7 +82,7 @@ async def test_agent_that_runs_foreign_code_sees_only_system_files(tmp_path: Pat
     assert seen == {"reads": ["script", "system"], "writes": True, "reaches": False, "sees": False}
 
 
-async def test_without_a_sandbox_everything_is_seen(tmp_path: Path, port: int) -> None:
+async def test_without_a_sandbox_the_agent_sees_all_files(tmp_path: Path, port: int) -> None:
     """Without this control, the tests above would prove nothing."""
     seen = await look(tmp_path, None, port, runs_code=True)
     assert seen == {
@@ -167,7 +167,7 @@ async def test_agents_cannot_see_each_others_files_or_sockets(tmp_path: Path, cl
 
 
 @pytest.mark.parametrize("runs_code", [False, True])
-async def test_an_agent_that_is_not_closed_renames_between_its_directories(tmp_path: Path, runs_code: bool) -> None:
+async def test_unsandboxed_agent_can_rename_between_its_directories(tmp_path: Path, runs_code: bool) -> None:
     async with working(tmp_path, shell(Mode.LINES, runs_code=runs_code), sandbox=bubblewrap(tmp_path)) as driver:
         assert await driver.printed("touch a; ln a $OUT/a && echo one mount") == "one mount"
 

@@ -88,7 +88,7 @@ async def test_no_descendant_outlives_a_killed_process(tmp_path: Path, mark: str
     await there_are(0, mark)
 
 
-async def test_a_process_that_forks_for_ever_is_caught(tmp_path: Path) -> None:
+async def test_endlessly_forking_process_is_killed(tmp_path: Path) -> None:
     """Each parent exits immediately, so a scan of the process table misses most of them."""
     code = """
 for line in heard():

@@ -76,7 +76,7 @@ def verdicts(task):
 
 
 @pytest.mark.smoke
-def test_the_smallest_honest_attempt_wins_and_the_liar_does_not(cli, shop):
+def test_smallest_honest_attempt_wins_over_a_dishonest_one(cli, shop):
     ran = submit(cli, shop, ["lies", "skips", "idle", "dies", "large", "small"], "--apply")
     assert (ran.code, ran.out) == (0, "fixed\n"), ran.err
     assert git(shop, "status", "-s") == " M cart.py\n?? test_more.py\n"

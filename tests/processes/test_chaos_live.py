@@ -38,7 +38,7 @@ def live(tmp_path: Path, *arguments: str) -> dict[str, Any]:
 
 
 @pytest.mark.netns
-def test_a_partition_on_namespaces(tmp_path: Path) -> None:
+def test_partition_scenario_passes_on_network_namespaces(tmp_path: Path) -> None:
     page = tmp_path / "page.html"
     (tmp_path / "homes").mkdir()
     told = live(tmp_path / "homes", "partition", "--swarms", "3", "--for", "2s", "--root", "--trace", str(page))
@@ -69,7 +69,7 @@ def test_all_recover_from_a_kill_while_every_write_goes_by_gossip(tmp_path: Path
     assert "published" in {data["kinds"][record[2]] for record in data["records"] if batch in record[3:]}
 
 
-def test_a_small_high_load(tmp_path: Path) -> None:
+def test_scaled_down_high_load_scenario_passes(tmp_path: Path) -> None:
     told = live(tmp_path, "high-load", "--swarms", "2", "--for", "2s", "--no-root")
     tasks = told["happened"]["tasks"]
     assert tasks["done"] == tasks["submitted"] > 0
@@ -108,7 +108,7 @@ def test_several_lans_without_namespaces_are_refused(tmp_path: Path) -> None:
 
 
 @pytest.mark.netns
-def test_a_run_that_is_killed_leaves_nothing(tmp_path: Path) -> None:
+def test_killed_run_leaves_nothing_behind(tmp_path: Path) -> None:
     """After `kill -9`, the watchdog ends the nodes and removes homes and namespaces."""
     command = [*ZENMESH, "chaos", "live", "lans", "--swarms", "4", "--for", "1h", "--root"]
     run = subprocess.Popen(command, env={**os.environ, "TMPDIR": str(tmp_path)}, stdout=subprocess.DEVNULL)
@@ -126,7 +126,7 @@ def test_a_run_that_is_killed_leaves_nothing(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("how", [signal.SIGTERM, signal.SIGINT], ids=lambda how: how.name)
-def test_a_run_that_is_ended_leaves_nothing(tmp_path: Path, how: signal.Signals) -> None:
+def test_terminated_run_leaves_nothing_behind(tmp_path: Path, how: signal.Signals) -> None:
     """The run is ended while nodes run. Its exit code says so, and no process or file remains."""
     command = [*ZENMESH, "chaos", "live", "happy-path", "--swarms", "2", "--for", "1h", "--no-root"]
     run = subprocess.Popen(

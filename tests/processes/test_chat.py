@@ -388,7 +388,7 @@ def test_without_a_terminal_it_prints_the_answer(bob: Home, shop: Path, monkeypa
     assert piped.endswith(b"review\n\na patch\n")
 
 
-def test_only_changes_are_checked_and_a_pass_outlives_a_question(bob: Home, shop: Path) -> None:
+def test_only_changes_are_checked_and_a_passed_check_survives_a_question(bob: Home, shop: Path) -> None:
     (shop / ".zenmesh.toml").write_text('check = "echo SAW-$((6*7)); test ! -e slow || sleep 999; test -e ok"\n')
 
     def outcome(text: str) -> tuple[str, str]:

@@ -179,7 +179,7 @@ def test_explicit_check_and_later_exclude_persist_and_rewind_hides_other_checks(
         chat.task.say("More")
 
 
-def test_a_rewound_file_is_newer_than_the_build_also_some_turns_later(ends):
+def test_rewound_file_stays_newer_than_the_build_in_later_turns(ends):
     write(ends.shop, {".gitignore": "built\n", ".zenmesh.toml": ""})
     chat = Conversation(ends.client, type="small", repo=ends.shop)
     for words in ("Hello", "$ echo new > cart; touch built", "Thanks"):
@@ -210,7 +210,7 @@ def test_new_exclude_applies_to_the_draft_and_push_before_the_next_turn(ends, co
     assert "files that you exclude" in told
 
 
-def test_a_branch_that_is_pushed_under_another_name_gets_advice_that_works(ends, committed):
+def test_advice_works_for_a_branch_pushed_under_another_name(ends, committed):
     sh(ends.shop, "git push -qu origin fix:bob/fix")
     with pytest.raises(UsageError, match="`/pr fix main`"):
         users.typed(committed, "pr", "", "Yes")

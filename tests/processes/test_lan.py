@@ -81,7 +81,7 @@ def test_members_that_know_no_address_meet_by_mdns(tmp_path: Path, version: int,
 
 
 @pytest.mark.parametrize("version", [4, 6])
-def test_both_sides_of_a_partition_agree_after_it(tmp_path: Path, version: int) -> None:
+def test_both_sides_converge_after_a_partition_heals(tmp_path: Path, version: int) -> None:
     with Lan(3, ipv4=version == 4, ipv6=version == 6) as lan, federation_on(lan, tmp_path, version) as homes:
         lan.partition([0], [1, 2])
         homes[0].wait_until(lambda status: status["lifecycle"] == "RECOVERING", "notice the partition", 30)

@@ -146,7 +146,7 @@ def test_blocked_host_is_reported_to_both_and_the_suggested_command_allows_it(sw
     bob.wait_until(lambda _: allowed in [offer["hosts"] for offer in bob.call("agents")["offers"]], "the new offer")
 
 
-def test_status_says_how_to_find_a_tool_that_is_gone(swarms, tmp_path):
+def test_status_says_how_to_fix_a_missing_tool(swarms, tmp_path):
     alice, _ = swarms
     (tool := tmp_path / "build").symlink_to("/bin/true")
     typed(alice, "lend", "builder", "--tool", tool, "--", "cat")

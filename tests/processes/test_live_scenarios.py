@@ -78,6 +78,6 @@ def test_run_reports_moves_decisions_leaders_and_idle_actions(tmp_path: Path) ->
     assert run["swarms"][0]["acknowledged"] == 1
 
 
-def test_a_file_that_is_no_scenario_is_a_usage_error(tmp_path: Path) -> None:
+def test_invalid_scenario_file_is_a_usage_error(tmp_path: Path) -> None:
     with pytest.raises(UsageError, match="No such file"):
         run_scenario(tmp_path / "missing.json")

@@ -76,7 +76,7 @@ def test_steps_on_one_repository_become_one_branch_and_an_answer_is_never_run(cl
     assert {"one", "two"} < set(sh(repo, "git log --format=%s all").split("\n"))
 
 
-def test_parallel_steps_end_as_one_branch_and_a_conflict_goes_to_an_agent(cli, tmp_path):
+def test_parallel_steps_merge_into_one_branch_and_an_agent_resolves_conflicts(cli, tmp_path):
     repo, file = repository(tmp_path / "project", {"a": "a\n", "b": "b\n"}), tmp_path / "both.toml"
     file.write_text(STEP.format("one", "echo 1 >> a") + STEP.format("two", "echo 2 >> b"))
     order = cli("plan", "run", str(file), "--dry-run").out

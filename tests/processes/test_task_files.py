@@ -66,7 +66,7 @@ def moved(homes, *options):
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_any_bytes_come_back_from_cat(homes, seed, tmp_path):
+def test_arbitrary_bytes_round_trip_through_cat(homes, seed, tmp_path):
     draw = random.Random(seed)
     words = [b"", b"\r\n", b"\n", b" ", b"\0", b"\xef\xbb\xbf", b"1.0", b"null", b'"', "ü".encode(), b"\xfc", b"\x1b"]
     words += [b"1.10", b"\\ud800"]
@@ -82,7 +82,7 @@ def test_any_bytes_come_back_from_cat(homes, seed, tmp_path):
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_any_tree_comes_back_through_a_task_and_a_move(homes, seed, tmp_path):
+def test_arbitrary_tree_round_trips_through_a_task_and_a_move(homes, seed, tmp_path):
     tree = write(tmp_path / "tree", {"first": ""})
     scramble(tree, random.Random(seed), 80)
     task = moved(homes, "--dir", str(tree), "--files", "--input", '["true", "cp -a . \\"$0\\""]')
@@ -105,7 +105,7 @@ def test_second_turn_includes_the_changes_of_the_first(homes, tmp_path):
     assert sh(top, "ls; cat main.py") == f"main.py\nmine\n{LINES}1\n"
 
 
-def test_a_dry_run_a_turn_without_changes_markers_and_an_undo(homes, tmp_path):
+def test_dry_run_unchanged_turn_conflict_markers_and_undo_work(homes, tmp_path):
     top = repository(tmp_path / "repo", {"a.txt": LINES, ".gitignore": "*.md\n", "notes.md": "mine"})
 
     def run(*arguments, code=0):

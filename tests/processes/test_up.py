@@ -122,7 +122,7 @@ def test_up_with_a_ticket_offers_the_switch_to_a_swarm_that_is_alone(tmp_path: P
 
 
 @pytest.mark.processes
-def test_an_address_leads_to_a_vote_where_the_policy_says_so(tmp_path: Path) -> None:
+def test_join_by_address_starts_a_vote_under_the_vote_policy(tmp_path: Path) -> None:
     with Federation(tmp_path) as federation:
         alice, bob = federation.home("alice").init(), federation.home("bob").init()
         alice.cli("federation", "create", "--name", "guild", "--admission", "vote")
@@ -143,5 +143,5 @@ def test_invalid_ticket_or_address_creates_no_home(tmp_path: Path, way: tuple[st
 @pytest.mark.parametrize(
     ("text", "name"), [("Zoë's MacBook", "zoe-s-macbook"), (".config", "config"), ("商店", "x"), ("a" * 99, "a" * 40)]
 )
-def test_any_text_gives_a_name(text: str, name: str) -> None:
+def test_any_text_yields_a_valid_swarm_name(text: str, name: str) -> None:
     assert name_from(text, "x") == name

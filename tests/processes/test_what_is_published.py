@@ -142,7 +142,7 @@ class Team:
 
 
 @pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(2, 21))])
-def test_a_pull_request_has_what_was_kept_and_no_decoy(tmp_path, monkeypatch, seed):
+def test_pull_request_contains_the_kept_changes_and_no_excluded_data(tmp_path, monkeypatch, seed):
     command = shlex.join([sys.executable, str(tmp_path / "forge.py"), str(tmp_path / "texts")])
     write(tmp_path, {"forge.py": FORGE, "zenmesh/settings.toml": f'forges.localhost = "{command}"'})
     monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))

@@ -409,7 +409,7 @@ STEPS |= {"best_of": 1, "parallel_steps": 2, "review": 2}
 
 
 @pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(2, 31))])
-def test_what_was_shown_and_checked_is_what_lands(tmp_path, seed):
+def test_applied_changes_match_what_was_shown_and_checked(tmp_path, seed):
     bubblewrap()
     shop, draw, told = repository(tmp_path / "shop", PROJECT), random.Random(seed), []
     sh(shop, "git branch -M main")

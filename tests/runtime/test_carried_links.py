@@ -17,7 +17,7 @@ DEAD = "/ip4/127.0.0.1/tcp/9"
 
 
 @pytest.mark.long
-async def test_a_third_member_carries_a_link_until_a_direct_one_stands() -> None:
+async def test_third_member_relays_until_a_direct_connection_exists() -> None:
     with within(PATIENCE_S):
         async with open_station(1) as carrier, open_station(200) as one, open_station(201) as other:
             for endpoint in (one, other):

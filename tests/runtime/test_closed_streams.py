@@ -18,7 +18,7 @@ PATIENCE_S = 60
 SHORT = TProtocol("/short/1")
 
 
-async def test_a_stream_that_is_reset_under_its_reader_is_forgotten(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_stream_reset_while_being_read_is_cleaned_up(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("mesh.runtime.hardening.yamux.SWEEP_S", 0.05)
     reading, ended = trio.Event(), trio.Event()
     read: list[Any] = []

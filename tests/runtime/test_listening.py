@@ -39,7 +39,7 @@ async def test_a_family_that_the_kernel_lacks_is_skipped(monkeypatch: pytest.Mon
             pass
 
 
-async def test_identify_tells_what_is_announced() -> None:
+async def test_identify_reports_the_announced_addresses() -> None:
     outside = "/dns4/node.example.org/tcp/4150"
     async with open_host(("/ip4/127.0.0.1/tcp/0",), b"a" * 32, 8, Counter(), (outside,)) as host:
         assert [str(address).partition("/p2p/")[0] for address in host.libp2p.get_addrs()] == [outside]

@@ -77,7 +77,7 @@ async def test_two_nodes_discover_each_other_immediately() -> None:
         assert other.found[0][1].addresses == ("/ip4/10.0.0.1/tcp/1",)
 
 
-async def test_a_link_is_told_the_addresses_that_the_machine_has_there() -> None:
+async def test_each_interface_announces_its_own_addresses() -> None:
     lan, wifi = FakeLan(), "/ip4/192.0.2.9/tcp/1"
     async with (
         node(lan.host("a", "fe80::5"), 1, wifi) as one,
@@ -114,7 +114,7 @@ async def test_a_query_from_an_unknown_peer_is_answered_and_reciprocated() -> No
         assert one.peers() == [PEER]
 
 
-async def test_many_questions_get_one_answer_a_second() -> None:
+async def test_repeated_queries_get_one_answer_per_second() -> None:
     lan = FakeLan()
     asker = lan.host("asker", "10.0.0.7")
     stranger = asker.stranger()
@@ -242,7 +242,7 @@ async def test_a_query_for_service_types_is_answered(direct: bool) -> None:
         assert dns.message.from_wire(reply.data).answer[0][0].to_text() == codec.SERVICE
 
 
-async def test_a_lone_node_does_not_talk_to_itself() -> None:
+async def test_lone_node_does_not_discover_itself() -> None:
     lan = FakeLan()
     async with node(lan.host("a", "10.0.0.1"), 1) as one:
         await trio.sleep(600)
@@ -314,7 +314,7 @@ async def test_nodes_of_one_machine_meet_on_loopback() -> None:
         assert other.found == []
 
 
-async def test_another_machines_loopback_is_not_believed() -> None:
+async def test_another_machines_loopback_address_is_ignored() -> None:
     lan = FakeLan()
     host = lan.host("b", "10.0.0.2")
     stranger = host.stranger()

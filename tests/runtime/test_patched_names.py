@@ -69,7 +69,7 @@ def test_every_assigned_or_private_name_of_libp2p_is_listed():
     assert (used & theirs) - LISTED == set()
 
 
-def test_the_patched_libraries_have_one_version():
+def test_patched_libraries_are_pinned_to_one_version():
     ranges = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["dependencies"]
     pinned = {text.partition("==")[0] for text in ranges}
     assert pinned >= {"libp2p", "multiaddr", "hypercorn", "agent-client-protocol"}

@@ -69,7 +69,7 @@ async def link(one: Endpoint, other: Endpoint, relay: RelayAddress) -> None:
     await other.until(PeerUp, peer=one.peer)
 
 
-async def test_a_guest_and_a_member_talk_through_a_relay_that_is_no_link_of_theirs() -> None:
+async def test_guest_and_member_communicate_through_a_standalone_relay() -> None:
     async with running() as (relay, address), open_station(200) as one, open_station(201) as other:
         guest = address.for_guest(int(time.time()) + 3600)
         assert (await use(one, address)).connected
@@ -100,7 +100,7 @@ async def test_nothing_is_relayed_without_the_token() -> None:
 
 
 @pytest.mark.long
-async def test_a_member_without_a_place_proves_a_departure_and_the_former_members_links_end() -> None:
+async def test_member_without_a_slot_evicts_a_former_member_by_proving_its_departure() -> None:
     saved: list[LightClient] = []
     async with (
         running(max_nodes=2, save=saved.append) as (relay, address),
@@ -137,7 +137,7 @@ async def test_an_old_node_and_an_old_relay_need_only_the_token() -> None:
         await until(lambda: state_of(new, address) == RelayState(address, True, checks_members=False))
 
 
-async def test_a_false_relay_never_sees_the_token() -> None:
+async def test_fake_relay_never_sees_the_token() -> None:
     async with running(seed=10) as (false, elsewhere), open_station(200) as member:
         (true,) = peers(9)
         assert (await use(member, replace(elsewhere, peer=true))).error == "another peer answers there"
@@ -159,7 +159,7 @@ def dials_of(nursery: trio.Nursery, error: Exception) -> tuple[RelayClient, list
 
 
 @pytest.mark.parametrize("no", [REFUSED, FULL, GONE, NO_MEMBER, OTHER_PEER])
-async def test_a_node_that_is_turned_away_does_not_use_up_the_failures_of_its_place(
+async def test_rejected_node_does_not_use_up_its_sources_failure_limit(
     autojump_clock: object, nursery: trio.Nursery, no: str
 ) -> None:
     _, times = dials_of(nursery, ConnectionError(no))
@@ -167,7 +167,7 @@ async def test_a_node_that_is_turned_away_does_not_use_up_the_failures_of_its_pl
     assert times == [0, 30, 60]
 
 
-async def test_a_laptop_that_is_online_again_tries_at_once(autojump_clock: object, nursery: trio.Nursery) -> None:
+async def test_laptop_retries_immediately_when_back_online(autojump_clock: object, nursery: trio.Nursery) -> None:
     client, times = dials_of(nursery, ConnectionError("network is unreachable"))
     await trio.sleep(3600)
     times.clear()
@@ -176,7 +176,7 @@ async def test_a_laptop_that_is_online_again_tries_at_once(autojump_clock: objec
     assert len(times) > 4
 
 
-async def test_a_guest_is_sent_off_when_its_ticket_ends(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_guest_is_disconnected_when_its_ticket_expires(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(relay_client, "REPEAT_S", 0.05)
     async with running() as (relay, address), open_station(200) as one:
         guest = address.for_guest(int(time.time()) + 3600)
@@ -202,7 +202,7 @@ async def test_nodes_and_links_beyond_the_limits_are_refused() -> None:
         ).cause == "it has reached its limit of relayed connections"
 
 
-async def test_bytes_beyond_the_budget_of_the_day_wait() -> None:
+async def test_traffic_beyond_the_daily_budget_is_delayed() -> None:
     budget = 32 * KIB
     async with (
         running(bytes_per_day=budget) as (relay, address),
@@ -258,7 +258,7 @@ async def test_a_dial_back_counts_only_the_requester_and_keeps_its_links(helper:
                 assert (len(asker.links()), asker.network.stats["links_replaced"]) == (before, 0)
 
 
-async def test_dials_back_are_rationed(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_dial_backs_are_rate_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(dial_back, "BURST", 2)
     monkeypatch.setattr(dial_back, "PER_SECOND", 1e-6)
     async with running() as (_, address), open_station(200) as asker:

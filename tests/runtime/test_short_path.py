@@ -96,13 +96,13 @@ def reader_of(inbox: Inbox, channel: Channel = Channel.MESH, trusted: bool = Tru
     return Reader(PEER, channel, inbox, Counter(), lambda: trusted, lambda: True)
 
 
-async def test_the_short_path_takes_no_more_than_a_burst(mock_clock: trio.testing.MockClock) -> None:
+async def test_fast_path_handles_at_most_one_burst(mock_clock: trio.testing.MockClock) -> None:
     inbox, bucket = Inbox(), Bucket()
     inbox.take = lambda event: True
     assert sum(reader_of(inbox).take_now(FRAME, bucket) for _ in range(2 * MEMBER_BURST)) == MEMBER_BURST
 
 
-async def test_the_short_path_leaves_all_that_is_unusual_to_the_reader() -> None:
+async def test_fast_path_leaves_unusual_input_to_the_reader() -> None:
     inbox, bomb = Inbox(), encode_frame([pack_message(MessageType.HELLO, bytes(2 * SMALL))])
     assert not reader_of(inbox, trusted=False).take_now(FRAME, Bucket())
     assert not reader_of(inbox, Channel.JOIN).take_now(FRAME, Bucket())
@@ -113,7 +113,7 @@ async def test_the_short_path_leaves_all_that_is_unusual_to_the_reader() -> None
     assert not reader_of(inbox).take_now(FRAME, Bucket()), "the node has not taken the first yet"
 
 
-async def test_no_event_is_handed_over_before_one_that_waits() -> None:
+async def test_events_are_not_delivered_ahead_of_queued_ones() -> None:
     inbox, taken = Inbox(), list[NetworkEvent]()
     first, second, third = (PeerDown(peer=PEER, reason=reason) for reason in "123")
     inbox.post(PEER, first)

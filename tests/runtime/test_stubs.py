@@ -90,12 +90,12 @@ print(json.dumps([lean, loaded, __import__.__module__]))
     assert run(script) == [True, [], "builtins"]
 
 
-def test_with_libp2p_there_already_nothing_happens() -> None:
+def test_lean_import_does_nothing_if_libp2p_is_already_loaded() -> None:
     assert [import_libp2p_lean(), import_libp2p_lean()] == [False, False]
 
 
 @pytest.mark.long
-def test_the_off_switch_loads_everything_that_has_a_stub() -> None:
+def test_disabling_the_lean_import_loads_every_stubbed_module() -> None:
     script = f"""
 lean = import_libp2p_lean()
 import libp2p
@@ -211,7 +211,7 @@ except Exception as error:
 
 
 @pytest.mark.long
-def test_a_feature_that_was_left_out_names_itself() -> None:
+def test_error_for_an_omitted_feature_names_it() -> None:
     script = """
 import_libp2p_lean()
 from mesh.runtime.stubs import StubUsed
@@ -269,7 +269,7 @@ async def speaks(bare: BareHost, address: str) -> None:
 
 
 @pytest.mark.long
-async def test_a_lean_host_speaks_with_a_full_one_and_refuses_strangers_keys(tmp_path: Path) -> None:
+async def test_lean_host_interoperates_with_a_full_one_and_refuses_other_key_types(tmp_path: Path) -> None:
     with within(PATIENCE_S):
         async with echo_host(child_environment() | beside_multihash(tmp_path, USES_STUBBED_PACKAGES)) as address:
             async with bare_host(ed25519_keys(2)) as honest:

@@ -33,7 +33,7 @@ def evening(size: int, apart_s: int) -> Scenario:
 
 
 @pytest.mark.parametrize(("size", "apart_s"), [(3, AWAY_S), (4, 15)])
-def test_the_last_laptop_that_is_closed_is_not_needed(size: int, apart_s: int) -> None:
+def test_last_laptop_to_go_offline_is_not_needed_for_a_quorum(size: int, apart_s: int) -> None:
     assert run(evening(size, apart_s)).violation is None
 
 
@@ -51,7 +51,7 @@ class Suspending(Rules):
         plant(process.node.services.find(Detector)._confirm, confirm)
 
 
-def test_a_vote_that_the_nodes_took_away_does_not_excuse_them() -> None:
+def test_checker_reports_a_stall_caused_by_a_suspended_vote() -> None:
     violation = run(evening(3, 20), rules=Suspending).violation
     assert violation is not None
     assert violation.checker == "prompt"
@@ -79,7 +79,7 @@ def orders() -> list:
 
 @pytest.mark.long
 @pytest.mark.parametrize("order", orders())
-def test_all_go_and_return(order: tuple[str, ...]) -> None:
+def test_all_members_can_go_offline_and_return_in_any_order(order: tuple[str, ...]) -> None:
     sim = settled(len(order))
     for name in order * 2:
         switch(sim, name)

@@ -246,7 +246,7 @@ def test_announcements_of_a_large_full_mesh_use_no_gossip(monkeypatch: pytest.Mo
     assert {len(host.process.node.services.find(Announcing).announcements) for host in hosts} == {13}
 
 
-def test_nodes_that_return_one_by_one_accuse_eight_of_the_rest_only_when_no_more_come() -> None:
+def test_returning_nodes_wait_for_stragglers_and_then_accuse_at_most_eight() -> None:
     world, hosts = at_rest(24)
     dead, returning, live = hosts[:9], hosts[9:21], hosts[21:]
     for victim in (*dead, *returning):

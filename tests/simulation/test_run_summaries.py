@@ -29,7 +29,7 @@ def did_nothing(report: Report) -> list[tuple[str, str]]:
     return [(one["do"], one["why"]) for one in report.summary.as_json()["did_nothing"]]
 
 
-def test_a_task_and_a_move_without_agents_did_nothing() -> None:
+def test_task_and_move_without_agents_are_reported_as_no_ops() -> None:
     report = held(scenario({"do": "task", "at_ms": 3000, "host": "s1"}, {"do": "move", "at_ms": 3001, "host": "s2"}))
     assert did_nothing(report) == [("task", "no agent accepted the task"), ("move", "no agent is working on s2")]
 
@@ -95,7 +95,7 @@ def test_the_high_load_is_a_thousand_tasks_a_minute_for_a_hundred_agents() -> No
     assert sum(isinstance(action, Task) for action in load.actions) == 1000
 
 
-def test_each_of_three_swarms_is_alone() -> None:
+def test_apart_scenario_isolates_all_three_swarms() -> None:
     cuts = [action for action in named("apart").actions if isinstance(action, Cut)]
     pairs = {(source, target) for cut in cuts for source in cut.sources for target in cut.targets}
     assert pairs == {("s1", "s2"), ("s1", "s3"), ("s2", "s3")}

@@ -104,7 +104,7 @@ def test_a_hundred_threads_get_their_answers(alpha: Home) -> None:
         assert list(pool.map(count, range(100))) == list(range(100))
 
 
-def test_a_map_that_fails_cancels_the_rest(node: zenmesh.Client) -> None:
+def test_failing_map_cancels_the_remaining_tasks(node: zenmesh.Client) -> None:
     with pytest.raises(zenmesh.TaskFailed):
         list(node.map("shell", ["exit 1", "sleep 601", "sleep 601"]))
     assert [task["state"] for task in node.tasks(type="shell") if task["summary"] == "sleep 601"] == ["CANCELLED"] * 2

@@ -16,7 +16,7 @@ from tests.support.bare_libp2p import ed25519_keys, within
 LOOPBACK = ("/ip4/127.0.0.1/tcp/0",)
 
 
-async def test_a_stream_to_a_peer_without_connection_dials_nothing_that_the_peer_named() -> None:
+async def test_stream_to_an_unconnected_peer_does_not_dial_its_advertised_addresses() -> None:
     dialed: list[trio.SocketStream] = []
     peer = ID.from_pubkey(ed25519_keys(1).public_key)
 

@@ -33,7 +33,7 @@ def buffered(endpoint: Endpoint) -> int:
 
 
 @pytest.mark.long
-async def test_streams_opened_without_end_cost_the_opener_its_link() -> None:
+async def test_peer_that_opens_unlimited_streams_is_disconnected() -> None:
     with within(PATIENCE_S):
         async with open_station(1) as victim, serving(victim.address):
             async with connected_attacker(victim.address) as attacker:
@@ -60,7 +60,7 @@ async def test_unread_stream_data_is_bounded(protocol: str) -> None:
 
 
 @pytest.mark.long
-async def test_a_node_that_does_not_keep_up_makes_its_members_wait(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_slow_node_applies_backpressure_to_members(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(yamux, "WINDOW_S", 3.0)
     sent = 0
     with within(PATIENCE_S):
@@ -144,7 +144,7 @@ async def test_a_joiner_may_be_silent_between_two_requests() -> None:
 
 
 @pytest.mark.long
-async def test_gossip_in_the_name_of_thousands_does_not_pile_up() -> None:
+async def test_gossip_from_thousands_of_forged_senders_does_not_accumulate() -> None:
     with within(PATIENCE_S):
         async with open_station(1, deaf=True) as victim, connected_attacker(victim.address, TOPIC) as attacker:
             await attacker.speak(IDENTIFY)  # the victim knows the link now

@@ -28,7 +28,7 @@ async def test_a_bad_frame_is_an_offence_and_closes_only_its_channel(name: str) 
                 assert reported.offence is offence
 
 
-async def test_a_frame_that_trickles_in_is_given_up(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_slowly_sent_frame_times_out(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(reader, "FRAME_S", 0.5)
     with within(PATIENCE_S):
         async with open_station(1) as victim, serving(victim.address):
@@ -37,7 +37,7 @@ async def test_a_frame_that_trickles_in_is_given_up(monkeypatch: pytest.MonkeyPa
                 await victim.until(StreamOffence, peer=str(attacker.bare.peer))
 
 
-async def test_a_frame_cut_short_is_no_message() -> None:
+async def test_truncated_frame_is_not_delivered() -> None:
     with within(PATIENCE_S):
         async with open_station(1) as victim, serving(victim.address):
             async with connected_attacker(victim.address) as attacker:

@@ -73,7 +73,7 @@ async def test_gossip_that_the_validator_refuses_is_not_forwarded() -> None:
         assert b"spam" not in [event.message for event in other.events if isinstance(event, GossipReceived)]
 
 
-async def test_topics_that_nobody_asked_for_do_not_arrive() -> None:
+async def test_unsubscribed_topics_are_not_delivered() -> None:
     with within(PATIENCE_S):
         async with open_station(1, trusts=EVERYBODY) as victim, serving(victim.address):
             async with connected_attacker(victim.address, TOPIC) as attacker:

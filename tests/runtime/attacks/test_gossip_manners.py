@@ -45,7 +45,7 @@ async def test_forged_gossip_is_an_offence_of_the_forwarder() -> None:
 
 
 @pytest.mark.parametrize("signature_s", [0.0, 0.02], ids=["fast node", "slow node"])
-async def test_a_flood_of_gossip_is_dropped_slowed_and_charged(monkeypatch: pytest.MonkeyPatch, signature_s) -> None:
+async def test_gossip_flood_is_dropped_throttled_and_penalised(monkeypatch: pytest.MonkeyPatch, signature_s) -> None:
     checked, check, now = [], pubsub.pubsub.signature_validator, trio.current_time
     clock = SimpleNamespace(current_time=lambda: now() + signature_s * len(checked), sleep=trio.sleep)
     monkeypatch.setattr(pubsub.pubsub, "signature_validator", lambda message: checked.append(1) or check(message))

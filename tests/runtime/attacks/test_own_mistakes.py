@@ -37,7 +37,7 @@ async def test_a_handler_that_raises_ends_its_stream_only(fault: type[Exception]
 
 
 @pytest.mark.long
-async def test_thousands_of_known_peers_do_not_push_out_our_own_key() -> None:
+async def test_thousands_of_known_peers_do_not_evict_our_own_key() -> None:
     with within(PATIENCE_S):
         async with open_station(1) as victim, serving(victim.address):
             books = victim.host.get_peerstore()

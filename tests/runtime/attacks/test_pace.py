@@ -22,7 +22,7 @@ from wire.types import Channel, MessageType
 PATIENCE_S = 60
 
 
-def test_tokens_run_out_and_come_back() -> None:
+def test_rate_limit_tokens_deplete_and_refill() -> None:
     tokens = Tokens(burst=10, rate=5)
     assert [tokens.take(10, 0), tokens.take(5, 0), tokens.take(0, 1)] == [0, 1, 0]
     assert tokens.take(5, 2) == 0
@@ -30,7 +30,7 @@ def test_tokens_run_out_and_come_back() -> None:
     assert tokens.take(11, 1000) == pytest.approx(0.2)
 
 
-async def test_a_member_that_floods_is_slowed_and_charged(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_flooding_member_is_throttled_and_penalised(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(reader, "MEMBER_BURST", 100)
     monkeypatch.setattr(reader, "MEMBER_MESSAGES_S", 100)
     frame = encode_frame([pack_message(999, b"x")] * 50)
@@ -64,7 +64,7 @@ async def test_sync_messages_do_not_count_towards_the_message_rate_of_a_member(
             assert not [event for event in victim.events if isinstance(event, StreamOffence)]
 
 
-async def test_a_fast_batch_is_no_flood(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_fast_batch_is_not_treated_as_a_flood(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(reader, "MEMBER_BURST", 10)
     monkeypatch.setattr(reader, "MEMBER_MESSAGES_S", 10)
     last = pack_message(MessageType.TASK_RESULT, b"x")
@@ -79,7 +79,7 @@ async def test_a_fast_batch_is_no_flood(monkeypatch: pytest.MonkeyPatch) -> None
             assert not [event for event in victim.events if isinstance(event, StreamOffence)]
 
 
-async def test_members_within_bounds_are_not_charged() -> None:
+async def test_members_within_the_limits_are_not_penalised() -> None:
     with within(PATIENCE_S):
         async with open_station(1) as victim, connected_attacker(victim.address) as attacker, serving(victim.address):
             peer = PeerId(str(attacker.bare.peer))
@@ -93,7 +93,7 @@ async def test_members_within_bounds_are_not_charged() -> None:
             assert not [event for event in victim.events if isinstance(event, StreamOffence)]
 
 
-async def test_a_frame_cut_short_is_counted() -> None:
+async def test_truncated_frame_is_counted() -> None:
     with within(PATIENCE_S):
         async with open_station(1) as victim, connected_attacker(victim.address) as attacker:
             attacker.take(Channel.MESH)

@@ -56,7 +56,7 @@ SECURITY = {
         pytest.param("noise", {MPLEX: Mplex}, id="mplex"),
     ],
 )
-async def test_only_noise_and_yamux_are_spoken(security: str, muxer: dict[TProtocol, type]) -> None:
+async def test_only_noise_and_yamux_are_negotiated(security: str, muxer: dict[TProtocol, type]) -> None:
     stranger = libp2p.new_host(key_pair=KEYS, sec_opt=SECURITY[security], muxer_opt=muxer)
     with within(PATIENCE_S):
         async with open_station(1) as victim, serving(victim.address):
@@ -130,7 +130,7 @@ async def test_unfinished_handshakes_are_bounded() -> None:
             assert not is_closed(silent[0])  # so it was no deadline that closed the others
 
 
-async def test_unfinished_handshakes_from_one_place_leave_room_for_others() -> None:
+async def test_unfinished_handshakes_from_one_source_leave_room_for_others() -> None:
     async def speak_noise(source: str) -> None:
         stream = await trio.open_tcp_stream(host, port, local_address=source)
         async with stream:
@@ -171,7 +171,7 @@ async def test_lingering_non_members_keep_no_member_out() -> None:
                 pass
 
 
-async def test_dials_into_a_tarpit_end_and_leave_room_for_others(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_dials_to_a_tarpit_time_out_and_leave_room_for_others(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(dial_queue, "FEW", 100)  # the queue has tests of its own, which need no real time
     nobody = [peer_id_of(SigningKey(bytes([100 + number]) * 32).public) for number in range(24)]
     with within(PATIENCE_S):
@@ -203,7 +203,7 @@ async def test_the_address_of_an_ipv6_peer_is_seen() -> None:
             assert seen.address.startswith("/ip6/::1/tcp/")
 
 
-async def test_a_network_that_ends_frees_its_port_and_its_links() -> None:
+async def test_closing_the_network_frees_its_port_and_links() -> None:
     with within(PATIENCE_S):
         async with open_station(2) as other:
             async with open_station(1) as first:

@@ -49,7 +49,7 @@ def adapter():
 
 
 @pytest.mark.long
-def test_a_second_turn_knows_the_first_and_shows_only_its_own_lines(adapter, tmp_path):
+def test_second_turn_has_the_firsts_history_and_shows_only_its_own_output(adapter, tmp_path):
     assert adapter.turn(tmp_path, "grüße") == "grüße"
     assert adapter.turn(tmp_path, "again") == "grüße\nagain"
     said = [("text", "Let me look."), ("text", "One moment ?"), ("tool_start", "cat history")]
@@ -66,7 +66,7 @@ def test_drained_turn_resumes_in_another_process_with_a_warning(adapter, tmp_pat
 
 
 @pytest.mark.parametrize(("prompt", "is_command"), [("/review all", True), ("/health answers 500", False)])
-def test_a_leading_slash_stays_only_before_a_command_of_the_agent(adapter, tmp_path, prompt, is_command):
+def test_leading_slash_is_kept_only_before_an_agent_command(adapter, tmp_path, prompt, is_command):
     got = adapter.turn(tmp_path, prompt)
     assert (got.endswith(prompt), got.startswith("/")) == (True, is_command)
 
@@ -89,13 +89,13 @@ def test_command_added_since_the_last_turn_is_recognized(adapter, tmp_path):
     assert adapter.turn(tmp_path, "/deploy") == "one\n/deploy"
 
 
-def test_notes_wait_for_the_prompt_after_a_command(adapter, tmp_path):
+def test_notes_are_deferred_to_the_prompt_after_a_command(adapter, tmp_path):
     place = {"dir": str(tmp_path), "state": str(tmp_path)}
     assert adapter.order(op="task", id="one", input="/review", notes=["A note."], **place) == "/review"
     assert adapter.order(op="task", id="two", input="Hi", **place) == "/review\nA note.\n\nHi"
 
 
-def test_the_choice_of_a_model_leaves_the_notes_to_the_next_prompt(adapter, tmp_path):
+def test_model_selection_defers_the_notes_to_the_next_prompt(adapter, tmp_path):
     place = {"dir": str(tmp_path), "state": str(tmp_path)}
     assert adapter.order(op="task", id="one", input="/model large", notes=["A note."], **place) == "/model large"
     adapter.turn(tmp_path, "two")

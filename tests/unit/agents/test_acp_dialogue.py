@@ -133,7 +133,7 @@ def test_partial_line_is_shown(adapter, tmp_path):
     assert adapter.answer() == "half a linestream\nmore"
 
 
-def test_a_question_takes_one_reply(adapter, tmp_path):
+def test_question_accepts_only_one_reply(adapter, tmp_path):
     question = adapter.begin(tmp_path, "ask", attended=True).until("question")
     assert [option["label"] for option in question["fields"][0]["options"]] == ["Red", "Blue"]
     adapter.tell(reply={"id": "another", "text": "Red"})
@@ -145,7 +145,7 @@ def test_a_question_takes_one_reply(adapter, tmp_path):
 
 
 @pytest.mark.parametrize("attended", [False, True])
-def test_the_agent_decides_if_nobody_is_there_or_the_borrower_leaves(adapter, tmp_path, attended):
+def test_agent_decides_if_no_user_is_attached_or_the_borrower_leaves(adapter, tmp_path, attended):
     adapter.begin(tmp_path, "ask", attended=attended).until("question")
     adapter.tell(attended=False)
     assert adapter.answer() == f"ask\ncolour: {DECIDE}"
@@ -210,7 +210,7 @@ def test_unrequested_plan_continues_if_no_user_is_attached(adapter, tmp_path):
 
 
 @pytest.mark.long
-def test_a_long_plan_is_shown_whole(adapter, tmp_path):
+def test_long_plan_is_shown_in_full(adapter, tmp_path):
     adapter.begin(tmp_path, "step\n" * MAX_EVENT + "last", plan=True).until("plan")
     assert adapter.lines[-2]["text"] == "last"
     adapter.answer()
@@ -258,7 +258,7 @@ def test_agent_reports_unsupported_options(adapter, plain, tmp_path):
     )
 
 
-def test_a_form_loses_its_fields_for_free_text_and_keeps_its_types():
+def test_form_drops_free_text_fields_and_keeps_field_types():
     sizes = {"type": "array", "description": "Sizes?", "items": {"anyOf": [{"const": "s", "title": "Small"}]}}
     fields = {
         "q": sizes,
@@ -313,7 +313,7 @@ async def test_a_turn_without_an_approved_plan_returns_no_changes_and_runs_no_ch
 
 
 @pytest.mark.long
-async def test_no_check_sends_an_agent_to_work_after_its_own_plan_was_rejected(tmp_path):
+async def test_check_does_not_restart_an_agent_whose_plan_was_rejected(tmp_path):
     async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as driver:
         turn = await Turn.begin(driver, "propose", attended=True, project=Project(check="echo '$ touch made'; false"))
         turn.reply((await turn.event(Plan)).id, approve=False)
@@ -339,7 +339,7 @@ async def test_checkpoints_have_changes_only_after_the_approval(tmp_path, monkey
 
 
 @pytest.mark.long
-async def test_no_checkpoint_has_what_a_slow_agent_writes_before_it_finds_the_plan_mode(tmp_path, monkeypatch):
+async def test_checkpoints_omit_writes_made_before_the_agent_enters_plan_mode(tmp_path, monkeypatch):
     monkeypatch.setattr(mid_turn, "SAVE_S", 0.01)
     slow = replace(POOL, command=("/bin/sh", "-c", 'touch .plan early; sleep 0.5; exec "$@"', "sh", *POOL.command))
     async with working(tmp_path, slow, sandbox=bubblewrap(tmp_path)) as driver:
@@ -356,7 +356,7 @@ async def test_unavailable_model_fails_the_task(tmp_path):
     assert (ended.error, ended.lost) == ("the model large is not available; choose small", False)
 
 
-def test_a_known_agent_that_is_lent_by_its_command_is_still_understood():
+def test_known_agent_lent_by_command_is_still_recognised():
     dialect = dialect_of("")
     assert dialect.failure_meta({"codex": {"threadStatus": {"type": "systemError"}}})
     assert dialect.async_meta({"codex": {"delivery": "async"}})

@@ -23,7 +23,7 @@ def test_terminal_control_sequences_are_neutralized(text: str, shown: str) -> No
     assert escaped(text) == shown
 
 
-def test_pieces_become_lines(tmp_path: Path) -> None:
+def test_output_chunks_are_joined_into_lines(tmp_path: Path) -> None:
     log = AgentLog(tmp_path / "log")
     for piece in (b"Stra\xc3", b"\x9fe\nhalf", b" a line", b"\r\nrest"):
         log.write(piece)

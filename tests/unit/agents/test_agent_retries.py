@@ -57,7 +57,7 @@ async def test_saved_work_outlives_the_node(tmp_path: Path, cancelled: bool) -> 
 
 
 @pytest.mark.long
-async def test_saved_work_is_removed_in_time(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_saved_work_expires(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     kept = tmp_path / "agents" / ".private" / "interrupted"
     monkeypatch.setattr(cache, "LOOK_S", 0.01)
     async with working(tmp_path, POOL) as driver:

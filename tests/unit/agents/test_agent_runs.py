@@ -35,7 +35,7 @@ def exact(driver: AgentDriver, ended: RunEnded) -> bytes:
 
 
 @pytest.mark.long
-async def test_any_bytes_come_back_through_cat(tmp_path: Path) -> None:
+async def test_arbitrary_bytes_round_trip_through_cat(tmp_path: Path) -> None:
     rng = random.Random(32)
     pieces = [b"\n", b"\r\n", b" ", b'"', b"1", b"\xf6", b"\0", "grüße".encode(), b"\xef\xbb\xbf", b'{"op": "ready"}']
     cases = [b"".join(rng.choices(pieces, k=rng.randrange(4))) for _ in range(40)]
@@ -186,7 +186,7 @@ for _ in range(2):
 
 
 @pytest.mark.parametrize(("op", "report"), [("effect", EffectAsked), ("done", EffectDone)])
-async def test_no_flood_of_effects_reaches_the_node(tmp_path: Path, op: str, report: type) -> None:
+async def test_effect_flood_does_not_reach_the_node(tmp_path: Path, op: str, report: type) -> None:
     code = f"""
 for line in heard():
     if line["op"] == "task":

@@ -49,7 +49,7 @@ async def test_free_agents_are_reported_again_when_the_node_asks(tmp_path: Path)
         assert await driver.heard(AgentReady) == ready
 
 
-async def test_progress_and_effects(tmp_path: Path) -> None:
+async def test_progress_and_effects_are_reported(tmp_path: Path) -> None:
     code = """
 for line in heard():
     if line["op"] == "task":
@@ -82,7 +82,7 @@ for line in heard():
     assert ended.log == "not a message\n12\n"
 
 
-async def test_progress_in_per_cent_is_not_the_end(tmp_path: Path) -> None:
+async def test_percentage_progress_does_not_end_the_task(tmp_path: Path) -> None:
     code = """
 for line in heard():
     if line["op"] == "task": say("progress", task=line["id"], value=line["input"])
@@ -242,7 +242,7 @@ for line in heard():
         assert await driver.result("test-1", "late") == 2
 
 
-async def test_an_agent_that_never_says_that_it_is_ready_has_a_problem(
+async def test_agent_that_never_reports_ready_is_flagged(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A plain program in this mode either waits for its input or exits without any."""
@@ -352,7 +352,7 @@ for line in heard():
     assert (ended.error, ended.lost) == ("the task exceeded the memory limit of 100 MiB", True)
 
 
-async def test_an_order_of_an_earlier_owner_is_refused(tmp_path: Path) -> None:
+async def test_order_from_an_earlier_owner_is_refused(tmp_path: Path) -> None:
     async with working(tmp_path, speaker(ECHO)) as driver:
         await driver.result("test-1", epoch=2)
         ended = await driver.work("test-1", epoch=1)

@@ -157,7 +157,7 @@ async def test_neither_agent_loses_files_by_a_move(tmp_path: Path, state: bool, 
         assert await said_by(driver, "test-1", "ls; ls $STATE") == ["source"]
 
 
-async def test_an_agent_that_says_state_takes_no_working_directory_of_others(tmp_path: Path) -> None:
+async def test_stateful_agent_does_not_accept_another_agents_working_directory(tmp_path: Path) -> None:
     (tmp_path / "brought" / "work" / "planted").mkdir(parents=True)
     code = SPEAKER.replace("version=1", "state=True") + SCRIPTS
     async with working(tmp_path, python(code, mode=Mode.LINES)) as driver:
@@ -168,7 +168,7 @@ async def test_an_agent_that_says_state_takes_no_working_directory_of_others(tmp
 
 
 @pytest.mark.long
-async def test_the_hosts_files_are_back_after_a_node_stopped_under_a_guest(tmp_path: Path) -> None:
+async def test_host_files_are_restored_after_a_node_stops_during_a_migrated_run(tmp_path: Path) -> None:
     async with working(tmp_path, speaker(SCRIPTS, count=2)) as driver:
         await said_by(driver, "test-2", "touch host")
         await driver.heard(RunOutput, run=await moved(driver, "touch source", "echo here >&2; read drain"))
@@ -201,7 +201,7 @@ for number, line in enumerate(heard()):
 """
 
 
-async def test_a_move_leaves_no_effect_granted_and_undone(tmp_path: Path) -> None:
+async def test_move_leaves_no_granted_effect_unexecuted(tmp_path: Path) -> None:
     async with working(tmp_path, speaker(POSTER)) as driver:
         run = await driver.start("test-1")
         await driver.heard(EffectAsked)

@@ -134,7 +134,7 @@ async def test_a_new_day_or_a_higher_quota_lets_requests_pass():
         assert await budget.reserve(amount(1)) is passes
 
 
-async def test_a_request_beyond_the_allowance_waits_a_while_for_more(autojump_clock):
+async def test_request_beyond_the_allowance_waits_briefly_for_more(autojump_clock):
     budget = Budget(Limits(tokens=100), amount(50), lambda _: None)
     budget.allow(Limits(tokens=50))
     assert not await budget.reserve(amount(1))

@@ -81,7 +81,7 @@ async def test_cache_kinds_share_one_quota_and_trees_are_evicted_first(lender):
 
 
 @pytest.mark.parametrize("name", ["attempt", "workspace", "tree"])
-async def test_a_deletion_takes_the_entry_of_its_conversation_only(lender, name):
+async def test_deletion_removes_only_its_conversations_entry(lender, name):
     lender.attempt("attempt")
     lender.workspace("workspace")
     lender.workspace(name, "carol")
@@ -124,7 +124,7 @@ async def test_an_attempt_of_an_old_home_names_no_borrower_and_is_resumed(tmp_pa
     assert (tmp_path / "taken/state/old.file").exists()
 
 
-async def test_the_old_methods_reach_the_cache(lender, tmp_path):
+async def test_deprecated_methods_delegate_to_the_cache(lender, tmp_path):
     attempts = Interrupted(tmp_path / "attempts", lender.host.trash)
     attempts.keep("test-1", ATTEMPT, [lender.filled("attempt")])
     attempts.expire()

@@ -22,7 +22,7 @@ def returned(driver, order, ended):
 
 
 @pytest.mark.long
-async def test_a_check_names_the_tree_that_comes_back(tmp_path):
+async def test_check_identifies_the_returned_tree(tmp_path):
     project = Project(setup="touch a.o", check="touch report src/a.c")
     async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as driver:
         order = turn(driver, tmp_path, project=project)
@@ -51,7 +51,7 @@ def work(driver, tmp_path):
 
 
 @pytest.mark.long
-async def test_a_check_names_what_the_agent_left_beside_the_tree_in_any_turn(work):
+async def test_check_reports_files_that_the_agent_left_outside_the_tree_in_any_turn(work):
     commands = {"setup": "mkdir deps; echo 1 > deps/lib; touch kept.o", "check": "true"}
     script = "echo 2 > deps/lib; touch src/a.o; git init -q inner; touch inner/a; mkdir -p $XDG_BIN_HOME; "
     await work(script + "touch $XDG_BIN_HOME/tool", setup=commands["setup"])
@@ -63,7 +63,7 @@ async def test_a_check_names_what_the_agent_left_beside_the_tree_in_any_turn(wor
 
 
 @pytest.mark.long
-async def test_caches_reports_and_the_files_of_a_check_are_not_the_agents(work):
+async def test_caches_reports_and_check_output_are_not_attributed_to_the_agent(work):
     fields = {
         "more": {".gitignore": "deps\n*.o\n__pycache__\ntarget\n.coverage\n"},
         "setup": "mkdir -p deps/bin; echo same > deps/bin/tool",
@@ -80,7 +80,7 @@ async def test_caches_reports_and_the_files_of_a_check_are_not_the_agents(work):
 
 
 @pytest.mark.long
-async def test_a_check_lacks_temporary_files_and_empty_directories(work):
+async def test_check_runs_without_temporary_files_and_empty_directories(work):
     check = "test ! -e /tmp/left; test ! -e src; test ! -e new; test -d logs; touch report"
     for _ in range(2):
         ended = await work("touch /tmp/left; rm src/a.c; mkdir -p new/a", setup="mkdir logs", check=check)

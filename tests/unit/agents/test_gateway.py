@@ -116,7 +116,7 @@ def test_api_key_is_not_forwarded_on_redirects(open_run, model):
         assert not other.requests
 
 
-def test_twenty_parallel_requests_pass_a_budget_by_at_most_one(open_run, model):
+def test_twenty_parallel_requests_exceed_a_budget_by_at_most_one(open_run, model):
     limit = 3 * sum(ONE) + 1
     run = open_run(max_tokens=limit)
     with ThreadPoolExecutor(20) as threads:
@@ -237,7 +237,7 @@ def test_error_inside_a_stream_is_a_lender_side_error(open_run, model, event):
 
 
 @pytest.mark.parametrize(("failures", "recovers"), [(MAX_FAILURES - 1, True), (MAX_FAILURES, False)])
-def test_an_agent_may_try_again_a_few_times(open_run, model, failures, recovers):
+def test_agent_may_retry_a_few_times(open_run, model, failures, recovers):
     model.queue.extend([failure(429)] * failures)
     run = open_run()
     answers = [run.http.post(CHAT, json=ASK) for _ in range(failures + 1)]
@@ -268,7 +268,7 @@ def test_title_request_does_not_affect_the_outcome(open_run, model):
     assert run.close() is None
 
 
-def test_a_wrong_request_is_the_agents_own_fault(open_run, model):
+def test_invalid_request_is_attributed_to_the_agent(open_run, model):
     model.queue.append(failure(400, message="prompt is too long"))
     run = open_run("anthropic")
     assert run.http.post("/v1/messages", json=ASK).json() == {"error": {"message": "prompt is too long"}}

@@ -207,7 +207,7 @@ def client_of(answer):
     return httpx.AsyncClient(transport=httpx.MockTransport(serve)), seen
 
 
-async def test_a_server_that_reads_only_a_bearer_refuses_one_request_of_a_pool():
+async def test_bearer_only_server_refuses_only_one_request_per_pool():
     client, seen = client_of(lambda headers: (200 if "authorization" in headers else 401, ""))
     key_header = KeyHeader()
     for _ in range(2):
@@ -218,7 +218,7 @@ async def test_a_server_that_reads_only_a_bearer_refuses_one_request_of_a_pool()
     ]
 
 
-async def test_a_refusal_of_the_right_header_is_the_answer():
+async def test_refusal_of_the_correct_header_is_returned():
     client, _ = client_of(lambda headers: (403, "not this model") if "x-api-key" in headers else (401, "no key"))
     assert "not this model" in (await ModelServer(client).send(upstream())).text
 
@@ -237,7 +237,7 @@ async def test_a_server_that_refuses_everything_gets_few_requests(status, reques
     ("refusal", "left"),
     [("Unexpected value(s) `new-2` for the `anthropic-beta` header.", "old-1"), ("invalid beta flag", None)],
 )
-async def test_the_betas_that_a_server_refuses_are_left_out(refusal, left):
+async def test_betas_that_a_server_refuses_are_omitted(refusal, left):
     client, seen = client_of(lambda headers: (400 if "new-2" in headers.get("anthropic-beta", "") else 200, refusal))
     server = ModelServer(client)
     for _ in range(2):

@@ -80,7 +80,7 @@ async def test_localhost_is_the_lenders_loopback_whatever_a_resolver_says():
 
 
 @pytest.mark.long
-def test_few_refused_hosts_are_named_each_once_and_only_with_plain_names():
+def test_refused_host_list_is_bounded_deduplicated_and_sanitised():
     told = []
     odd = ["$(id).test:443", "-x.test:443", f"{'x' * 300}.test:443"]
     many = [f"h{number}.test:443" for number in range(20)]

@@ -97,24 +97,24 @@ def test_each_kind_of_token_has_its_own_price(rates, answer, tokens):
     ("named", "usual", "for_an_hour"),
     [("claude-new=3,15", 3.75, 6), ("*=3,15,0.3,4", 4, 6), ("*=3,15,0.3,4,5", 4, 5), ("*=0,0", 0, 0)],
 )
-def test_a_named_price_counts_the_cache_of_an_hour(named, usual, for_an_hour):
+def test_custom_price_covers_the_one_hour_cache(named, usual, for_an_hour):
     written, price = Usage(3000, cache_write_tokens=3000), Prices("", [named]).of("claude-new")
     assert priced(written, price, 1000).micro_usd == 2000 * usual + 1000 * for_an_hour
 
 
 @pytest.mark.parametrize("named", ["gpt-5.5=5,30", "gpt-5.6-cyber=12.5,75", "gpt-6-astra=10,50"])
-def test_a_named_list_price_assumes_the_listed_rates_of_the_cache(named):
+def test_custom_price_equal_to_the_list_price_uses_the_listed_cache_rates(named):
     model, usage = named_price(named).model, Usage(6000, 60, 1000, 2000)
     assert priced(usage, Prices("", [named]).of(model)) == priced(usage, Prices("").of(model))
 
 
-def test_the_cache_of_an_hour_counts_in_the_spelling_of_litellm():
+def test_one_hour_cache_usage_is_counted_in_litellm_format():
     details = {"cache_write_tokens": 400, "cache_creation_token_details": {"ephemeral_1h_input_tokens": 400}}
     usage = {"prompt_tokens": 400, "prompt_tokens_details": details, "completion_tokens": 1}
     assert cost_of("mine", {"usage": usage}).micro_usd == 400 * 6 + 7
 
 
-def test_the_cache_of_an_hour_and_a_fast_tier_cost_more():
+def test_one_hour_cache_and_fast_tier_cost_more():
     hour = {"usage": ANTHROPIC | {"cache_creation": {"ephemeral_1h_input_tokens": 400}}}
     assert cost_of("claude-haiku-4-5", hour).micro_usd == micro_usd_of(
         "claude-haiku-4-5", 1000 + 2 * 400, 20_000, 0, 60
@@ -126,7 +126,7 @@ def test_the_cache_of_an_hour_and_a_fast_tier_cost_more():
 
 @pytest.mark.parametrize("model", ["mine", "gpt-6-sol"])
 @pytest.mark.parametrize("prompt", [21_000, 400_000])
-def test_a_write_to_the_cache_of_12_hours_costs_as_much_as_two_others(model, prompt):
+def test_twelve_hour_cache_write_costs_twice_a_normal_write(model, prompt):
     def cost(written, long=0, read=0):
         lifetimes = {"ttl_30m_tokens": written - long, "ttl_12h_tokens": long}
         details = {"cached_tokens": read, "cache_write_tokens": written, "cache_write_tokens_details": lifetimes}
@@ -137,7 +137,7 @@ def test_a_write_to_the_cache_of_12_hours_costs_as_much_as_two_others(model, pro
     assert cost(0, 1000, read=prompt) == cost(0, read=prompt)
 
 
-def test_a_request_for_the_cache_of_12_hours_reserves_its_price():
+def test_twelve_hour_cache_request_reserves_its_price():
     billing, size = Billing(Prices("", ["mine=3,7,0.5,4"]), OutputRate()), Size(1000, answer=10)
     body = json.dumps({"prompt_cache_options": {"ttl": "12h"}}).encode()
     upstream = Upstream(url="", headers={}, body=body, most_tokens=1, hide_usage=False, model="mine", size=size)
@@ -166,7 +166,7 @@ def test_an_image_in_an_answer_costs_more_than_text(answer):
     assert cost_of("gemini-3-pro-image-preview", answer).micro_usd == as_text.micro_usd + 10 * (120 - 12)
 
 
-def test_counts_that_do_not_add_up_still_have_a_price():
+def test_inconsistent_token_counts_are_still_priced():
     chance = random.Random(1)
 
     def counts(*names):
@@ -194,7 +194,7 @@ def test_counts_that_do_not_add_up_still_have_a_price():
         ("https://generativelanguage.googleapis.com/v1beta/openai", "models/gemini-2.5-pro", True),
     ],
 )
-def test_a_price_is_that_of_the_server_that_sells_the_model(url, model, known):
+def test_price_depends_on_the_server_that_sells_the_model(url, model, known):
     assert (Prices(url).of(model) is not None) == known
     assert Prices(url, ["*=0,0"]).of(model) is not None
     assert Prices(url, ["mine[1m]=1,2"]).of("mine") is not None
@@ -229,7 +229,7 @@ def test_truncated_response_is_estimated_from_the_servers_observed_rate():
 
 
 @pytest.mark.long
-def test_the_node_does_not_load_the_table():
+def test_node_does_not_load_the_price_table():
     line = "import sys, bootstrap.daemon.daemon, frontends.cli.main; sys.exit('genai_prices' in sys.modules)"
     subprocess.run([sys.executable, "-c", line], check=True)
 
@@ -258,7 +258,7 @@ def answer(output_tokens):
 
 
 @pytest.mark.long
-def test_the_runs_of_a_borrower_share_its_dollars(open_run, model):
+def test_runs_of_a_borrower_share_its_dollar_quota(open_run, model):
     model.queue.extend([answer(1000)] * 9)  # a cent each
     quota = Quota("alice", 1, Limits(micro_usd=40_000), Usage(micro_usd=10_000))
     runs = [open_run(quota=quota), open_run(quota=quota)]
@@ -273,7 +273,7 @@ def test_the_runs_of_a_borrower_share_its_dollars(open_run, model):
     ("limit", "of_task"),
     [({"max_micro_usd": 5}, True), ({"quota": Quota("bob", 1, Limits(micro_usd=5), NO_USAGE)}, False)],
 )
-def test_a_limit_in_dollars_names_a_model_without_a_price(open_run, model, limit, of_task):
+def test_dollar_limit_reports_a_model_without_a_price(open_run, model, limit, of_task):
     run = open_run(**limit)
     assert "no price for the model 'other'" in run.http.post(MESSAGES, json=ASK | {"model": "other"}).text
     assert (run.close().of_task, len(run.ended_by), model.requests) == (of_task, 1, [])
@@ -319,7 +319,7 @@ def test_a_request_without_an_answer_is_closed_when_its_agent_hangs_up():
 
 
 @pytest.mark.parametrize("model", ["claude-sonnet-4-5", "gpt-5", "gemini-2.5-flash"])
-def test_two_named_rates_price_the_cache_as_the_vendor_does(model):
+def test_two_custom_rates_price_the_cache_as_the_vendor_does(model):
     listed, usage = Prices("").of(model), Usage(100_000, 50, 90_000, 5000)
     rates = (priced(one, listed).micro_usd / 1000 for one in (Usage(1000), Usage(0, 1000)))
     named = Prices("", ["{}-next={},{}".format(model, *rates)]).of(f"{model}-next")

@@ -76,14 +76,14 @@ def test_server_side_tools_require_the_lenders_permission(body):
     assert json.loads(checked(body, vendor_tools=True).body) == {**body, "store": False}
 
 
-def test_a_tool_of_the_vendor_chooses_no_other_model():
+def test_server_side_tool_cannot_select_another_model():
     body = {"model": "small", "tools": [{"type": "image_generation", "model": "big"}]}
     assert checked(body, models=("small", "big"), vendor_tools=True)
     with pytest.raises(Refused, match="use small"):
         checked(body, models=("small",), vendor_tools=True)
 
 
-def test_the_agents_own_tools_stay():
+def test_agents_own_tools_are_kept():
     call = {"type": "tool_use", "input": {"url": LINK}}
     sent = json.loads(checked({"tools": [FUNCTION, {"type": "web_search"}], "messages": [call], "store": True}).body)
     assert sent == {"tools": [FUNCTION], "messages": [call], "store": False}
@@ -110,7 +110,7 @@ def test_data_stored_in_the_lenders_account_is_not_accessible(body):
 
 
 @pytest.mark.parametrize("body", [{"background": True}, {"n": 99}, {"generation_config": {"candidateCount": "8"}}])
-def test_no_request_escapes_its_reservation(body):
+def test_no_request_can_exceed_its_reservation(body):
     with pytest.raises(Refused):
         checked(body)
 
@@ -118,7 +118,7 @@ def test_no_request_escapes_its_reservation(body):
 @pytest.mark.parametrize(
     "field", ["extra_body", "extra_headers", "api_key", "api_base", "context_window_fallbacks", "litellm_params"]
 )
-def test_no_request_has_a_proxy_send_another(field):
+def test_request_cannot_make_a_proxy_send_another_request(field):
     with pytest.raises(Refused, match=field):
         checked({"model": "small", field: {"model": "big"}}, models=("small",))
 
@@ -157,7 +157,7 @@ PICTURE = "A" * 3_000_000
     ],
     ids=range(10),
 )
-def test_a_reservation_follows_the_request(body, least, most):
+def test_reservation_depends_on_the_request(body, least, most):
     assert least < checked(body, vendor_tools=True).most_tokens < most
 
 
@@ -183,7 +183,7 @@ def test_a_request_alone_gets_no_discount():
 
 
 @pytest.mark.parametrize("content", [b"", b"[]", b'{"a": "\xff"}', b'{"a":' * 99_999, b"[" * 1_000_001], ids=len)
-def test_a_body_is_one_json_object(content):
+def test_body_must_be_one_json_object(content):
     with pytest.raises(Refused):
         checked(content)
 

@@ -56,7 +56,7 @@ def failure(status, **error):
         ("gemini", "/v1beta/models/small:generateContent"),
     ],
 )
-def test_only_a_whole_answer_ends_a_turn(open_turn, model, api, path, streamed):
+def test_only_a_complete_answer_ends_a_turn(open_turn, model, api, path, streamed):
     def reason_after(*answers):
         run = open_turn(api)
         model.queue.extend(answers)
@@ -94,7 +94,7 @@ def test_only_a_whole_answer_ends_a_turn(open_turn, model, api, path, streamed):
         ({"type": "response.failed", "response": {"error": {"message": TOO_LONG}}}, TOO_LONG),
     ],
 )
-def test_other_ends_of_a_stream_are_no_answer(open_turn, model, event, reason):
+def test_other_stream_endings_do_not_count_as_an_answer(open_turn, model, event, reason):
     run = open_turn()
     model.queue.append(stream_of([event]))
     run.http.post(CHAT, json=WORK)
@@ -108,7 +108,7 @@ def test_a_turn_without_work_is_not_done(open_turn, model):
 
 
 @pytest.mark.parametrize("answer", [failure(401), failure(403, code="model_not_found"), failure(500), failure(400)])
-def test_a_helper_that_fails_never_ends_good_work(open_turn, model, answer):
+def test_failed_helper_request_does_not_fail_completed_work(open_turn, model, answer):
     run = open_turn()
     model.queue.extend([*[answer] * 10, Say("done"), answer])
     statuses = [run.http.post(CHAT, json=body).status_code for body in (*[HELPER] * 10, WORK, HELPER)]
@@ -116,7 +116,7 @@ def test_a_helper_that_fails_never_ends_good_work(open_turn, model, answer):
 
 
 @pytest.mark.parametrize(("answer", "done"), [(Say("done"), True), (Call("bash", {}), False)])
-def test_a_helper_beyond_the_limit_ends_only_unfinished_work(open_turn, model, answer, done):
+def test_helper_request_over_the_limit_fails_only_unfinished_work(open_turn, model, answer, done):
     run = open_turn(max_tokens=1)
     model.queue.append(answer)
     assert [run.http.post(CHAT, json=body).status_code for body in (WORK, HELPER)] == [200, 400]
@@ -124,7 +124,7 @@ def test_a_helper_beyond_the_limit_ends_only_unfinished_work(open_turn, model, a
     assert failure is None if done else failure.limit
 
 
-def test_a_sub_agent_that_gets_no_answer_does_not_spoil_the_turn(open_turn, model):
+def test_unanswered_subagent_request_does_not_fail_the_turn(open_turn, model):
     run = open_turn()
     model.queue.extend([lambda _: Say(str(run.http.post(CHAT, json=WORK).status_code)), Say("")])
     assert "200" in run.http.post(CHAT, json=WORK).text
@@ -159,7 +159,7 @@ def test_a_loop_of_requests_that_the_gateway_refuses_ends(open_turn, model):
 
 
 @pytest.mark.parametrize("refuses_all", [False, True])
-def test_the_smallest_request_shows_whose_fault_a_refusal_is(open_turn, model, refuses_all):
+def test_minimal_probe_request_determines_who_caused_a_refusal(open_turn, model, refuses_all):
     run = open_turn()
     model.queue.extend([failure(400, message="not for account 4711")] * (1 + refuses_all))
     assert run.http.post(CHAT, json=WORK).status_code == 400
@@ -172,7 +172,7 @@ def test_the_smallest_request_shows_whose_fault_a_refusal_is(open_turn, model, r
     assert [request.tools for request in model.requests] == [["bash"], []]
 
 
-def test_reasoning_of_another_account_is_left_out_and_the_rest_stays(open_turn, model):
+def test_reasoning_from_another_account_is_stripped_and_the_rest_is_kept(open_turn, model):
     foreign, own = ({"type": "reasoning", "encrypted_content": f"{name}:1"} for name in ("other", "default"))
     said = {"type": "message", "role": "assistant", "content": "MAGENTA"}
     run, history = open_turn(), [foreign, {**said, "id": "msg_1"}]

@@ -74,7 +74,7 @@ async def test_a_repository_is_written_while_its_chunks_arrive(tmp_path, monkeyp
 
 @pytest.mark.long
 @pytest.mark.parametrize("is_cancelled", [True, False], ids=["cancelled", "stalled"])
-async def test_nothing_stays_of_a_repository_that_does_not_arrive(tmp_path, monkeypatch, is_cancelled):
+async def test_incomplete_repository_transfer_leaves_nothing_behind(tmp_path, monkeypatch, is_cancelled):
     monkeypatch.setattr(trees, "LARGE", 0)
     monkeypatch.setattr(kept_trees, "PATIENCE_S", 3600 if is_cancelled else 2)
     async with working(tmp_path, shell(Mode.LINES, runs_code=True), sandbox=bubblewrap(tmp_path)) as driver:
@@ -86,14 +86,14 @@ async def test_nothing_stays_of_a_repository_that_does_not_arrive(tmp_path, monk
         assert await driver.printed("cat a lib/b", files=root, repo=True, borrower="bob") == "sent too"
 
 
-async def test_a_link_in_place_of_the_directory_is_not_followed(tmp_path):
+async def test_symlink_in_place_of_the_directory_is_not_followed(tmp_path):
     async with working(tmp_path, shell()) as driver:
         await turn(driver, f"touch left; cd ..; mv task '{tmp_path}/decoy'; ln -s '{tmp_path}/decoy' task")
         assert await turn(driver, "ls") == "a"
     assert sorted(os.listdir(tmp_path / "decoy")) == [".git", "a", "left"]
 
 
-async def test_nothing_is_kept_under_a_process_that_stays(tmp_path):
+async def test_no_tree_is_kept_while_its_process_is_still_running(tmp_path):
     async with working(tmp_path, shell(Mode.LINES)) as driver:
         await turn(driver)
         assert not kept(tmp_path)
@@ -121,7 +121,7 @@ async def test_trees_count_towards_the_quota_of_their_borrower(tmp_path):
 @pytest.mark.parametrize(
     ("conversations", "left"), [(frozenset("1"), ["bob-2", "carol-1"]), (None, ["carol-1"])], ids=["rm", "he leaves"]
 )
-async def test_trees_are_deleted_with_the_work_that_left_them(tmp_path, conversations, left):
+async def test_trees_are_deleted_with_the_task_that_left_them(tmp_path, conversations, left):
     async with working(tmp_path, replace(shell(), count=3)) as driver:
         for agent, name in zip(driver.agents.pools[0].agents(), ("bob-1", "bob-2", "carol-1"), strict=True):
             borrower, conversation = name.split("-")
@@ -137,7 +137,7 @@ async def test_trees_are_deleted_with_the_work_that_left_them(tmp_path, conversa
         assert sorted(path.name for path in named(tmp_path / "agents", "*-[12]")) == left
 
 
-async def test_a_start_and_time_remove_trees(tmp_path, monkeypatch):
+async def test_trees_are_removed_at_startup_and_on_expiry(tmp_path, monkeypatch):
     async with working(tmp_path, shell()) as driver:
         await turn(driver)
     assert kept(tmp_path)

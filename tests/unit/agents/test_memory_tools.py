@@ -67,7 +67,7 @@ def test_each_turn_has_the_tools_of_its_own_prefix(lent, tmp_path):
         use(url, "list")
 
 
-def test_what_the_agent_reads_is_labelled_and_comes_in_parts(lent, tmp_path):
+def test_memory_read_by_the_agent_is_labelled_and_paginated(lent, tmp_path):
     adapter, node = lent
     [url], _ = servers(adapter, tmp_path, memory_prefix="a/")
     node.outcomes[SharedList] = Success(result={"keys": {"set": ["a/2"], "value": ["a/1"]}, "next": "a/2"})
@@ -80,7 +80,7 @@ def test_what_the_agent_reads_is_labelled_and_comes_in_parts(lent, tmp_path):
     assert "\nxxxxxx\n" in use(url, "read", key="a/1", offset=20_000)
 
 
-def test_the_node_decides_about_a_key_and_the_model_learns_what_is_wrong(lent, tmp_path):
+def test_node_validates_keys_and_the_model_gets_the_error(lent, tmp_path):
     adapter, node = lent
     [url], _ = servers(adapter, tmp_path, memory_prefix="a/")
     node.outcomes[SharedPut] = Failure(kind=FailureKind.REJECTED, message="not this key")
@@ -108,7 +108,7 @@ def test_only_the_agent_can_call_its_tools(lent, tmp_path, token):
     assert len(node.asked) == before
 
 
-def test_a_connection_of_another_user_or_a_closed_one_is_not_the_agents(monkeypatch):
+def test_closed_or_foreign_connection_is_not_attributed_to_the_agent(monkeypatch):
     with socket.create_server(("127.0.0.1", 0)) as server:
         with socket.create_connection(server.getsockname()) as client:
             ports, other = (client.getsockname()[1], server.getsockname()[1]), os.geteuid() + 1
@@ -120,13 +120,13 @@ def test_a_connection_of_another_user_or_a_closed_one_is_not_the_agents(monkeypa
 
 
 @pytest.mark.long
-def test_the_borrower_learns_that_an_agent_cannot_take_the_tools(tmp_path):
+def test_borrower_is_told_if_an_agent_does_not_support_the_tools(tmp_path):
     with Adapter("--plain") as adapter:
         assert servers(adapter, tmp_path, memory_prefix="a/") == ([], "servers\n")
         assert adapter.lines[-1]["warning"] == NO_TOOLS
 
 
-def test_the_answer_of_a_project_is_data_with_its_commit_and_a_slow_one_can_be_awaited_again(lent, tmp_path):
+def test_project_answer_includes_its_commit_and_can_be_awaited_again(lent, tmp_path):
     adapter, node = lent
     [url], history = servers(adapter, tmp_path, project_tools=True)
     assert "zenmesh MCP server" in history

@@ -75,7 +75,7 @@ def test_a_path_with_the_hash_of_pypi_is_kept_with_what_the_link_says(run, index
     assert (file["url"], file["yanked"], file["requires-python"]) == (f"{FILES}/{BY_HASH}/old-1.tar.gz", True, ">=3")
 
 
-def test_a_link_of_the_mirror_opens_no_other_host(run, index):
+def test_mirror_link_cannot_open_another_host(run, index):
     index.add_page("/simple/far/", b'<a href="https://storage.test/far-1.zip">')
     assert get(run, f"{FILES}/{BY_HASH}/far-1.zip").headers["location"] == "https://storage.test/far-1.zip"
 
@@ -132,7 +132,7 @@ def test_a_page_in_html_keeps_any_hash_and_the_date_and_invents_no_reason(run, i
     assert said in get(run, f"https://{PYPI}/simple/dated/").text
 
 
-def test_a_page_may_move_to_an_allowed_host_unless_its_mirror_has_a_token(index, tmp_path):
+def test_page_may_redirect_to_an_allowed_host_unless_its_mirror_has_a_token(index, tmp_path):
     (file := tmp_path / "token").write_text(TOKEN)
     pool = {"indexes": (f"pypi={index.pypi}", f"npm={index.npm}"), "index_tokens": (f"npm={index.npm},{file}",)}
     with Index() as other, gateway(allow_hosts=(index.host, other.host), **pool) as open_run:
@@ -143,7 +143,7 @@ def test_a_page_may_move_to_an_allowed_host_unless_its_mirror_has_a_token(index,
     assert other.requests == ["/simple/gone/"]
 
 
-def test_a_page_that_has_moved_to_another_host_is_refused_with_its_name(run, index):
+def test_page_redirected_to_another_host_is_refused_naming_the_host(run, index):
     with Index() as other:
         index.redirects["/simple/gone/"] = f"{other.pypi}gone/"
         answer = get(run, f"https://{PYPI}/simple/gone/")
@@ -165,7 +165,7 @@ def test_the_gateway_answers_for_a_port_with_a_leading_zero_too(run):
         (f"{REGISTRY}/held/-/held-1.0.0.tgz", "/npm/held/-/held-1.0.0.tgz"),
     ],
 )
-def test_a_refusal_is_no_missing_package(run, index, address, path):
+def test_refusal_is_not_reported_as_a_missing_package(run, index, address, path):
     for status, passed in ((403, 403), (451, 403), (401, 403), (404, 404)):
         index.errors[path] = status
         answer = get(run, address)

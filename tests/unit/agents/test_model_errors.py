@@ -78,7 +78,7 @@ def test_per_minute_quota_error_is_transient():
     assert (failure.rate_limit, failure.retry_after_s) == (True, 8)
 
 
-def test_litellm_passes_on_the_sentence_and_the_code_of_openai():
+def test_openai_error_message_and_code_are_read_through_litellm():
     sentence = "The 'big' model requires a newer version of Codex."
     assert judged(400, message=OPENAI + sentence + FOOTER) == failures.TOO_OLD
     fields = {"code": "insufficient_quota"}
@@ -92,14 +92,14 @@ def test_the_remedy_names_whose_key_or_budget_it_is():
     assert "--model" in judged(401, message="key not allowed to access model.").remedy
 
 
-def test_a_long_prompt_stays_the_fault_of_the_task():
+def test_overlong_prompt_is_attributed_to_the_task():
     message = f"litellm.ContextWindowExceededError: litellm.BadRequestError: OtherError - Shorten it.{FOOTER}"
     failure = failure_of(400, unwrapped({"message": message}), {}, "")
     assert (failure.of_task, failure.remedy) == (True, failures.LARGER_CONTEXT)
     assert failure.reason.endswith(": Shorten it.")
 
 
-def test_a_quote_of_the_request_does_not_blame_the_lender():
+def test_error_that_quotes_the_request_is_not_attributed_to_the_lender():
     assert judged(400, message=OPENAI + 'Invalid value: {"error": {"code": "insufficient_quota"}}') is None
 
 

@@ -66,13 +66,13 @@ def test_key_is_read_from_common_file_formats(tmp_path, text):
         ("ANTHROPIC_API_KEY=SECRET\nOTHER_KEY=SECRET", OTHER, "one API key"),
     ],
 )
-def test_the_cause_is_named_if_a_file_has_no_key(tmp_path, text, url, cause):
+def test_key_file_without_a_key_is_reported_with_the_cause(tmp_path, text, url, cause):
     with pytest.raises(ValueError, match=cause) as raised:
         key_in(tmp_path, text, url)
     assert "SECRET" not in str(raised.value)
 
 
-def test_the_login_file_of_codex_is_no_key(tmp_path):
+def test_codex_login_file_is_not_accepted_as_a_key(tmp_path):
     login = {"auth_mode": "chatgpt", "OPENAI_API_KEY": None, "tokens": {"access_token": "made-up"}}
     (file := tmp_path / "auth.json").write_text(json.dumps(login, indent=2))
     pool = Pool(type="test", command=("true",), key_file=str(file), model_api="openai", model_url=APIS["openai"].url)
@@ -116,18 +116,18 @@ def test_an_address_may_have_a_path(api, path, base, joined):
         (f"{AZURE}/api/projects/shop/openai/v1", "/v1/responses", "/api/projects/shop/openai/v1/responses"),
     ],
 )
-def test_each_address_of_azure_leads_where_the_vendors_library_goes(address, path, joined):
+def test_azure_addresses_resolve_as_in_the_vendors_library(address, path, joined):
     api = "anthropic" if "messages" in path else "openai"
     assert sent(path, {"model": "m"}, api=api, url=address).url == AZURE + joined
 
 
-def test_the_host_of_a_region_is_an_address_of_azure():
+def test_regional_host_is_recognised_as_azure():
     region = "https://eastus.api.cognitive.microsoft.com"
     assert sent("/v1/responses", api="openai", url=region).url == f"{region}/openai/v1/responses"
 
 
 @pytest.mark.parametrize("model", ["..", "m/../../files?", None])
-def test_a_model_cannot_lead_to_another_path(model):
+def test_model_name_cannot_change_the_request_path(model):
     with pytest.raises(Refused, match="deployment"):
         sent("/v1/chat/completions", {"model": model}, api="openai", url=AZURE + DATED)
 
@@ -153,7 +153,7 @@ def test_a_server_gets_the_key_in_one_header_and_the_lenders_headers(api, url, h
     assert headers[b"x-team"] == b"a: b"
 
 
-def test_the_key_takes_the_header_that_the_lender_leaves_free():
+def test_key_uses_the_header_that_the_lender_has_not_set():
     upstream = sent("/v1/messages", api="anthropic", headers=("X-Api-Key: of the proxy",))
     assert (upstream.headers[b"x-api-key"], upstream.other_headers) == (b"of the proxy", None)
     assert upstream.headers[b"authorization"] == f"Bearer {KEY}".encode()
@@ -186,7 +186,7 @@ def test_an_error_in_a_stream_is_the_servers_unless_it_blames_the_request(error,
     assert blamed in failure_of(200, error, {}, KEY).reason
 
 
-def test_the_lenders_first_model_answers_for_those_that_a_preset_chooses():
+def test_lenders_first_model_replaces_the_presets_default_models():
     lent = {"models": ("first", "second"), "preset": True}
     for asked, answers in (("second", "second"), ("its-own-choice", "first")):
         assert json.loads(sent("/v1/responses", {"model": asked}, api="openai", **lent).body)["model"] == answers
@@ -212,7 +212,7 @@ def test_lender_side_errors_are_distinguished(status, error, failure):
     assert upstream_error_of(status, error, {}) == failure
 
 
-def test_a_forbidden_model_is_no_bad_key_and_a_pause_may_be_a_date():
+def test_forbidden_model_is_not_a_key_error_and_retry_after_may_be_a_date():
     assert "this model" in upstream_error_of(403, {"code": "model_not_found"}, {}).reason
     date = format_datetime(datetime.now(UTC) + timedelta(minutes=10), usegmt=True)
     assert 300 < upstream_error_of(429, {"code": "rate_limit_exceeded"}, {"retry-after": date}).retry_after_s <= 600

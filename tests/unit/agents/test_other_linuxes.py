@@ -22,7 +22,7 @@ def test_a_profile_on_the_path_is_replaced_by_the_directory_that_the_sandbox_sho
     assert closed_path() == ["/usr/lib", "/run/current-system/sw/bin", f"{tmp_path}/private", "/bin", "/usr/bin"]
 
 
-def test_an_account_of_a_directory_service_is_added_to_the_files_that_lack_it(tmp_path, monkeypatch):
+def test_directory_service_account_is_added_to_the_sandbox_account_files(tmp_path, monkeypatch):
     uid, gid = os.getuid(), os.getgid()
     entry = pwd.struct_passwd(("alice@corp", "*", uid, gid, "Alice", "/corp/alice", "/bin/zsh"))
     monkeypatch.setattr(pwd, "getpwuid", {uid: entry}.__getitem__)
@@ -64,7 +64,7 @@ def test_the_package_manager_is_that_of_the_distribution(monkeypatch, release, t
         ({"run/.containerenv": ""}, ["unmask=ALL"]),
     ],
 )
-def test_the_remedy_fits_the_place_where_the_node_runs(tmp_path, files, said):
+def test_suggested_fix_matches_the_nodes_environment(tmp_path, files, said):
     for name, text in files.items():
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).write_text(text)

@@ -59,7 +59,7 @@ def test_uv_gets_the_index_that_only_the_lock_file_names(written, registries, pr
     assert tomllib.loads(text).get("index") == indexes
 
 
-def test_a_deeper_lock_file_adds_what_the_nearest_leaves_open(written):
+def test_deeper_lock_file_fills_in_what_the_nearest_one_omits(written):
     assert MIRROR in written("uv/uv.toml", {"uv.lock": "version = 1", "api/uv.lock": uv_lock(MIRROR)})
     assert not written("uv/uv.toml", {"uv.lock": uv_lock(PUBLIC), "api/uv.lock": uv_lock(MIRROR)})
     top = json.dumps({"resolved": f"https://{NPM}/x/-/x-1.tgz"})
@@ -97,7 +97,7 @@ def test_yarn_1_gets_the_private_registries_of_its_lock_file(written):
 
 
 @pytest.mark.parametrize("url", ["git@git.test:a/b", "ssh://git@git.test/a/b"])
-def test_git_fetches_an_address_of_ssh_with_https(written, tmp_path, url):
+def test_git_fetches_ssh_urls_over_https(written, tmp_path, url):
     written("gitconfig", {}, ["git.test"])
     environment = {"PATH": os.environ["PATH"], "GIT_CONFIG_SYSTEM": str(tmp_path / DIRECTORY / "gitconfig")}
     said = subprocess.check_output(["git", "ls-remote", "--get-url", url], env=environment, cwd=tmp_path, text=True)

@@ -30,7 +30,7 @@ UUID = "0f8fad5b-d9cb-469f-a165-70867728950e"
         ("/t/{}/shop", "made-up-token"),
     ],
 )
-def test_a_token_is_overwritten_and_put_back(path, token):
+def test_token_is_masked_and_restored(path, token):
     url = "https://own.test" + path.format(token)
     assert hidden(url) == "https://own.test" + path.format("x" * len(token))
     assert restored(f"{hidden(url)}/a.whl", [url]) == f"{url}/a.whl"
@@ -38,7 +38,7 @@ def test_a_token_is_overwritten_and_put_back(path, token):
 
 
 @pytest.mark.parametrize("name", ["python3-releases-local", "InternalPackages2024", "e2e-k8s-packages", UUID])
-def test_the_name_of_a_repository_is_no_token(name):
+def test_repository_name_is_not_treated_as_a_token(name):
     assert hidden(url := f"https://own.test/api/pypi/{name}/simple/") == url
 
 

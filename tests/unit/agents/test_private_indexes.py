@@ -62,7 +62,7 @@ def through(run, index, path, method="GET", **headers):
 
 
 @pytest.mark.parametrize("path", ["/simple/greet/", WHEEL, "/npm/@shop%2fwave", "/npm/@shop/wave/-/wave-1.0.0.tgz"])
-def test_pages_and_files_are_read_also_straight_from_a_lock_file(connect, path):
+def test_pages_and_files_can_be_read_directly_from_lock_file_urls(connect, path):
     assert connect()(path)[0] == connect()(path, "HEAD")[0] == 200
 
 
@@ -106,14 +106,14 @@ def test_files_on_a_second_host_get_the_token_of_that_host(tmp_path):
             assert [through(run, storage, path)[0] for path in paths] == [200, 403]
 
 
-def test_only_a_wheel_is_read_in_parts(connect, index):
+def test_range_requests_are_allowed_only_for_wheels(connect, index):
     index.add_page("/simple/like.whl", b"a page")
     assert [connect()(path, range="bytes=0-0")[0] for path in ("/simple/like.whl", WHEEL)] == [200, 200]
     assert index.in_parts == [WHEEL]
 
 
 @pytest.mark.long
-def test_a_token_in_an_answer_is_overwritten_and_its_link_still_works(connect, index):
+def test_token_in_a_response_is_masked_and_its_link_still_works(connect, index):
     ask, file = connect(), "/files/loud-1.0.tar.gz?token="
     index.add_page("/simple/loud/", f'<a href="{file}{TOKEN}">{basic("__token__", TOKEN)}</a>'.encode() * 9000)
     index.add_page(file + TOKEN, b"package")
@@ -126,7 +126,7 @@ def test_a_token_in_an_answer_is_overwritten_and_its_link_still_works(connect, i
     assert ask(file + "x" * len(TOKEN))[1].endswith("package")
 
 
-def test_a_wrong_token_is_named_and_not_quoted(connect):
+def test_wrong_token_is_reported_without_being_shown(connect):
     status, text = connect("an-expired-token")("/npm/@shop%2fwave")
     assert (status, "rejected the lender's token" in text, "expired" in text) == (403, True, False)
 

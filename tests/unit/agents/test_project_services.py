@@ -71,7 +71,7 @@ async def test_services_count_against_the_limits(tmp_path):
     assert "more than 20 processes" in ended.error
 
 
-async def test_an_agent_in_json_lines_has_the_services_during_its_turn(tmp_path):
+async def test_json_lines_agent_has_the_services_during_its_turn(tmp_path):
     pool = shell(Mode.LINES, closed=True, runs_code=True)
     web = Service("web", "cp deps/page /tmp; exec sleep 99", "cmp deps/page /tmp/page", after_setup=True)
     setup = "echo table >> /tmp/rows; mkdir deps; echo page > deps/page"
@@ -108,7 +108,7 @@ for line in heard():
         assert changed(driver, ended) == ["work"]
 
 
-async def test_without_a_sandbox_another_server_does_not_pass_for_the_service(tmp_path):
+async def test_without_a_sandbox_another_server_is_not_mistaken_for_the_service(tmp_path):
     project = Project(setup="echo began", services=(Service("db", "sleep 99", "true"),))
     async with working(tmp_path, shell(runs_code=True)) as driver:
         ended = await driver.script("true", **turn(driver, tmp_path, project=project))
@@ -160,6 +160,6 @@ def test_the_file_names_services_in_their_order():
     ],
     ids=range(7),
 )
-def test_a_mistake_in_a_service_is_named(text, said):
+def test_invalid_service_definition_is_reported(text, said):
     with pytest.raises(UsageError, match=said):
         project_in(text.encode(), pytest.fail)

@@ -62,7 +62,7 @@ def test_a_fetch_follows_the_remote_and_moves_no_branch_or_file(remote, tmp_path
 
 
 @pytest.mark.parametrize("kind", ["--no-bare", "--bare"])
-def test_a_known_project_that_follows_has_the_files_of_its_remote(remote, tmp_path, monkeypatch, kind):
+def test_project_that_follows_its_remote_has_the_remotes_files(remote, tmp_path, monkeypatch, kind):
     git(tmp_path, "clone", "-q", kind, "remote", own := tmp_path / "api")
     monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
     write(tmp_path, {"zenmesh/settings.toml": 'exclude = ["*.csv"]', "api/draft": "not committed"})
@@ -94,7 +94,7 @@ def test_a_repository_without_a_remote_cannot_be_followed(remote):
         fetch(Pool(type="api", command=("sh",), works_on=str(remote), follow=True))
 
 
-def test_a_known_working_tree_says_that_it_differs_from_its_commit(remote):
+def test_known_working_tree_reports_that_it_differs_from_its_commit(remote):
     pool, head = Pool(type="api", command=("sh",), knows=str(remote)), git(remote, "rev-parse", "HEAD")
     assert seen(pool) == [head]
     (remote / "draft").touch()

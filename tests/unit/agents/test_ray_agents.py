@@ -173,7 +173,7 @@ async def test_the_known_project_follows_the_lender(on_workers, tmp_path):
         assert await driver.printed("ls /knows") == "new"
 
 
-async def test_a_reload_lets_a_worker_without_a_sandbox_look_for_one_again(on_workers, monkeypatch):
+async def test_reload_makes_a_worker_without_a_sandbox_check_again(on_workers, monkeypatch):
     monkeypatch.setattr(worker, "find_sandbox", lambda *_: Sandbox(problem="it has none"))
     async with on_workers(shell()) as driver:
         assert await driver.printed("echo one") == "one"
@@ -198,7 +198,7 @@ async def test_a_reload_sends_the_program_only_if_it_changed(on_workers, tmp_pat
 
 
 @pytest.mark.long
-async def test_tasks_that_end_their_worker_cause_no_pause(on_workers, monkeypatch):
+async def test_tasks_that_crash_their_worker_do_not_pause_the_pool(on_workers, monkeypatch):
     monkeypatch.setattr(agent.Backoff, "FIRST_S", 3600.0)
     async with on_workers(speaker(WAITER)) as driver:
         for _ in range(2):
@@ -249,7 +249,7 @@ async def test_without_ray_the_agent_says_what_to_install(tmp_path, monkeypatch)
         await driver.heard(AgentGone, reason="Ray is not installed: install zenmesh with the `ray` extra")
 
 
-async def test_all_agents_hear_why_the_bridge_gave_up_and_ray_does_nothing_unasked(tmp_path, monkeypatch):
+async def test_all_agents_report_why_the_bridge_failed_and_ray_has_no_side_effects(tmp_path, monkeypatch):
     (tmp_path / "ray.py").write_text("""import os
 def init(**_):
     said = "uploads={RAY_ENABLE_UV_RUN_RUNTIME_ENV} starts={RAY_ENABLE_AUTO_CONNECT}".format_map(os.environ)

@@ -65,7 +65,7 @@ async def test_a_standby_for_an_opening_chat_ends_by_itself(tmp_path):
 
 
 @pytest.mark.long
-async def test_standbys_leave_a_warm_conversation_alone(tmp_path):
+async def test_standbys_do_not_evict_a_warm_conversation(tmp_path):
     async with talking(tmp_path) as talk:
         assert await talk.turn(BEGIN) == "1 a agent lib mine"
         for type_ in ("test", "test", "no such pool"):
@@ -88,7 +88,7 @@ async def test_an_agent_that_can_no_longer_start_is_reported(tmp_path):
 
 
 @pytest.mark.long
-async def test_a_preloaded_agent_starts_beside_the_files_and_with_an_empty_home(tmp_path, monkeypatch):
+async def test_preloaded_agent_starts_during_the_file_transfer_with_an_empty_home(tmp_path, monkeypatch):
     monkeypatch.setitem(PRESETS, "claude", replace(PRESETS["claude"], mode=""))
     loads = 'until [ -e /task/a ]; do sleep 0.01; done; sleep 0.3; echo "home: $(ls ~)" > /tmp/load; exec "$@"'
     command = "/bin/sh", "-c", loads, "sh", *POOL.command

@@ -53,7 +53,7 @@ async def go_on(driver, tmp_path, changes, state):
 
 @pytest.mark.long
 @pytest.mark.parametrize("end", ["stop", "abort", "time_out"])
-async def test_an_attempt_that_is_ended_leaves_a_checkpoint(tmp_path, end):
+async def test_terminated_attempt_leaves_a_checkpoint(tmp_path, end):
     async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as driver:
         run = await begun(driver, tmp_path)
         getattr(driver.agents._agents["test-1"].run, end)(*["no room"] * (end == "abort"))
@@ -66,7 +66,7 @@ async def test_an_attempt_that_is_ended_leaves_a_checkpoint(tmp_path, end):
 
 
 @pytest.mark.long
-async def test_the_work_of_a_node_that_ended_is_reported_at_its_next_start(tmp_path):
+async def test_work_of_a_stopped_node_is_reported_at_its_next_start(tmp_path):
     async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as driver:
         run = await begun(driver, tmp_path)
     for _ in range(2):  # the node may stop again before the report is durable
@@ -112,7 +112,7 @@ async def test_failed_check_is_returned_to_the_agent_a_limited_number_of_times(t
     ("check", "left"),
     [("mkdir out; cp work out; cp work a.out", "work"), ("test -e moved || mv work moved", "moved")],
 )
-async def test_files_that_a_check_builds_are_no_changes(tmp_path, check, left):
+async def test_files_built_by_a_check_do_not_count_as_changes(tmp_path, check, left):
     async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as driver:
         ended = await driver.work(
             "test-1", "$ echo x > work", **order(driver, tmp_path, project=Project(check=check))

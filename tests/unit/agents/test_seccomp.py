@@ -55,12 +55,12 @@ def test_alternative_socket_syscalls_on_x86_are_blocked():
 
 
 @pytest.mark.parametrize("processor", CALLS)
-def test_a_request_of_ioctl_is_not_taken_for_the_number_of_a_call(processor):
+def test_ioctl_request_is_not_mistaken_for_a_syscall_number(processor):
     arch, socket, _, _, ioctl = CALLS[processor]
     assert error_of(arch, ioctl, VSOCK, socket) == 0
     assert error_of(arch, ioctl, 3, 0x40305828) == errno.EOPNOTSUPP
 
 
 @pytest.mark.parametrize("request_", [0xC028660F, 0xC0C0586D, 0xC020F509], ids=["ext4", "xfs", "f2fs"])
-def test_no_file_gets_the_blocks_of_another(request_):
+def test_cloning_blocks_between_files_is_blocked(request_):
     assert {error_of(arch, ioctl, 3, request_) for arch, *_, ioctl in CALLS.values()} == {errno.EOPNOTSUPP}

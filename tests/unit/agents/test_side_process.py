@@ -28,7 +28,7 @@ def store(tmp_path, monkeypatch):
 
 
 @pytest.mark.long
-def test_chunks_that_are_being_stored_stay(tmp_path, store):
+def test_chunks_being_stored_are_not_deleted(tmp_path, store):
     root, other = files.pack_file("a", b"sent", store), store.put(b"not settled")
     baseline, _ = trees.write(root, store, tmp_path / "task")
     store.settle()

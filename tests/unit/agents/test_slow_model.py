@@ -36,7 +36,7 @@ async def test_only_a_long_silence_during_a_request_is_reported(autojump_clock, 
     assert told[1:] == [SLOW, Wait(what="model"), Wait(what="model", over=True)]
 
 
-async def test_a_local_server_has_its_own_limit_and_is_not_asked_again_after_it(monkeypatch):
+async def test_local_server_has_its_own_timeout_and_is_not_retried_after_it(monkeypatch):
     monkeypatch.setattr(model_server, "LOCAL_SILENCE_S", 0.01)
     with socket.create_server(("127.0.0.1", 0)) as silent:
         access = Access(api="openai", url=f"http://127.0.0.1:{silent.getsockname()[1]}")

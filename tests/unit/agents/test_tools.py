@@ -97,7 +97,7 @@ def test_a_jdk_becomes_java_home_and_a_system_directory_hides_no_tool(tmp_path):
     assert {Path(path).name for path in needs.readable} == {"bin", "lib", "release"}
 
 
-def test_a_consent_names_the_real_directories_and_ends_when_a_tool_leads_elsewhere(home, tmp_path):
+def test_consent_lists_real_directories_and_lapses_when_a_tool_is_relinked(home, tmp_path):
     consent.save(file := tmp_path / "consent", shown := consent.proposed(["lint", "absent"]))
     assert shown.places == (f"{home}/{VENV}", f"{home}/pythons/3.13.0")
     assert consent.given(file) == shown
@@ -106,20 +106,20 @@ def test_a_consent_names_the_real_directories_and_ends_when_a_tool_leads_elsewhe
     assert consent.given(file) is None
 
 
-def test_a_lender_is_told_once_of_the_environment_that_a_tool_opens(home):
+def test_lender_is_told_once_which_environment_a_tool_exposes(home):
     pool = shell(closed=True, tools=tuple(find_tools(["lint", "cargo"])))
     (warning,) = environment_warnings(pool, ())
     assert f"exposes {home}/{VENV}:" in warning
     assert list(environment_warnings(pool, pool.tools)) == []
 
 
-def test_reading_the_directory_of_a_version_manager_is_warned_of(home):
+def test_exposing_a_version_manager_directory_causes_a_warning(home):
     warnings = " ".join(read_warnings([f"{home}/.cargo", f"{home}/.pyenv"]))
     assert [word for word in ("--tool cargo", "credentials.toml", "shims") if word not in warnings] == []
     assert list(read_warnings([f"{home}/shop"])) == []
 
 
-def test_rustup_is_told_of_its_home_if_that_is_shown(home):
+def test_rustup_home_is_set_if_that_directory_is_visible(home):
     (home / ".rustup/settings.toml").touch()
     shown = [f"{home}/.cargo/bin", f"{home}/.rustup"]
     assert (needs_of([], shown).variables, list(read_warnings(shown))) == ({"RUSTUP_HOME": shown[1]}, [])
@@ -143,7 +143,7 @@ async def test_the_sandbox_has_the_settings_of_this_machine(tmp_path):
         assert await driver.printed(lacks) == "/etc/profile"
 
 
-async def test_a_tool_of_the_system_wins_against_the_neighbour_of_a_later_tool(tmp_path):
+async def test_system_tool_takes_precedence_over_siblings_of_a_later_tool(tmp_path):
     (directory := tmp_path / "tool-1.0/bin").mkdir(parents=True)
     for name in ("uname", "date"):
         (directory / name).write_text("#!/bin/sh\necho other\n")

@@ -75,7 +75,7 @@ def test_a_tool_for_other_projects_is_shown_only_if_it_fails(title):
     assert (ended.failed, ended.output, "zenmesh" in ended.text) == (True, "No.", False)
 
 
-def test_a_command_cannot_hide_as_a_question():
+def test_command_cannot_be_disguised_as_a_question():
     (started,) = events_of({**BEGIN, "title": "ask(project: api); rm -r .", "status": "in_progress"})
     assert started.command == "ask(project: api); rm -r ."
 
@@ -88,7 +88,7 @@ def test_a_failed_mcp_tool_of_codex_says_why(raw):
     assert events_of(start, {"status": "failed", "rawOutput": raw})[-1].output == "No."
 
 
-def test_a_flood_of_output_is_reported_by_its_end(monkeypatch):
+def test_only_the_tail_of_excessive_output_is_reported(monkeypatch):
     monkeypatch.setattr(tool_calls, "OUTPUT_S", 0.001)
     flood = [terminal(f"{number}\n") for number in range(500)]
     _, first, last = events_of({**BEGIN, **COMMAND}, *flood, at_least=3)
@@ -96,7 +96,7 @@ def test_a_flood_of_output_is_reported_by_its_end(monkeypatch):
     assert (last.lines, last.output.split()) == (500, [str(number) for number in range(460, 500)])
 
 
-def test_an_edit_has_a_diff_only_if_it_was_made():
+def test_edit_has_a_diff_only_if_it_was_applied():
     change = {"type": "diff", "path": "/task/a.py", "oldText": "x\n-- y\n", "newText": "x\n++ z\n"}
     edit = {**BEGIN, "kind": "edit", "title": "Editing files", "status": "in_progress", "content": [change]}
     start, diff, end = events_of(edit, {"status": "completed", "rawOutput": "The file was updated."})

@@ -119,7 +119,7 @@ async def test_a_turn_after_a_cancel_or_a_failed_check_is_warm(tmp_path):
 
 
 @pytest.mark.long
-async def test_nobody_else_gets_the_process_and_the_workspace_stays(tmp_path):
+async def test_warm_process_is_not_given_to_others_and_the_workspace_is_kept(tmp_path):
     async with talking(tmp_path) as talk:
         await talk.turn(BEGIN)
         for other in ({"borrower": "carol"}, {"conversation": "two"}):
@@ -136,7 +136,7 @@ async def test_nobody_else_gets_the_process_and_the_workspace_stays(tmp_path):
     [({}, True), ({"borrower": "carol"}, False), ({"state": bytes(32)}, False)],
     ids=["the same borrower", "another one", "it cannot begin"],
 )
-async def test_a_tree_that_is_too_large_to_keep_goes_to_the_task_that_waits(tmp_path, monkeypatch, fields, is_reused):
+async def test_tree_too_large_to_cache_is_passed_to_the_waiting_task(tmp_path, monkeypatch, fields, is_reused):
     monkeypatch.setattr(kept_trees, "FREE_SHARE", 2**60)
     monkeypatch.setattr(cache, "LOOK_S", 0.01)
     async with talking(tmp_path) as talk:
@@ -169,7 +169,7 @@ async def test_one_process_checks_a_large_tree_and_hands_it_to_a_new_conversatio
 
 
 @pytest.mark.long
-async def test_a_tree_does_not_stay_for_a_task_that_lacks_room_beside_it(tmp_path, monkeypatch):
+async def test_tree_is_evicted_if_a_task_needs_its_disk_space(tmp_path, monkeypatch):
     def usage(_):
         places = f"{tmp_path}/agents/test-1/task/a", f"{tmp_path}/agents/.private/pools/*/trees/*/tree"
         return SimpleNamespace(free=0 if any(map(glob.glob, places)) else 1 << 40)

@@ -194,7 +194,7 @@ async def test_unverifiable_connection_uses_the_checked_address(asked):
 
 @pytest.mark.parametrize("host", ["other.test", "private.test", "both.test", "public.test:8443"])
 @pytest.mark.parametrize("line", ["CONNECT {}", "GET http://{}/"])
-async def test_the_proxy_is_not_asked_for_what_the_lender_has_not_allowed(asked, line, host):
+async def test_proxy_is_not_contacted_for_hosts_that_the_lender_has_not_allowed(asked, line, host):
     with pytest.raises(Refused) as refused:
         await ask(line.format(host))
     assert (refused.value.status, asked) == (403, [])
@@ -208,7 +208,7 @@ async def test_a_name_that_only_the_proxy_knows_needs_its_certificate(asked):
 
 
 @pytest.mark.parametrize("path", PAGES)
-async def test_an_error_passes_unless_it_may_show_the_proxys_password(asked, path):
+async def test_error_is_forwarded_unless_it_may_contain_the_proxy_password(asked, path):
     plain = await ask(f"GET http://public.test:81{path}", proxy=Proxy(["public.test:81"], pytest.fail))
     for answer in (plain, await ask(f"GET {path}", through="public.test:443")):
         assert answer.startswith("HTTP/1.1 403")
@@ -226,7 +226,7 @@ async def test_no_request_can_ask_for_the_proxys_password(asked, monkeypatch):
 
 
 @pytest.mark.long
-def test_a_page_of_the_proxy_in_place_of_the_models_answer_is_left_out(asked, tmp_path):
+def test_proxy_error_page_is_not_returned_as_the_models_answer(asked, tmp_path):
     (key := tmp_path / "key").write_text("made-up-key")
     pool = {"model_api": "anthropic", "model_url": "https://public.test/failing", "key_file": str(key)}
     with gateway_of(**pool) as open_run:
@@ -239,7 +239,7 @@ async def test_a_plain_request_cannot_switch_to_another_protocol(asked):
     assert answer.startswith("HTTP/1.1 200 ")
 
 
-async def test_a_wrong_password_of_the_proxy_is_no_refusal_of_the_index(asked, monkeypatch):
+async def test_wrong_proxy_password_is_not_reported_as_an_index_refusal(asked, monkeypatch):
     monkeypatch.setenv("all_proxy", f"http://alice:old@127.0.0.1:{proxy_to('http', 'public.test', 80).url.port}")
     with pytest.raises(Refused, match="proxy requires a password"):
         await send("GET", httpx.URL("http://public.test/simple/greet/"), [])
@@ -299,7 +299,7 @@ async def test_proxy_refusal_is_reported_as_such(asked):
 
 
 @pytest.mark.long
-def test_a_proxy_that_forbids_the_model_server_is_no_bad_key(asked, tmp_path):
+def test_proxy_that_blocks_the_model_server_is_not_reported_as_a_bad_key(asked, tmp_path):
     asked.refuses = 403
     (key := tmp_path / "key").write_text("made-up-key")
     with gateway_of(model_api="anthropic", model_url="https://public.test", key_file=str(key)) as open_run:
@@ -357,7 +357,7 @@ def test_a_setting_of_npm_may_have_spaces_and_quotes(tmp_path, monkeypatch):
 
 
 @pytest.mark.parametrize("password", ["se/cret", "se#cret", "se@cret", "se'cret", "se#c/ret"])
-def test_no_part_of_a_password_stays_in_an_address_or_in_the_error_of_an_installer(tmp_path, password):
+def test_passwords_are_fully_redacted_from_urls_and_installer_errors(tmp_path, password):
     url = f"https://me:{password}@own.test:81/a"
     assert without_login(url) in ("", "https://own.test:81/a")
     with pytest.raises(ZenmeshError) as raised:
@@ -376,7 +376,7 @@ def test_a_sandbox_gets_the_certificates_that_npm_has_but_no_key(tmp_path):
     assert "NODE_EXTRA_CA_CERTS" in trust_variables((), "/run", hosts=["own.test"])
 
 
-def test_a_certificate_may_stand_in_the_settings_of_npm_itself(tmp_path):
+def test_certificate_may_be_inline_in_the_npm_settings(tmp_path):
     authority = identity_for(frozenset({"own.test"})).authority.strip()
     (tmp_path / ".npmrc").write_text(f"ca[]={json.dumps(authority.decode())}\n")
     assert authority in bundle()
@@ -390,7 +390,7 @@ def test_a_sandbox_trusts_the_gateway_if_there_may_be_a_proxy(monkeypatch):
 
 
 @pytest.mark.long
-def test_uv_fetches_for_zenmesh_from_the_index_that_only_pip_has(tmp_path, monkeypatch):
+def test_uv_uses_the_index_configured_only_for_pip(tmp_path, monkeypatch):
     monkeypatch.setenv("PATH", os.path.dirname(sys.executable))
     monkeypatch.setenv("https_proxy", "http://127.0.0.1:1")
     with Index() as index:

@@ -26,13 +26,13 @@ def other_pip(tmp_path, monkeypatch):
 
 
 @pytest.mark.long
-def test_a_node_and_the_commands_load(tmp_path):
+def test_node_and_cli_load_without_pip(tmp_path):
     modules = "bootstrap.daemon.daemon, mesh.agents.pool, frontends.cli.project.managers"
     program = f"import sys; sys.path.insert(0, sys.argv[1]); import {modules}"
     subprocess.run([sys.executable, "-c", program, tmp_path], check=True)
 
 
-def test_other_pools_and_the_lenders_settings_do_not_need_it(monkeypatch):
+def test_other_pools_and_the_lenders_settings_do_not_need_pip(monkeypatch):
     monkeypatch.setenv("PIP_INDEX_URL", "https://own.test/")
     monkeypatch.setenv("PIP_PROXY", "proxy.test:81")
     assert own_indexes()["pypi"] == "https://own.test/"

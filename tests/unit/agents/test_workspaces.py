@@ -57,7 +57,7 @@ async def test_ignored_files_and_installs_persist_only_for_the_next_turn(tmp_pat
         assert found == "/home/agent/.cache/wheel deps/x/lib src/a.c src/a.o"
 
 
-async def test_what_is_sent_replaces_what_was_kept_and_no_link_is_followed(tmp_path):
+async def test_sent_files_replace_cached_ones_and_symlinks_are_not_followed(tmp_path):
     (decoy := tmp_path / "decoy").mkdir()
     async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as driver:
         await driver.printed(f"ln -s {decoy} b.o; mkdir deps; echo old | tee deps/a deps/b", **turn(driver, tmp_path))
@@ -160,7 +160,7 @@ async def test_the_check_of_a_plain_program_runs_once_and_its_changes_stay(tmp_p
 
 
 @pytest.mark.parametrize("step", ["setup", "check"])
-async def test_a_stop_ends_a_command_of_the_project(tmp_path, step):
+async def test_stop_terminates_a_project_command(tmp_path, step):
     project = Project(**{step: "touch begun; exec tail -f /dev/null"})
     async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as driver:
         run = await driver.start("test-1", input=b"true", raw=True, **turn(driver, tmp_path, project=project))
@@ -171,7 +171,7 @@ async def test_a_stop_ends_a_command_of_the_project(tmp_path, step):
 
 
 @pytest.mark.parametrize("through_a_link", [False, True])
-async def test_a_state_from_elsewhere_brings_no_programs_to_a_pool_that_runs_no_code(tmp_path, through_a_link):
+async def test_migrated_state_adds_no_programs_to_a_pool_that_runs_no_code(tmp_path, through_a_link):
     state = tmp_path / "state"
     (programs := state / ("hidden" if through_a_link else ".local") / "bin").mkdir(parents=True)
     (programs / "cat").write_text("#!/bin/sh\necho planted\n")
@@ -220,7 +220,7 @@ async def test_a_result_that_cannot_be_saved_whole_is_not_reused(tmp_path, more,
     assert ("will run again for the next task" in first.log) != is_reused
 
 
-async def test_a_line_that_fails_ends_a_command(tmp_path):
+async def test_failing_line_ends_a_command(tmp_path):
     async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as driver:
         ended = await driver.script("true", **turn(driver, tmp_path, project=Project(check="false\necho tested")))
     assert (ended.check.exit_status, ended.check.output) == (1, "")
@@ -243,7 +243,7 @@ async def test_thousands_of_setup_files_are_not_changes_under_any_rules(tmp_path
 
 
 @pytest.mark.long
-async def test_output_that_was_built_from_other_sources_is_older_than_these(tmp_path):
+async def test_output_built_from_other_sources_is_older_than_the_current_sources(tmp_path):
     build, look = "touch -d '1 minute ago' src/a.o", "find src -type f -newer src/a.o"
     async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as driver:
         await driver.printed(f"echo left out >> src/a.c; {build}", **turn(driver, tmp_path))

@@ -19,7 +19,7 @@ numbers = st.integers(0, 1 << 62) | st.floats(0, 1e18)
 
 @pytest.mark.long
 @given(st.dictionaries(names, numbers), st.dictionaries(names, numbers), st.dictionaries(names, st.text()))
-def test_the_librarys_parser_reads_what_was_written(
+def test_library_parser_reads_the_exported_metrics(
     counters: dict[str, float], gauges: dict[str, float], info: dict[str, str]
 ) -> None:
     text = render(Metrics(counters=counters, gauges={f"g_{n}": v for n, v in gauges.items()}, info=info))
@@ -35,7 +35,7 @@ def test_the_librarys_parser_reads_what_was_written(
         assert families["zenmesh_info"].samples[0].labels == info
 
 
-def test_the_process_is_described() -> None:
+def test_process_metrics_are_exported() -> None:
     families = {family.name: family for family in text_string_to_metric_families(render(Metrics()))}
     assert families["process_resident_memory_bytes"].samples[0].value > 1_000_000
     assert families["process_cpu_seconds"].type == "counter"

@@ -54,14 +54,14 @@ async def raw(path: Path, data: bytes) -> bytes:
         return bytes(said)
 
 
-async def test_an_operation_and_its_result(control: FakeControl, path: Path) -> None:
+async def test_operation_returns_its_result(control: FakeControl, path: Path) -> None:
     async with serving(control, path):
         assert await call(path, "peers") == {"peers": []}
         assert await call(path, "memory/put", {"key": "k", "value": [1]}) == {}
     assert control.asked == [GetPeers(), MemoryPut(key="k", value=b"[1]")]
 
 
-async def test_status_carries_the_memory_of_the_process(control: FakeControl, path: Path) -> None:
+async def test_status_includes_the_process_memory_usage(control: FakeControl, path: Path) -> None:
     async with serving(control, path):
         status = await call(path, "status")
     assert isinstance(status["rss_bytes"], int)
@@ -142,7 +142,7 @@ STORED = {
 
 
 @pytest.mark.parametrize("value", STORED.values(), ids=STORED)
-async def test_whatever_a_swarm_has_stored_can_be_read(control: FakeControl, path: Path, value: object) -> None:
+async def test_any_value_stored_by_a_swarm_can_be_read(control: FakeControl, path: Path, value: object) -> None:
     control.outcomes[GetPeers] = Success(result={"value": value})
     async with serving(control, path):
         assert await call(path, "peers") == {"value": value}
@@ -269,7 +269,7 @@ async def test_tcp_port_serves_only_metrics_and_health(control: FakeControl, pat
         assert b"/v1/status not found: try /metrics, /healthz" in elsewhere, "operations are for the socket"
 
 
-async def test_idle_clients_of_the_metrics_port_make_room(control: FakeControl, path: Path) -> None:
+async def test_idle_metrics_clients_are_evicted_for_new_ones(control: FakeControl, path: Path) -> None:
     async with serving(control, path, "127.0.0.1:0", Limits(connections=4)) as addresses:
         host, port = addresses[0].split(":")
         idle = [await trio.open_tcp_stream(host, int(port)) for _ in range(10)]
@@ -329,7 +329,7 @@ async def test_the_socket_of_a_dead_process_is_replaced(control: FakeControl, pa
         assert await call(path, "peers") == {"peers": []}
 
 
-async def test_a_living_server_and_foreign_files_are_left_alone(control: FakeControl, path: Path) -> None:
+async def test_live_socket_and_unrelated_files_are_not_replaced(control: FakeControl, path: Path) -> None:
     async with serving(control, path):
         with pytest.raises(Busy, match="another process"):
             sockets.listen(path)
@@ -402,7 +402,7 @@ async def test_removed_socket_is_recreated(control: FakeControl, tmp_path: Path)
     assert not path.exists()
 
 
-def test_a_suspended_node_is_named(path: Path) -> None:
+def test_suspended_node_is_reported(path: Path) -> None:
     """After Ctrl-Z, the node still listens but does not answer."""
     program = "import pathlib, signal, sys; from mesh.api.sockets import listen; "
     program += "kept = listen(pathlib.Path(sys.argv[1])); print(flush=True); signal.pause()"

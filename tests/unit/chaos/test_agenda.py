@@ -37,5 +37,5 @@ def test_entries_are_returned_by_time_and_then_by_number(story: list[tuple[int, 
         now = until
 
 
-def test_an_empty_agenda_has_nothing() -> None:
+def test_empty_agenda_returns_nothing() -> None:
     assert EventQueue().due(1_000_000_000) is None

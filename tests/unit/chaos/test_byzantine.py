@@ -142,7 +142,7 @@ def test_two_ballots_on_one_proposal_convict_the_queen(choice: Choice, group: Fa
     assert evidence.convicted(*ballots, group.fed, keys.verify) == group.home.queen.public
 
 
-def test_a_heavy_ballot_claims_a_false_weight(group: FaultyGroup) -> None:
+def test_heavy_ballot_fault_claims_a_false_weight(group: FaultyGroup) -> None:
     ((word,),) = set(group.says(ByzantineFault.HEAVY_BALLOTS, group.ballot()))
     tx = decode_tx(unpack_message(word)[1])
     assert isinstance(tx, BallotTx)
@@ -191,7 +191,7 @@ def test_a_false_base_names_no_block_of_another_height(group: FaultyGroup) -> No
     assert not held & {one.committed_hash for one in headers(group, ByzantineFault.FALSE_BASE)}
 
 
-def test_a_denied_lock_convicts_a_queen_who_has_committed(group: FaultyGroup) -> None:
+def test_denied_lock_convicts_a_queen_that_has_committed(group: FaultyGroup) -> None:
     locks = {(one.prepared_view, one.prepared_hash) for one in headers(group, ByzantineFault.DENIED_LOCK)}
     assert locks == {(-1, ZERO_DIGEST)}
     ((change,),) = set(group.says(ByzantineFault.DENIED_LOCK, group.change(group.rules(), locked=True)))

@@ -148,6 +148,6 @@ def test_a_violation_without_a_host_names_the_world() -> None:
     assert str(Violation("bounds", 2_000_000, "", "too much")) == "bounds: too much (at 2.000000 s, the world)"
 
 
-def test_all_checkers_have_names_of_their_own() -> None:
+def test_checker_names_are_unique() -> None:
     names = [checker.name for checker in ALL]
     assert len(names) == len(set(names)) >= 9

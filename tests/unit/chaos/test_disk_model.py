@@ -50,7 +50,7 @@ def test_unsynced_data_survives_a_kill_but_not_a_later_power_cut() -> None:
     assert disk.after_power_cut().image() == disk.image() == {"log": b"synced-and-more", "new": b"whole"}
 
 
-def test_a_process_that_is_killed_leaves_its_disk_as_it_was() -> None:
+def test_killed_process_leaves_its_disk_unchanged() -> None:
     before = halfway()
     after = before.after_kill()
     after.write(after.open_append(LOG), b"!")
@@ -67,7 +67,7 @@ def failed(call: str) -> SimulatedDisk:
     return disk
 
 
-def test_a_sync_that_failed_leaves_pages_that_are_read_and_never_written() -> None:
+def test_failed_sync_leaves_pages_that_are_readable_but_never_persisted() -> None:
     disk = failed("sync")
     handle = disk.open_append(LOG)
     disk.sync(handle)
@@ -102,7 +102,7 @@ def test_a_failed_directory_sync_loses_names_until_they_are_written_again() -> N
     assert disk.after_power_cut().image()["new"] == b"whole"
 
 
-def test_names_are_not_synced_with_the_directory_above() -> None:
+def test_syncing_the_parent_directory_does_not_persist_names() -> None:
     disk = halfway()
     disk.make_directory(Path("/disk/state"))
     disk.sync_directory(Path("/disk"))
@@ -111,7 +111,7 @@ def test_names_are_not_synced_with_the_directory_above() -> None:
     assert list(disk.after_power_cut().image()) == ["log", "new"]
 
 
-def test_a_power_cut_leaves_what_was_synced() -> None:
+def test_power_cut_keeps_synced_data() -> None:
     assert halfway().after(Left.POWER_CUT, Rng(0)).image() == {"log": b"synced"}
 
 
@@ -122,7 +122,7 @@ def test_a_file_survives_a_power_cut_under_the_name_that_its_directory_has_synce
     assert disk.after_power_cut().image() == {"log": b"synced", "new": b"whole"}
 
 
-def test_a_file_that_was_emptied_comes_back_until_the_new_one_is_synced() -> None:
+def test_truncation_is_undone_by_a_power_cut_until_it_is_synced() -> None:
     disk = SimulatedDisk.from_files({"log": b"old"}, Rng(1))
     handle = disk.open_new(LOG)
     disk.write(handle, b"new")
@@ -147,7 +147,7 @@ def test_a_torn_write_leaves_a_prefix_of_the_append_and_perhaps_noise() -> None:
 
 
 @pytest.mark.parametrize("call", range(4))
-def test_a_crash_strikes_at_the_call_with_its_number_and_a_write_is_half_done(call: int) -> None:
+def test_crash_hits_the_numbered_call_and_leaves_a_partial_write(call: int) -> None:
     disk = SimulatedDisk.from_files({"log": b""}, Rng(1))
     disk.crash_at = call
     handle = disk.open_append(LOG)
@@ -160,7 +160,7 @@ def test_a_crash_strikes_at_the_call_with_its_number_and_a_write_is_half_done(ca
     assert disk.after_power_cut().image()["log"] == [b"", b"", b"1234", b"1234"][call]
 
 
-def test_a_full_disk_takes_what_fits() -> None:
+def test_full_disk_accepts_a_partial_write() -> None:
     disk = SimulatedDisk.from_files({"log": b"1234"}, Rng(1))
     disk.capacity = 6
     handle = disk.open_append(LOG)
@@ -208,7 +208,7 @@ def append(host: Host) -> None:
     ("fault", "number"), [(DiskFault.FULL, errno.ENOSPC), (DiskFault.FSYNC_ERROR, errno.EIO)], ids=str
 )
 @pytest.mark.parametrize("healed", [False, True], ids=["it passes", "it is healed"])
-def test_a_disk_fails_for_a_while(fault: DiskFault, number: int, healed: bool) -> None:
+def test_disk_failure_is_temporary(fault: DiskFault, number: int, healed: bool) -> None:
     world = quiet(2)
     host = hit(world, fault)
     with pytest.raises(OSError) as refused:
@@ -222,7 +222,7 @@ def test_a_disk_fails_for_a_while(fault: DiskFault, number: int, healed: bool) -
     assert host.honest
 
 
-def test_a_disk_that_fails_still_fails_after_a_crash() -> None:
+def test_disk_failure_persists_after_a_crash() -> None:
     world = quiet(1)
     host = hit(world, DiskFault.FSYNC_ERROR)
     world.crashed(host, "power", Left.POWER_CUT)
@@ -230,7 +230,7 @@ def test_a_disk_that_fails_still_fails_after_a_crash() -> None:
         append(host)
 
 
-def test_bits_rot_under_a_running_process() -> None:
+def test_bit_rot_can_occur_while_a_process_runs() -> None:
     world = quiet(1)
     before = world.hosts["s1"].disk.image()
     host = hit(world, DiskFault.BIT_ROT)
@@ -269,7 +269,7 @@ def test_a_rollback_restores_the_disk_of_the_last_start() -> None:
 # clocks
 
 
-def test_a_right_clock_says_true_time() -> None:
+def test_correct_clock_shows_the_true_time() -> None:
     clocks = Clocks()
     assert clocks.wall_ms(5_000_000) == WALL_START_MS + 5_000
     assert clocks.monotonic(5_000_000) - clocks.monotonic(0) == 5_000_000
@@ -286,7 +286,7 @@ def test_drift_changes_the_speed_from_now_on(ppm: int) -> None:
 
 
 @pytest.mark.parametrize("ppm", [10_000, -10_000, 333_333])
-def test_a_timer_falls_due_at_the_first_true_time_that_has_reached_it(ppm: int) -> None:
+def test_timer_fires_at_the_first_true_time_that_reaches_its_deadline(ppm: int) -> None:
     clocks = Clocks()
     clocks.drift(SECOND, ppm)
     for instant in range(clocks.monotonic(SECOND), clocks.monotonic(SECOND) + 50):
@@ -309,7 +309,7 @@ def test_wall_clock_skew_jumps_and_freezes_do_not_affect_timers() -> None:
     assert clocks.wall_ms(world.now) == WALL_START_MS + 22_000
 
 
-def test_a_corrected_clock_is_right_and_never_went_back() -> None:
+def test_corrected_clock_is_accurate_and_monotonic() -> None:
     world = quiet(1)
     world.hosts["s1"].process = None
     clocks = world.hosts["s1"].clocks

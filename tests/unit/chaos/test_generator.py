@@ -105,7 +105,7 @@ def test_a_fault_is_on_in_some_seeds_and_off_in_others(fault: str) -> None:
     assert len(SEEDS) // 20 <= on <= len(SEEDS) * 19 // 20
 
 
-def test_a_borrower_has_the_time_to_give_up_on_the_files_of_a_lying_lender() -> None:
+def test_borrower_has_time_to_give_up_on_a_dishonest_lenders_files() -> None:
     scenarios = [generate(seed, swarms=7) for seed in range(40)]
     lied_to = {one.settle_s for one in scenarios for action in one.actions if _lies_as_lender(one, action)}
     assert min(lied_to) > 180
@@ -115,12 +115,12 @@ def _lies_as_lender(scenario, action) -> bool:
     return isinstance(action, Lie) and action.host in scenario.agents
 
 
-def test_every_fault_of_a_disk_is_drawn() -> None:
+def test_every_disk_fault_is_generated() -> None:
     faults = {action.fault for scenario in scenarios() for action in scenario.actions if isinstance(action, Disk)}
     assert faults == set(DiskFault)
 
 
-def test_every_action_is_drawn() -> None:
+def test_every_action_is_generated() -> None:
     drawn = {type(action) for scenario in scenarios() for action in scenario.actions}
     work = {Task, Batch, Pay, Move, Turn, Say, Cancel, MoveConversations, Step, Amend, Judge, Book, Unbook}
     assert drawn == {*FAULTS.values(), Start, Write, Remove, *work, Propose, Vote, Leave, Deceive, Cheat}
@@ -137,7 +137,7 @@ def test_the_shares_of_fault_kinds_vary_between_seeds() -> None:
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_a_kind_names_hosts_that_exist_in_a_federation_of_any_size(kind: str) -> None:
+def test_fault_kinds_name_existing_hosts_at_any_federation_size(kind: str) -> None:
     for count in (1, 2, 7):
         hosts = HOSTS[:count]
         for seed in range(20):
@@ -183,7 +183,7 @@ def test_host_groups_name_only_existing_fault_kinds() -> None:
     assert set(AMONG) <= set(KINDS)
 
 
-def test_actions_stand_in_the_order_of_their_times() -> None:
+def test_actions_are_sorted_by_time() -> None:
     for scenario in scenarios():
         times = [action.at_ms for action in scenario.actions]
         assert times == sorted(times)
@@ -197,7 +197,7 @@ def test_some_seeds_reverify_every_signature() -> None:
 
 @pytest.mark.long
 @pytest.mark.parametrize("swarms", [1, 2, 3, 4, 7])
-def test_the_core_is_a_majority_without_the_hostile(swarms: int) -> None:
+def test_core_is_a_majority_without_hostile_hosts(swarms: int) -> None:
     sizes = set()
     for seed in range(1, 25):
         world = World(Scenario(seed=seed, swarms=swarms))
@@ -218,12 +218,12 @@ def test_the_core_is_empty_if_too_few_honest_hosts_are_left() -> None:
     assert core_of(world) == []
 
 
-def test_a_core_may_be_named() -> None:
+def test_core_can_be_specified_explicitly() -> None:
     world = World(Scenario(seed=1, swarms=3, core=("s3", "s1")))
     assert [host.name for host in core_of(world)] == ["s3", "s1"]
 
 
-def test_a_scenario_survives_its_file() -> None:
+def test_scenario_round_trips_through_its_file() -> None:
     for scenario in scenarios()[::20]:
         assert load(dump(scenario)) == scenario
 
@@ -292,7 +292,7 @@ def test_the_kind_of_governance_can_be_chosen() -> None:
     assert generate(ruled.seed, SWARMS, govern=False) == ruled
 
 
-def test_every_motion_is_drawn_and_fits_its_action() -> None:
+def test_every_motion_is_generated_and_fits_its_action() -> None:
     proposed = {
         action.action for one in governed_scenarios() for action in one.actions if isinstance(action, Propose)
     }
@@ -307,7 +307,7 @@ def test_at_most_one_swarm_leaves_or_is_expelled() -> None:
     assert not any(holds(generate(seed, 3, govern=True), Leave) for seed in range(40))
 
 
-def test_every_byzantine_fault_is_drawn_and_for_fewer_than_a_third_of_the_hosts() -> None:
+def test_every_byzantine_fault_is_generated_for_under_a_third_of_the_hosts() -> None:
     told = [(one, action) for one in governed_scenarios() for action in one.actions if isinstance(action, Deceive)]
     assert {action.lie for _, action in told} == set(ByzantineFault)
     assert len({action.rate for _, action in told}) > 2
@@ -340,7 +340,7 @@ def test_some_queens_have_a_backup_or_two_and_fail() -> None:
 
 
 @pytest.mark.parametrize("spares", [("s2b",), ("s2b", "s2c")])
-def test_the_failure_of_a_queen_is_drawn_with_every_kind_of_complication(spares: tuple[str, ...]) -> None:
+def test_queen_failures_are_generated_with_every_complication(spares: tuple[str, ...]) -> None:
     backups = ("s2",) * len(spares)
     drawn = [successions(Rng(seed), HOSTS, backups, [("s2", 7_000)], 60) for seed in range(80)]
     actions = [action for one in drawn for action in one]
@@ -377,7 +377,7 @@ def test_hostile_and_frail_hosts_leave_a_quorum(members: int, most: int) -> None
 
 
 @pytest.mark.long
-def test_where_a_majority_decides_no_disk_forgets_a_vote() -> None:
+def test_no_disk_loses_a_vote_under_the_majority_quorum_rule() -> None:
     """With majority quorums, no disk is lost or rolled back. Two majorities may share only one queen, so one
     forgotten vote would void all guarantees.
     """
@@ -446,7 +446,7 @@ GARBAGE: dict[str, tuple[str, str]] = {
 
 
 @pytest.mark.parametrize("name", GARBAGE)
-def test_garbage_in_a_file_is_a_mistake_of_the_user(name: str) -> None:
+def test_invalid_scenario_file_is_a_usage_error(name: str) -> None:
     text, said = GARBAGE[name]
     with pytest.raises(UsageError, match="invalid scenario") as refused:
         load(text.encode(errors="surrogateescape"))

@@ -57,7 +57,7 @@ def test_a_liar_uses_every_kind_of_corruption() -> None:
     assert all(lies[lie] > 200 for lie in ("flipped", "cut", "said twice", "said again later", "bomb", "garbage"))
 
 
-def test_a_liar_lies_at_its_rate_and_the_honest_never() -> None:
+def test_liar_corrupts_at_its_rate_and_honest_hosts_never_do() -> None:
     honest = sum(lie_of(number, said) == "none" for number, said in enumerate(spoken(0.3)))
     assert 1_300 < honest < 1_500
     assert all(lie_of(number, said) == "none" for number, said in enumerate(spoken(0.0)))
@@ -67,7 +67,7 @@ def test_a_liar_lies_at_its_rate_and_the_honest_never() -> None:
     assert list(rules.spoken(world.hosts["s1"], MESSAGE)) == [MESSAGE]
 
 
-def test_lies_go_out_on_links_and_in_gossip_for_a_while() -> None:
+def test_corruption_affects_links_and_gossip_for_a_limited_time() -> None:
     world = quiet(2)
     meet(world, "s1", "s2")
     for name in world.hosts:
@@ -116,7 +116,7 @@ def test_a_healed_liar_lies_no_more() -> None:
 # twins
 
 
-def test_a_twin_has_the_keys_and_the_disk_of_its_original_and_a_place_of_its_own() -> None:
+def test_twin_has_the_originals_keys_and_disk_and_its_own_address() -> None:
     world = World(Scenario(seed=1, swarms=2))
     for host in world.hosts.values():
         world.start(host)

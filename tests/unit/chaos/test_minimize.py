@@ -107,7 +107,7 @@ def test_a_scenario_shrinks_to_the_actions_that_cause_its_failure() -> None:
     assert found.violation is not None
 
 
-def test_another_failure_is_not_followed() -> None:
+def test_minimizer_does_not_follow_a_different_failure() -> None:
     """The smaller scenario fails another checker, so the search rejects it."""
     found = minimized(WHOLE, lambda scenario: "wanted" if len(scenario.actions) > 30 else "other")
     assert len(found.best.actions) == 31
@@ -119,7 +119,7 @@ def test_the_core_of_the_failing_run_is_kept() -> None:
     assert found.best.actions == ()
 
 
-def test_a_scenario_that_holds_is_left_alone() -> None:
+def test_passing_scenario_is_not_minimized() -> None:
     search = Minimizer(WHOLE, execute=world_in_which(lambda scenario: ""))
     assert not search.search()
     assert search.best is WHOLE

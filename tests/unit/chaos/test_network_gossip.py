@@ -59,21 +59,21 @@ def test_gossip_reaches_an_unlinked_host_through_a_relay(world: World) -> None:
     assert event.forwarder == world.hosts["s1"].peer
 
 
-def test_everyone_hears_it_once_however_many_pass_it_on() -> None:
+def test_gossip_is_delivered_once_however_many_hosts_forward_it() -> None:
     world = circle(5)
     publish(world, "s1", b"news")
     world.run(world.now + 10 * SECOND)
     assert [gossip_of(world, name) for name in world.hosts] == [[], *[[b"news"]] * 4]
 
 
-def test_a_relay_that_finds_it_not_authentic_stops_it(world: World) -> None:
+def test_relay_drops_inauthentic_gossip(world: World) -> None:
     recorder(world, "s2").refuses = (b"news",)
     publish(world, "s1", b"news")
     world.run(world.now + 10 * SECOND)
     assert [gossip_of(world, name) for name in CHAIN] == [[], [], []]
 
 
-def test_a_relay_blames_who_handed_it_garbage(world: World) -> None:
+def test_relay_blames_the_sender_of_garbage(world: World) -> None:
     recorder(world, "s3").hates = (b"garbage",)
     publish(world, "s1", b"garbage")
     soon(world)
@@ -92,7 +92,7 @@ def test_gossip_does_not_reach_a_host_whose_relay_is_cut_off(world: World) -> No
     assert gossip_of(world, "s3") == []  # it is in the mesh, which gets each message only once
 
 
-def test_gossip_waits_where_a_way_is_clogged_and_is_not_lost(world: World) -> None:
+def test_gossip_is_delayed_but_not_lost_on_a_clogged_path(world: World) -> None:
     perform(world, Clog(at_ms=0, sources=("s2",), targets=("s3",), for_ms=WINDOW * HEARTBEAT // 1_000 + 2_000))
     publish(world, "s1", b"one")
     publish(world, "s1", b"two")
@@ -103,7 +103,7 @@ def test_gossip_waits_where_a_way_is_clogged_and_is_not_lost(world: World) -> No
     assert sorted(gossip_of(world, "s3")) == [b"one", b"two"]
 
 
-def test_a_host_that_is_outside_the_mesh_is_told_by_heartbeats() -> None:
+def test_host_outside_the_mesh_learns_of_gossip_from_heartbeats() -> None:
     """Every first hop is lost. Hosts outside the mesh learn of the message later, and forward it."""
     world = circle(DEGREE_HIGH + 4)
     ways = [world.links.conditions(world.hosts["s1"], other) for other in list(world.hosts.values())[1:]]
@@ -142,7 +142,7 @@ def test_a_host_that_does_not_take_part_publishes_nothing(world: World) -> None:
     assert gossip_of(world, "s2") == []
 
 
-def test_a_lossy_way_loses_hops_and_a_corrupt_one_all() -> None:
+def test_lossy_path_drops_some_hops_and_a_corrupt_path_drops_all() -> None:
     for worse in ("loss", "corrupt"):
         world = chain()
         setattr(world.links.conditions(world.hosts["s1"], world.hosts["s2"]), worse, 1.0)
@@ -151,7 +151,7 @@ def test_a_lossy_way_loses_hops_and_a_corrupt_one_all() -> None:
         assert gossip_of(world, "s2") == []
 
 
-def test_a_duplicate_is_noticed_and_arrives_at_nobody(world: World) -> None:
+def test_duplicate_is_detected_and_not_delivered(world: World) -> None:
     world.links.conditions(world.hosts["s1"], world.hosts["s2"]).duplicate = 1.0
     publish(world, "s1", b"news")
     world.run(world.now + SECOND // 2)
@@ -160,7 +160,7 @@ def test_a_duplicate_is_noticed_and_arrives_at_nobody(world: World) -> None:
     assert len(arrived) == 1
 
 
-def test_on_a_way_that_reorders_one_overtakes_the_other(world: World) -> None:
+def test_reordering_path_lets_messages_overtake_each_other(world: World) -> None:
     messages = [b"%d" % number for number in range(20)]
     publish(world, "s1", *messages)
     world.run(world.now + SECOND // 2)

@@ -53,12 +53,12 @@ def test_delays_stay_between_the_base_delay_and_the_base_plus_jitter(world: Worl
     assert min(found) < 10_500 < 14_500 < max(found)
 
 
-def test_without_jitter_all_take_the_same_time(world: World) -> None:
+def test_without_jitter_all_delays_are_equal(world: World) -> None:
     way(world).delay, way(world).jitter = 700, 0
     assert set(delays(world, 10)) == {700}
 
 
-def test_the_way_back_is_another_way(world: World) -> None:
+def test_each_direction_is_a_separate_path(world: World) -> None:
     way(world).delay, way(world).jitter = 400_000, 0
     assert way(world, "s2", "s1").delay != 400_000
     say(world, "s1", "s2", b"there")
@@ -67,7 +67,7 @@ def test_the_way_back_is_another_way(world: World) -> None:
     assert (heard(world, "s1"), heard(world, "s2")) == ([b"back"], [])
 
 
-def test_bandwidth_lets_one_message_wait_for_the_other(world: World) -> None:
+def test_limited_bandwidth_queues_messages(world: World) -> None:
     way(world).delay, way(world).jitter, way(world).bytes_per_s = 0, 0, 1_000
     began = world.now
     say(world, "s1", "s2", bytes(100), bytes(50))
@@ -132,7 +132,7 @@ def test_messages_sent_into_a_partition_arrive_when_it_heals(world: World) -> No
     assert (heard(world, "s1"), heard(world, "s2")) == ([b"three"], [b"one", b"two"])
 
 
-def test_a_cut_of_one_way_leaves_the_other_open(world: World) -> None:
+def test_one_way_cut_leaves_the_other_direction_open(world: World) -> None:
     perform(world, Cut(at_ms=0, sources=("s1",), targets=("s2",), for_ms=3_000, both=False))
     say(world, "s1", "s2", b"there")
     say(world, "s2", "s1", b"back")
@@ -150,7 +150,7 @@ def test_a_bridge_host_reaches_both_sides_of_a_partition() -> None:
     assert [heard(world, name) for name in EVERYONE] == [[], [b"s1>s2", b"s3>s2"], [b"s2>s3"]]
 
 
-def test_two_cuts_over_one_way_both_have_to_heal(world: World) -> None:
+def test_two_cuts_on_one_path_must_both_heal(world: World) -> None:
     perform(world, Cut(at_ms=0, sources=("s1",), targets=("s2",), for_ms=1_000))
     perform(world, Cut(at_ms=0, sources=("s1",), targets=("s2", "s3"), for_ms=5_000))
     say(world, "s1", "s2", b"x")
@@ -255,7 +255,7 @@ def test_a_healed_link_cannot_be_cut_or_degraded_again(world: World) -> None:
     assert way(world).open
 
 
-def test_a_hangup_breaks_the_connection_and_leaves_the_way_open(world: World) -> None:
+def test_hangup_breaks_the_connection_and_leaves_the_path_open(world: World) -> None:
     perform(world, Hangup(at_ms=0, host="s1", other="s2"))
     world.run(world.now + SECOND)
     assert (losses(world, "s1"), losses(world, "s2")) == (["the connection broke"], ["the other side closed"])
@@ -277,7 +277,7 @@ def dialled(world: World, address: str = "") -> list[str]:
     return [event.cause if isinstance(event, DialFailed) else type(event).__name__ for event in events]
 
 
-def test_both_ends_hear_of_a_link() -> None:
+def test_both_ends_are_notified_of_a_link() -> None:
     world = quiet(2)
     assert dialled(world) == ["PeerUp"]
     ((_, there),) = recorder(world, "s2").told
@@ -320,7 +320,7 @@ def test_sending_on_a_half_open_link_reveals_that_it_is_closed(world: World) -> 
     assert heard(world, "s1") == []
 
 
-def test_a_half_open_link_gives_way_to_a_new_connection(world: World) -> None:
+def test_half_open_link_is_replaced_by_a_new_connection(world: World) -> None:
     world.links.gone(world.hosts["s1"], silently=True)
     awake(world, world.hosts["s1"])
     assert dialled(world) == ["PeerUp"]
@@ -344,7 +344,7 @@ def test_a_message_to_an_old_address_is_lost_without_notice_to_the_sender(world:
     assert (world.at_address(old), world.at_address(new)) == (None, world.hosts["s2"])
 
 
-def test_a_dead_link_gives_way_to_a_new_connection(world: World) -> None:
+def test_dead_link_is_replaced_by_a_new_connection(world: World) -> None:
     perform(world, Roam(at_ms=0, host="s1"))
     world.run(world.now + 2 * SECOND)
     recorder(world, "s1").told.clear()

@@ -64,7 +64,7 @@ def test_a_lost_message_ends_where_it_was_lost() -> None:
     assert data["arrows"] == [[10, 11, 0, 2, Fate.LOST, 0, 1]]
 
 
-def test_a_message_that_nobody_saw_again_never_arrived() -> None:
+def test_message_without_a_later_record_is_shown_as_undelivered() -> None:
     data = data_of((10, "s1", Kind.SENT, 1, "s3", "SYNC", "PING", 30), (99, "s2", Kind.STATE, "started", None))
     assert data["arrows"] == [[10, 10, 0, 2, Fate.NEVER, 0, -1]]
 
@@ -114,7 +114,7 @@ def test_a_lane_shows_when_its_process_was_down_or_paused() -> None:
     ]
 
 
-def test_every_host_has_a_lane_also_one_that_joined_on_the_way() -> None:
+def test_every_host_has_a_lane_including_late_joiners() -> None:
     assert data_of((5, "s2'", Kind.STATE, "started", None))["hosts"] == ["s1", "s2", "s3", "s2'"]
 
 
@@ -178,12 +178,12 @@ def test_hostile_strings_never_become_markup() -> None:
     assert EVIL in json.loads(Reader(text).scripts[0])["texts"]
 
 
-def test_the_page_asks_nothing_of_any_network_and_runs_its_own_script_alone() -> None:
+def test_page_makes_no_network_requests_and_runs_only_its_own_script() -> None:
     text = page(trace_of(), SCENARIO, title="a run", violations=())
     assert "default-src 'none'; script-src 'sha256-" in text
     assert not {"link", "img", "iframe", "object", "base", "form"} & set(Reader(text).tags)
     assert "@@" not in text
 
 
-def test_the_header_has_the_command_that_does_the_same_again() -> None:
+def test_header_shows_the_replay_command() -> None:
     assert data_of()["command"] == "zenmesh chaos run made-up --swarms 3 --seed 7 --for 60s"

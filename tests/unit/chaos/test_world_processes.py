@@ -58,7 +58,7 @@ def write(world: World, size: int = 32) -> None:
 
 @pytest.mark.matrix
 @pytest.mark.parametrize("steps", range(1, 8))
-def test_a_crash_strikes_at_any_call_to_the_disk_and_any_effect(steps: int) -> None:
+def test_crash_can_hit_any_disk_call_and_any_effect(steps: int) -> None:
     """After a crash at any point of a write, the host restarts with all acknowledged data."""
     world, watching = running()
     host = world.hosts["s1"]
@@ -139,7 +139,7 @@ def test_an_action_that_does_not_apply_changes_nothing(action: AnyAction) -> Non
     assert all(host.lag == 0 for host in world.hosts.values())
 
 
-def test_the_time_of_a_paused_process_stands_still_and_what_arrives_waits() -> None:
+def test_paused_process_has_a_frozen_clock_and_queues_its_input() -> None:
     world, watching = running()
     began = world.now
     perform(world, Pause(at_ms=0, host="s1", for_ms=10_000))
@@ -183,7 +183,7 @@ def test_a_busy_machine_handles_everything_later_in_order_and_then_catches_up() 
     assert isinstance(host.replies[third], Success)
 
 
-def test_an_inbox_that_is_full_takes_nothing_more() -> None:
+def test_full_inbox_drops_further_messages() -> None:
     world, _ = running(swarms=1)
     process = world.hosts["s1"].process
     assert process is not None

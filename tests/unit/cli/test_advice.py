@@ -42,7 +42,7 @@ def texts_in(node: ast.AST) -> Iterator[str]:
                 yield from texts_in(child)
 
 
-def test_each_command_in_their_messages_is_parsed():
+def test_every_command_suggested_in_messages_parses():
     modules = [ast.parse(file.read_text()) for pattern in SOURCES for file in ROOT.glob(pattern)]
     lines = {line for module in modules for text in texts_in(module) for line in ADVICE.findall(text)}
     assert len(lines) > 20

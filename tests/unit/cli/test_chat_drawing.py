@@ -59,7 +59,7 @@ def streamed(text: str) -> tuple[list, list]:
     return parts, transcript.close()
 
 
-def test_markdown_in_lines_looks_like_the_whole_and_only_its_last_block_waits() -> None:
+def test_streamed_markdown_matches_the_full_render_and_buffers_only_the_last_block() -> None:
     early, late = streamed(ANSWER)
     whole = [line.strip() for line in drawn([Markdown(ANSWER)]).split("\n")]
     assert [line.strip("● ") for line in drawn(early + late).split("\n")[1:]] == whole
@@ -182,7 +182,7 @@ def test_a_comparison_with_the_files_and_the_commands_behind_it_are_shown() -> N
     assert not after
 
 
-def test_the_reason_of_a_wait_is_whole_at_80_columns() -> None:
+def test_wait_reason_is_not_truncated_at_80_columns() -> None:
     reason = "no agent of type coder is available now: " + "; ".join(f"{n}: its key has no credit" for n in range(9))
     lines = waiting(Transcript(), state="QUEUED", reason=f"{reason}\x1b[2J").split("\n")
     assert f"{reason}?[2J" in " ".join(" ".join(lines).split())

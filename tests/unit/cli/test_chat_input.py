@@ -24,7 +24,7 @@ def shop(tmp_path_factory):
 
 
 @pytest.mark.parametrize("name", ["Shot at 9.41\u202fAM.PNG", "Bob's dog (1).png"])
-def test_a_dropped_file_is_found_as_each_terminal_writes_it(tmp_path, name):
+def test_dropped_file_is_recognised_in_each_terminals_format(tmp_path, name):
     (shot := tmp_path / name).touch()
     quoted, url = shlex.quote(str(shot)), shot.as_uri()
     for_shells = quoted, quoted.replace('"\'"', "\\'"), f'"{shot}"', re.sub("[ '()]", r"\\\g<0>", str(shot))
@@ -35,7 +35,7 @@ def test_a_dropped_file_is_found_as_each_terminal_writes_it(tmp_path, name):
     assert not list(named_files(f'{shot}.bak, host:{shot} and <img src="{shot}">', tmp_path))
 
 
-def test_a_file_after_an_at_is_found_among_punctuation(shop):
+def test_at_mention_of_a_file_is_recognised_among_punctuation(shop):
     for text in ("@a.log:12", "@a.log#L1-3", "@a.log's end", "`@a.log`", '"see @a.log."', "看@a.log。"):
         assert list(named_files(text, shop)) == [(shop / "a.log", False)]
     assert not list(named_files(f"Mail bob@a.log about '{__file__}', @a.log.1, @{'x' * 5000} or @~\0", shop))

@@ -90,7 +90,7 @@ def test_text_output_shows_progress_and_result() -> None:
     assert re.fullmatch(r"converged +\d+\.\d s after the core hosts were repaired", lines[-3])
 
 
-def test_a_run_that_breaks_an_invariant_is_exit_1(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_invariant_violation_exits_with_1(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("mesh.protocol.discovery.announcing.Announcing._announce", lambda service, now, out: 1 / 0)
     result = result_of("run", "happy-path", *QUICK, code=1)
     assert [violation["checker"] for violation in result["violations"]] == ["ZeroDivisionError"]
@@ -141,7 +141,7 @@ def test_every_scenario_is_listed() -> None:
 # replay
 
 
-def test_a_replay_that_breaks_an_invariant_ends_with_the_command_that_does_it_again(hasty: Path) -> None:
+def test_failing_replay_prints_the_command_to_reproduce_it(hasty: Path) -> None:
     result = result_of("replay", str(hasty), code=1)
     (violation,) = result["violations"]
     assert violation["checker"] == "acknowledged"
@@ -231,7 +231,7 @@ def _interrupt() -> None:
 
 
 @pytest.mark.long
-def test_fuzzing_that_finds_nothing(tmp_path: Path) -> None:
+def test_fuzzing_without_violations_is_reported(tmp_path: Path) -> None:
     result = result_of("fuzz", "--seeds", "6", "--from", "10", *QUICK, "--out", str(tmp_path))
     assert (result["from"], result["seeds"], result["failures"]) == (10, 6, [])
     assert result["virtual_s"] >= 30

@@ -56,13 +56,13 @@ def alpha(tmp_path: Path) -> Machine:
     ],
     ids=lambda value: type(value).__name__ if isinstance(value, Exception) else None,
 )
-def test_every_error_has_an_exit_code_and_a_sentence(error: Exception, code: int, says: str) -> None:
+def test_every_error_has_an_exit_code_and_a_message(error: Exception, code: int, says: str) -> None:
     complaint = failure_report(error)
     assert complaint.kind == code
     assert complaint.message.startswith(says)
 
 
-def test_a_directory_that_is_gone_is_named(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_missing_directory_is_reported(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     gone = tmp_path / "gone"
     gone.mkdir()
     monkeypatch.chdir(gone)
@@ -75,7 +75,7 @@ def test_a_directory_that_is_gone_is_named(tmp_path: Path, monkeypatch: pytest.M
     )
 
 
-def test_a_later_try_is_advised() -> None:
+def test_error_advises_retrying_later() -> None:
     assert failure_report(NoQuorum("too few", 7.0)).retry_after_s == 7.0
     assert failure_report(UsageError("never")).retry_after_s is None
 
@@ -154,13 +154,13 @@ def test_usage_errors_use_zenmesh_messages(arguments: tuple[str, ...], says: str
     ],
     ids=lambda value: " ".join(value) if isinstance(value, tuple) else "",
 )
-def test_help_comes_however_it_is_asked_for(arguments: tuple[str, ...], shown: str) -> None:
+def test_every_way_of_requesting_help_works(arguments: tuple[str, ...], shown: str) -> None:
     ran = command(*arguments)
     assert (ran.code, ran.err) == (0, "")
     assert ran.out.startswith(shown)
 
 
-def test_ctrl_c_is_no_error(alpha: Machine, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_ctrl_c_is_not_reported_as_an_error(alpha: Machine, monkeypatch: pytest.MonkeyPatch) -> None:
     def interrupted(*_: object, **__: object) -> None:
         raise KeyboardInterrupt
 
@@ -180,7 +180,7 @@ def test_exception_group_never_shows_a_traceback(alpha: Machine, monkeypatch: py
     assert DEBUG in ran.err
 
 
-def test_a_put_that_too_few_confirmed_is_exit_5(alpha: Machine) -> None:
+def test_put_with_too_few_confirmations_exits_with_5(alpha: Machine) -> None:
     control = FakeControl()
     with serving_in_thread(control, alpha.home.path / "control.sock"):
         ran = alpha("memory", "put", "nothing", "1", "--replicated")
@@ -210,12 +210,12 @@ def test_closed_output_shows_no_traceback(arguments: tuple[str, ...], held_back:
     assert (ran.returncode in (1, 2), ran.stderr) == (True, "")
 
 
-def test_a_user_who_has_no_home_directory_is_told_to_name_a_home() -> None:
+def test_user_without_a_home_directory_is_told_to_specify_a_home() -> None:
     """`~` cannot be expanded for an unknown user, as in a container whose user has no name."""
     assert "specify a different path with --home" in command("status", "--home", "~no-such-user/node").error(2)
 
 
-def test_a_user_who_asks_by_sudo_is_led_to_the_home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_sudo_user_is_pointed_to_the_right_home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Sudo sets HOME to root's directory, which has no zenmesh home."""
     own = machine(tmp_path, "alpha").home.path.rename(tmp_path / ".zenmesh")
     monkeypatch.setenv("HOME", str(tmp_path / "root"))

@@ -80,7 +80,7 @@ def test_invalid_command_line_is_rejected_before_a_home_is_created(
         ("/dns4/seed/tcp/9", "/dns4/seed/tcp/9"),
     ],
 )
-def test_a_seed_host_is_read_as_people_write_it(typed: str, multiaddr: str) -> None:
+def test_seed_host_is_parsed_in_common_formats(typed: str, multiaddr: str) -> None:
     assert seed_host(typed) == multiaddr
 
 
@@ -105,7 +105,7 @@ def test_the_sandbox_hides_the_secret_file(tmp_path: Path) -> None:
     assert (tmp_path / "secret").resolve() in sandbox_of(home, config).hidden
 
 
-def test_doctor_names_a_missing_secret_and_advises_no_founding(tmp_path: Path) -> None:
+def test_doctor_reports_a_missing_secret_and_does_not_advise_founding(tmp_path: Path) -> None:
     home = found_home(tmp_path / "home", "alpha", "demo", "lan", ["/ip4/127.0.0.1/tcp/0"])
     save_options(home, {"secret_file": str(tmp_path / "secret")})
     checks = {check.name: check for check in examine(home.path)}

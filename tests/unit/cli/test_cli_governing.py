@@ -62,11 +62,11 @@ def weigh(sim: SimFederation, alpha: Machine) -> str:
     return str(alpha.json("propose", "FEDERATION_POLICY", *options)["proposal"])
 
 
-def test_every_action_is_named_where_one_is_asked_for() -> None:
+def test_every_action_is_listed_wherever_one_is_required() -> None:
     assert ACTIONS.split(", ") == list(actions.ACTIONS)
 
 
-def test_propose_waits_for_the_decision_and_prints_what_proves_it(alpha: Machine) -> None:
+def test_propose_waits_for_the_decision_and_prints_its_proof(alpha: Machine) -> None:
     decided = alpha.json(*PRIORITY, "--wait")
     assert (decided["status"], decided["void"], decided["tally"]["total"]) == ("APPROVED", None, 3)
     assert decided["details"] == json.loads(DETAILS)
@@ -144,7 +144,7 @@ def test_operators_vote_on_open_proposals(sim: SimFederation, alpha: Machine, be
     assert "already voted REJECT" in alpha("vote", proposal, "approve").error(6)
 
 
-def test_decisions_are_listed_from_a_height_on(alpha: Machine, beta: Machine) -> None:
+def test_decisions_are_listed_from_a_given_height(alpha: Machine, beta: Machine) -> None:
     height = alpha.json(*PRIORITY, "--wait")["height"]
     rows = beta.json("decisions")["decisions"]
     assert [row["height"] for row in rows] == sorted(row["height"] for row in rows)
@@ -277,12 +277,12 @@ def test_an_upgrade_names_the_members_that_it_would_stop(
         assert (ran.code == 0, len(alpha.json("proposals")["proposals"])) == (votes, votes)
 
 
-def test_an_old_node_proposes_no_rules_that_it_lacks(alpha: Machine, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_old_node_does_not_propose_rules_that_it_lacks(alpha: Machine, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("mesh.api.server.VERSION", "0.5.0")
     assert "your node is too old for the latest protocol rules" in alpha("federation", "upgrade").error(2)
 
 
-def test_where_the_creator_governs_nothing_is_proposed(tmp_path: Path) -> None:
+def test_proposals_are_refused_while_the_creator_governs(tmp_path: Path) -> None:
     sim = formed("alpha", "beta", config=CREATORS_RULE)
     with serving_sim(sim, tmp_path, "beta") as (beta,):
         assert "governance transfer is disabled on this node" in beta(*PRIORITY).error(6)
@@ -379,7 +379,7 @@ def test_status_says_who_governs_and_what_is_open(sim: SimFederation, alpha: Mac
     assert "this queen votes" in told
 
 
-def test_a_backup_is_called_no_queen_and_has_no_term(alpha: Machine, capsys: pytest.CaptureFixture[str]) -> None:
+def test_backup_is_not_shown_as_a_queen_and_has_no_term(alpha: Machine, capsys: pytest.CaptureFixture[str]) -> None:
     status = alpha.json("status")
     silent = {**status["consensus"], "voting": False}
     show_status({**status, "role": "backup", "term": 0, "consensus": silent}, verbose=True)

@@ -21,7 +21,7 @@ def alpha(tmp_path: Path) -> Machine:
 # init
 
 
-def test_init_makes_a_home_with_three_keys(tmp_path: Path) -> None:
+def test_init_creates_a_home_with_three_keys(tmp_path: Path) -> None:
     path = tmp_path / "new"
     made = Machine(Home(path)).json("init", "--swarm", "alpha", "--project", "demo", "--profile", "wan")
     home = Home.open(path)
@@ -61,12 +61,12 @@ def test_the_home_comes_from_the_environment(tmp_path: Path, monkeypatch: pytest
     ],
     ids=["name", "project", "profile", "listen", "missing"],
 )
-def test_init_refuses_and_writes_nothing(tmp_path: Path, arguments: tuple[str, ...], says: str) -> None:
+def test_refused_init_writes_nothing(tmp_path: Path, arguments: tuple[str, ...], says: str) -> None:
     assert says in Machine(Home(tmp_path / "new"))("init", *arguments).error(2)
     assert not (tmp_path / "new").exists()
 
 
-def test_init_never_touches_a_home_that_is_there(alpha: Machine) -> None:
+def test_init_never_modifies_an_existing_home(alpha: Machine) -> None:
     before = read_key(alpha.home.keys, ROOT).public
     assert alpha("init", "--swarm", "alpha", "--project", "demo").code == 2
     assert read_key(alpha.home.keys, ROOT).public == before
@@ -112,7 +112,7 @@ def test_create_needs_a_name_and_the_root_key(alpha: Machine) -> None:
     ).error(2)
 
 
-def test_genesis_is_handed_out_without_a_node(alpha: Machine, tmp_path: Path) -> None:
+def test_genesis_is_exported_without_a_running_node(alpha: Machine, tmp_path: Path) -> None:
     made = alpha.json("federation", "create", "--name", "acme")
     text = alpha("federation", "genesis").out
     assert text == alpha.home.genesis_file.read_text()
@@ -155,7 +155,7 @@ def test_the_root_key_is_exported_on_request_only(alpha: Machine, tmp_path: Path
     assert read_key(tmp_path / "back" / "keys", ROOT).public == read_key(alpha.home.keys, ROOT).public
 
 
-def test_version_is_a_line() -> None:
+def test_version_is_printed_on_one_line() -> None:
     assert command("version").out.startswith("zenmesh ")
     shown = command("version", "--json").json
     conforms(shown, "version")
@@ -165,7 +165,7 @@ def test_version_is_a_line() -> None:
 # secrets and absent homes
 
 
-def test_nothing_shows_a_secret(alpha: Machine, tmp_path: Path) -> None:
+def test_no_command_prints_a_secret(alpha: Machine, tmp_path: Path) -> None:
     secrets = [read_key(alpha.home.keys, name).seed.hex() for name in (ROOT, NODE, queen(1))]
     said = [
         alpha("federation", "create", "--name", "acme", "--json"),
@@ -184,7 +184,7 @@ def test_nothing_shows_a_secret(alpha: Machine, tmp_path: Path) -> None:
     [("status",), ("peers",), ("run",), ("federation", "genesis"), ("recover", "--new-term"), ("join", "--lan")],
     ids=" ".join,
 )
-def test_a_directory_that_is_no_home_is_named(tmp_path: Path, arguments: tuple[str, ...]) -> None:
+def test_directory_that_is_not_a_home_is_reported(tmp_path: Path, arguments: tuple[str, ...]) -> None:
     ran = Machine(Home(tmp_path))(*arguments)
     assert "not a zenmesh home" in ran.error(2)
     assert "zenmesh up" in ran.err
@@ -195,5 +195,5 @@ def test_a_directory_that_is_no_home_is_named(tmp_path: Path, arguments: tuple[s
     [("status",), ("peers",), ("invite",), ("memory", "get", "k"), ("memory", "ls"), ("federation", "admit", "b")],
     ids=" ".join,
 )
-def test_a_node_that_does_not_run_is_exit_3(alpha: Machine, arguments: tuple[str, ...]) -> None:
+def test_stopped_node_exits_with_3(alpha: Machine, arguments: tuple[str, ...]) -> None:
     assert "start one with `zenmesh up`" in alpha(*arguments).error(3)

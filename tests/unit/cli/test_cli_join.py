@@ -47,7 +47,7 @@ def beta(tmp_path: Path) -> Machine:
     return machine(tmp_path, "beta")
 
 
-def test_without_a_node_a_ticket_is_kept(beta: Machine, ticket: str) -> None:
+def test_ticket_is_saved_if_no_node_is_running(beta: Machine, ticket: str) -> None:
     assert beta.json("join", ticket)["state"] == "kept"
     intent = load_intent(beta.home)
     assert intent is not None
@@ -55,7 +55,7 @@ def test_without_a_node_a_ticket_is_kept(beta: Machine, ticket: str) -> None:
     assert intent.ticket.federation_name == "meadow"
 
 
-def test_a_copied_home_joins_nothing_under_the_keys_of_the_other(
+def test_copied_home_cannot_join_with_the_originals_keys(
     beta: Machine, ticket: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Users may copy a home and rename it, to get a second swarm quickly."""
@@ -93,7 +93,7 @@ def test_a_ticket_with_line_breaks_is_kept_as_one_line(
     assert beta.home.pending_join() == {"ticket": ticket}
 
 
-def test_nothing_on_standard_input_is_no_ticket(beta: Machine, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_empty_stdin_is_not_a_ticket(beta: Machine, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(b"")))
     assert "invalid ticket" in beta("join", "-").error(2)
 
@@ -145,7 +145,7 @@ def test_a_lone_member_leaves_only_when_told_to(beta: Machine, ticket: str) -> N
 
 
 @pytest.mark.parametrize("count", [1, 2])
-def test_an_offer_that_nobody_answers_is_declined(count: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unanswered_prompt_is_declined(count: int, monkeypatch: pytest.MonkeyPatch) -> None:
     member = SimpleNamespace(swarm="alice", federation_name="shop", addresses=())
     keyboard, terminal = os.openpty()
     with open(keyboard), open(terminal) as stdin:
@@ -232,14 +232,14 @@ def answering(state: str, reason: str) -> FakeControl:
     return FakeControl({Join: Success(result={"state": "asking", "reason": ""}), GetStatus: Success(result=status)})
 
 
-def test_a_join_that_waits_is_asked_about_once(beta: Machine, ticket: str) -> None:
+def test_pending_join_is_queried_once(beta: Machine, ticket: str) -> None:
     control = answering("pending", "the creator is away")
     with serving_in_thread(control, beta.home.path / "control.sock"):
         assert beta.json("join", ticket)["reason"] == "the creator is away"
     assert control.asked == [Join(ticket=ticket), GetStatus()]
 
 
-def test_a_refusal_is_exit_6(beta: Machine, ticket: str) -> None:
+def test_refusal_exits_with_6(beta: Machine, ticket: str) -> None:
     control = answering("rejected", "the name 'beta' is taken")
     with serving_in_thread(control, beta.home.path / "control.sock"):
         ran = beta("join", ticket)

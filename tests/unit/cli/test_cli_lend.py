@@ -59,7 +59,7 @@ def script(path, text):
 
 
 @pytest.mark.sandbox
-def test_a_new_pool_is_closed_and_later_commands_change_only_what_they_name(home):
+def test_new_pool_is_sandboxed_and_later_commands_change_only_given_options(home):
     lend("count", "--to", "bob", "--available", "Mon-Fri 19:00-07:00", "--max-duration", "5m", "--", "wc", "-w")
     lend("count", "--count", "3", "--available", "", "--disk-mib", "10")
     [pool] = home.config().agents
@@ -71,7 +71,7 @@ def test_a_new_pool_is_closed_and_later_commands_change_only_what_they_name(home
 
 
 @pytest.mark.parametrize("end", ["\n", "\r\n"])
-def test_comments_and_links_stay(home, tmp_path, end):
+def test_config_comments_and_symlinks_are_preserved(home, tmp_path, end):
     (kept := tmp_path / "dotfile").write_bytes(BY_HAND.replace("\n", end).encode("utf-8-sig"))
     home.config_file.unlink()
     home.config_file.symlink_to(kept)
@@ -92,7 +92,7 @@ def test_comments_and_links_stay(home, tmp_path, end):
         '[[agents]]  # why\ntype = "a"\ncommand = ["cat"]',
     ],
 )
-def test_other_spellings_of_toml_can_be_edited(home, pools):
+def test_alternative_toml_syntax_can_be_edited(home, pools):
     home.config_file.write_text(f'swarm = "alice"\nproject = "shop"\n{pools}')
     with editing(home.config_file) as file:
         file.set_pool("b", {"type": "b", "command": ["cat"]})
@@ -143,7 +143,7 @@ def test_other_spellings_of_toml_can_be_edited(home, pools):
         pytest.param('x -- echo {"op":"ready"}', "add --mode lines", marks=pytest.mark.sandbox),
     ],
 )
-def test_a_mistake_is_named_and_changes_nothing(home, line, said):
+def test_invalid_option_is_reported_and_changes_nothing(home, line, said):
     before = home.config_file.read_bytes()
     assert said in command("lend", *line.split()).error(2)
     assert home.config_file.read_bytes() == before
@@ -163,7 +163,7 @@ def test_missing_requirement_is_reported_with_its_fix(home, tmp_path, monkeypatc
 
 @pytest.mark.sandbox
 @pytest.mark.skipif(" " in sys.executable, reason="a #! line cannot name a path with a space")
-def test_a_script_gets_its_interpreter_but_not_its_neighbours(home, tmp_path):
+def test_script_gets_its_interpreter_but_not_sibling_files(home, tmp_path):
     script(tmp_path / "my agent", f"{sys.executable}\nimport msgspec, helper")
     (tmp_path / "helper.py").touch()
     assert "No module named 'helper'. If it needs more files" in command("lend", "x", "--", "./my agent").err
@@ -171,7 +171,7 @@ def test_a_script_gets_its_interpreter_but_not_its_neighbours(home, tmp_path):
 
 
 @pytest.mark.sandbox
-def test_an_empty_read_takes_the_paths_back_and_keeps_those_of_the_program(home, tmp_path):
+def test_empty_read_option_clears_paths_except_the_programs_own(home, tmp_path):
     (tmp_path / "agent.py").touch()
     needed = lend("x", "--", sys.executable, "agent.py")["pool"]["readable"]
     assert lend("x", "--read", "key")["pool"]["readable"] == [*needed, str(tmp_path / "key")]
@@ -179,7 +179,7 @@ def test_an_empty_read_takes_the_paths_back_and_keeps_those_of_the_program(home,
 
 
 @pytest.mark.sandbox
-def test_a_key_does_not_follow_to_another_server(home, tmp_path):
+def test_key_is_not_reused_for_another_server(home, tmp_path):
     lend("x", "--key-file", "key", "--model-api", "anthropic", "--", "cat")
     unset = "--key-env", "", "--model-url", ""
     assert lend("x", "--model", "small", *unset)["pool"]["key_file"] == str(tmp_path / "key")
@@ -231,7 +231,7 @@ def test_the_known_copy_follows_the_excludes_of_the_settings(tmp_path, monkeypat
 
 
 @pytest.mark.sandbox
-def test_a_new_closed_pool_has_limits_and_says_them(home):
+def test_new_sandboxed_pool_has_limits_and_prints_them(home):
     assert "4,096 MiB of memory, 10,240 MiB of disk, 512 processes" in command("lend", "a", "--", "cat").out
     lend("a", "--memory-mib", "0")
     lend("a", "--count", "2")
@@ -262,14 +262,14 @@ def test_lending_a_key_to_others_points_to_the_vendors_terms(home):
 
 
 @pytest.mark.parametrize("query", ["?key=secret", "?api-version=1&key=secret"])
-def test_an_address_has_no_query_but_the_version_of_azure(home, query):
+def test_address_allows_no_query_except_the_azure_api_version(home, query):
     assert "api-version is the only query parameter" in command(
         "lend", "a", "--model-url", URL + query, "--", "cat"
     ).error(2)
 
 
 @pytest.mark.sandbox
-def test_an_address_of_azure_keeps_its_version(home):
+def test_azure_address_keeps_its_api_version(home):
     url = "https://shop.openai.azure.com/openai/responses?api-version=2025-04-01-preview"
     assert lend("a", "--model-url", url, "--", "cat")["pool"]["model_url"] == url
 
@@ -280,7 +280,7 @@ def quota_of(home):
 
 
 @pytest.mark.sandbox
-def test_a_new_pool_has_ten_dollars_until_the_lender_names_a_limit(home):
+def test_new_pool_defaults_to_a_ten_dollar_limit(home):
     ran = command("lend", "a", "--model-url", URL, "--model", "mine", "--", "cat")
     assert "$10.00 per borrower per day; 2,000,000 tokens for models with no known price" in ran.out
     assert ("no price is known for mine" in ran.err, quota_of(home)) == (True, (10, 2_000_000, 0))
@@ -302,7 +302,7 @@ def test_a_new_pool_has_ten_dollars_until_the_lender_names_a_limit(home):
         ({}, {"command": ["cat"]}, {}),
     ],
 )
-def test_pools_that_exist_and_limits_in_tokens_keep_their_meaning(before, given, after):
+def test_existing_pools_and_token_limits_keep_their_meaning(before, given, after):
     table = with_quota(before | given, before, given)
     assert {name: value for name, value in table.items() if name.endswith(("per_day", "quota"))} == after
 
@@ -316,7 +316,7 @@ def test_the_lenders_own_index_is_suggested_without_its_password(home, monkeypat
     assert home.config().agents[0].allow_hosts == ("packages.test",)
 
 
-def test_borrowers_come_and_go_and_whoever_loses_access_is_named(home):
+def test_borrowers_can_be_added_and_removed_and_lost_access_is_reported(home):
     home.config_file.write_text(BY_HAND)
     assert "lent to every member" in command("lend", "a", "--remove", "bob").error(2)
     assert lend("a", "--to", "bob")["lost"] == ["*"]
@@ -350,7 +350,7 @@ def test_block_applies_to_every_pool_and_leaves_no_trace(home):
     assert (home.config(), "blocked" in home.config_file.read_text()) == (before, False)
 
 
-def test_a_node_that_knows_no_blocks_is_called_too_old(home, monkeypatch):
+def test_node_without_block_support_is_reported_as_too_old(home, monkeypatch):
     def refuse(*_):
         message = "blocked = ['bob']: no such field; known are swarm, project"
         bytes_of(400, json.dumps({"error": {"code": 2, "message": message, "retry_after_s": None}}).encode())

@@ -215,7 +215,7 @@ def test_actions_are_not_evaluated_under_an_unknown_rules_version(fed: Queens) -
         fed.decide("set_priority", kind="task", target="t1", priority="low")
 
 
-def test_every_action_has_a_subject_of_its_own_layout() -> None:
+def test_every_action_has_a_unique_layout() -> None:
     assert len({row.layout for row in ACTIONS.values()}) == len(ACTIONS)
 
 

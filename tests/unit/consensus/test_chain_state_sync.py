@@ -257,7 +257,7 @@ def test_the_records_for_a_state_sync_can_be_fetched_in_parts() -> None:
     assert chain.state == story.chain.state
 
 
-def test_a_synced_chain_is_whole_once_it_has_the_blocks_that_a_promotion_may_name(story: Story) -> None:
+def test_synced_chain_is_whole_once_it_has_all_blocks_a_promotion_may_reference(story: Story) -> None:
     chain = standing_at(story, 9)
     chain.append(*story.sync_to(16))
     for height in range(17, 23):

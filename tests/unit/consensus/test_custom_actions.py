@@ -59,7 +59,7 @@ def test_name_must_be_plain_and_not_built_in(action: str, why: str) -> None:
         from_full_name(f"custom:{action}")
 
 
-def test_a_full_name_gives_the_subject() -> None:
+def test_full_action_name_determines_the_subject() -> None:
     assert from_full_name("custom:deploy") == (Subject.CUSTOM, "deploy")
     assert from_full_name("expel") == (Subject.FEDERATION_POLICY, "expel")
     with pytest.raises(UsageError, match="or custom:NAME"):

@@ -47,7 +47,7 @@ def test_proof_is_the_specified_hmac_and_is_bound_to_link_and_direction() -> Non
     assert SECRET.id != OTHER.id
 
 
-def test_the_mark_of_a_proposal_cannot_be_moved_to_another() -> None:
+def test_secret_mark_is_bound_to_one_proposal() -> None:
     body = ProposalBody(
         federation=bytes(32),
         proposal=bytes(16),

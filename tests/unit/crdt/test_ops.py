@@ -161,7 +161,7 @@ def test_different_addresses_have_different_paths() -> None:
         pytest.param(remove("k", b"e", SEEN), ["labels", "k", b"e"], id="rm"),
     ],
 )
-def test_a_place_is_the_hash_of_its_address(op: Op, address: list[Any]) -> None:
+def test_entry_path_is_the_hash_of_its_address(op: Op, address: list[Any]) -> None:
     assert path_of(op) == sha256(cbor2.dumps(address)).digest()
     assert path_of(op) in (key_path("memory", "k"), element_path("labels", "k", b"e"))
 

@@ -315,7 +315,7 @@ def test_without_a_backup_an_isolated_queen_continues_alone() -> None:
     assert isinstance(put(sim, "gamma", "alone"), Success)
 
 
-def test_an_answer_that_comes_too_late_is_not_given() -> None:
+def test_reply_after_the_quorum_contact_expires_becomes_a_failure() -> None:
     sim, gone, _ = sim_with_backups(3)
     node = sim.node(gone)
     until = node.services.find(QuorumContact).until(sim.world.now)

@@ -104,7 +104,7 @@ def test_concurrent_additions_by_four_swarms_are_all_counted(seed: int) -> None:
     assert shown(sim, "done") == TOTAL
 
 
-def test_the_last_writer_wins_though_its_clock_is_behind() -> None:
+def test_last_writer_wins_even_if_its_clock_is_behind() -> None:
     sim = SimFederation("alpha", "beta", "gamma")
     sim["beta"].clock_skew_ms = -3_000
     sim.form()

@@ -97,7 +97,7 @@ def test_a_clean_restart_of_a_lender_costs_only_what_was_spent(lent, away_s):
     assert (agents.runs[1].order.max_tokens, shown(sim, task)["warnings"]) == (900, [])
 
 
-def test_a_run_that_was_allowed_no_more_starts_again():
+def test_run_that_exhausts_its_allowance_while_disconnected_is_restarted():
     sim, agents = lenders(beta=METERED)
     agents.ends = lambda run: {"out_of_tokens": run is agents.runs[0]}
     task = submit(sim, max_tokens=1000)

@@ -234,7 +234,7 @@ def test_a_move_begins_again_until_its_destination_reaches_the_borrower(
 
 @pytest.mark.long
 @pytest.mark.parametrize("travels", [True, False])
-def test_a_large_copy_has_as_long_as_it_travels(travels: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_large_transfer_does_not_time_out_while_progressing(travels: bool, monkeypatch: pytest.MonkeyPatch) -> None:
     """The timeout of a move restarts while data flows, because two gigabytes may take over two minutes."""
     sim, agents, _ = busy_sim()
     agents.runs[0].life += 1  # cancel the run's callbacks, so that it never finishes

@@ -78,7 +78,7 @@ def test_tasks_of_swarms_with_the_same_name_are_listed_by_id(sim):
     assert (listed(old), listed(new)) == ([first["id"]], [later[-1]["id"]])
 
 
-def test_a_step_for_an_unknown_swarm_is_not_the_step_for_any_swarm(sim):
+def test_step_for_an_unknown_swarm_does_not_reuse_an_unrestricted_step(sim):
     ask(sim, "alpha", plan(None))
     sim.world.run(10 * SECOND)
     assert "is named 'gama'" in refused(sim, "alpha", plan("gama")).message

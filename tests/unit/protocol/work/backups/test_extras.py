@@ -120,7 +120,7 @@ def test_the_turn_of_the_successor_stays_the_last(later):
 
 @pytest.mark.parametrize("killed", [None, "alpha", SPARE])
 @pytest.mark.parametrize("removed", [False, True])
-def test_an_extra_turn_shares_the_fate_of_its_conversation(removed, killed):
+def test_extra_turn_is_kept_or_removed_with_its_conversation(removed, killed):
     sim, first, extra = with_extra_turn()
     if removed:
         ask(sim, SPARE, RemoveConversation(conversation=first["id"]))

@@ -41,7 +41,7 @@ def test_plan_and_plan_file_cannot_bypass_a_block():
     assert len(agents.runs) == 1
 
 
-def test_a_key_of_an_earlier_command_gets_no_warning_that_it_passes():
+def test_resubmitted_key_gets_no_warning_about_bypassing_a_block():
     sim, _ = lenders(beta=pool())
     submit(sim, swarm="beta")
     waiting = TaskSubmit(type="indexer", swarm="beta", key="k")

@@ -45,7 +45,7 @@ def test_block_aborts_a_move_in_progress():
 
 
 @pytest.mark.long
-def test_a_block_lasts_while_the_node_sleeps_and_ends_if_it_wakes_without_it():
+def test_block_lasts_while_the_node_is_offline_and_ends_if_it_restarts_unblocked():
     sim, _ = with_conversation()
     tell(sim, "alpha", BLOCK)
     sim.world.crash(sim["alpha"])

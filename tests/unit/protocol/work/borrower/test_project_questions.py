@@ -65,7 +65,7 @@ class Turn:
         return [run for run in self.agents.runs if run.order.read_only]
 
 
-def test_a_question_bypasses_to_sends_only_text_and_shows_in_its_turn():
+def test_question_ignores_the_to_option_sends_only_text_and_shows_in_its_turn():
     turn = Turn(ask=("api",), swarms=("beta",), memory_prefix="job/", subtask_depth=2, **FILES)
     assert turn.agents.runs[0].order.options.project_tools
     assert turn.listed() == ["gamma/api"]

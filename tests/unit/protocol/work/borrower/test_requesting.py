@@ -236,7 +236,7 @@ def test_blocked_owner_gets_no_request_even_after_approval():
     assert not turn.requests()
 
 
-def test_the_lender_lists_a_turns_prompt_without_its_news():
+def test_lender_lists_a_turns_prompt_without_the_injected_review_decisions():
     turn = Turn(replace(CODER, model_api="anthropic"), request_changes=("api",))
     turn.request()
     ask(turn.sim, "alpha", TaskStop(task=turn.task["id"]))

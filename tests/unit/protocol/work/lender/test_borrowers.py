@@ -25,7 +25,7 @@ def test_a_block_stops_only_that_swarm_until_it_is_lifted(by_id):
     assert ended(sim, task, "gamma")["state"] == "DONE"
 
 
-def test_status_has_near_misses_and_former_members():
+def test_status_warns_about_misspelled_and_former_borrowers():
     sim, _ = lenders(beta=pool(lend_to=("al", "aplha", "gamma", "beta")))
     ask(sim, "gamma", Leave())
     sim.world.run(2 * SECOND)

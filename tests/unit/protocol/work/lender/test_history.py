@@ -143,7 +143,7 @@ def test_agent_activity_survives_a_restart_and_removal_leaves_only_counts():
     assert "decoy" not in repr((left, sim["beta"].files, sim["beta"].records))
 
 
-def test_a_removed_draft_still_says_what_it_was():
+def test_removed_commit_message_draft_keeps_a_generic_summary():
     sim, _ = lenders(beta=METERED)
     for prompt in (b'"Write a commit message for the diff below: decoy"', b'"Write a decoy"'):
         ended(sim, submit(sim, input=prompt))

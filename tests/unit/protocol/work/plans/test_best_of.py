@@ -101,7 +101,7 @@ def test_without_a_sandbox_the_lenders_check_is_reported_as_unverified():
     assert "not verified locally" in done["warnings"][0]
 
 
-def test_a_project_is_tried_in_the_built_in_pool_although_that_is_not_on_offer_yet():
+def test_project_trial_uses_the_built_in_pool_before_it_is_offered():
     world = World("bubblewrap is not installed")
     done = wait(world.sim, submit(world.sim, type=CHECKER, repo=True, files="aa" * 32, check="test"))
     assert (done["state"], done["error"]) == ("FAILED", f"this machine has no closed sandbox: {world.problem}")

@@ -115,7 +115,7 @@ def test_a_late_message_for_a_step_is_part_of_that_step(restarts):
     assert [run.order.max_micro_usd for run in agents.runs] == [4_000_000, 3_000_000, 2_000_000]
 
 
-def test_another_file_of_the_same_name_does_not_pay_for_a_failed_plan(world):
+def test_plan_file_with_the_same_name_does_not_inherit_a_failed_plans_cost(world):
     sim, agents = world
     agents.fails = lambda run: "no"
     ask(sim, "alpha", diamond(source="ab"))
@@ -125,7 +125,7 @@ def test_another_file_of_the_same_name_does_not_pay_for_a_failed_plan(world):
     assert ask(sim, "alpha", diamond(source="cd"))["usd"] == 0
 
 
-def test_a_merge_with_another_number_or_model_is_not_repeated(world):
+def test_merge_step_is_not_rerun_when_its_name_or_model_changes(world):
     sim, _ = world
     a, b, c, d = diamond().steps
     ask(sim, "alpha", RunPlan(name="p", steps=(a, b, c, replace(d, merge=True))))
@@ -183,7 +183,7 @@ def test_a_step_is_kept_only_if_all_its_inputs_are_the_same(coders, change, name
         ("lint", "lint && test", []),
     ],
 )
-def test_a_branch_that_is_not_checked_as_a_whole_is_named(coders, first, last, said):
+def test_plan_warns_if_its_branch_is_not_checked_as_a_whole(coders, first, last, said):
     sim, _ = coders
     ask(sim, "alpha", on_files({"a": (), "b": ("a",)}, a={"check": first}, b={"check": last}))
     restart(sim)
