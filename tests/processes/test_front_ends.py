@@ -218,5 +218,5 @@ def test_advice_works_for_a_branch_pushed_under_another_name(ends, committed):
 
 
 def test_an_update_says_that_it_keeps_the_title(committed):
-    assert "its title stays" not in users.typed(committed, "pr", "--title Old", "Yes")
-    assert "its title stays" in users.typed(committed, "pr", "--title New", "Yes")
+    assert "its title is not changed" not in users.typed(committed, "pr", "--title Old", "Yes")
+    assert "its title is not changed" in users.typed(committed, "pr", "--title New", "Yes")
