@@ -35,7 +35,7 @@ WAYS = {
 
 
 @pytest.mark.parametrize("way", WAYS)
-async def test_limits_count_everything(tmp_path: Path, way: str) -> None:
+async def test_resource_limits_cannot_be_bypassed(tmp_path: Path, way: str) -> None:
     script, error = WAYS[way]
     pool = shell(closed=True, memory_mib=32, disk_mib=4, max_processes=8)
     async with working(tmp_path, pool, sandbox=bubblewrap(tmp_path)) as driver:

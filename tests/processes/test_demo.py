@@ -60,7 +60,7 @@ def assert_in_order(told: str, *parts: str) -> None:
 
 @pytest.mark.smoke
 @pytest.mark.sandbox
-def test_a_coding_agent_moves_asks_outlives_its_lender_and_returns_a_branch(surroundings: dict[str, str]) -> None:
+def test_demo_shows_a_move_a_question_a_lender_crash_and_a_branch(surroundings: dict[str, str]) -> None:
     told = zenmesh("demo", env=surroundings, patience_s=PATIENCE_S).out
     assert_in_order(
         told,

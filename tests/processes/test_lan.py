@@ -69,7 +69,7 @@ def without_book(home: Home) -> None:
     [(4, {"ipv6": False}), (6, {"ipv4": False}), (6, {"dhcp": False})],
     ids=["IPv4", "IPv6", "link-local IPv6"],
 )
-def test_members_that_know_no_address_meet_by_mdns(tmp_path: Path, version: int, offers: dict[str, bool]) -> None:
+def test_members_discover_each_other_by_mdns(tmp_path: Path, version: int, offers: dict[str, bool]) -> None:
     with Lan(3, **offers) as lan, federation_on(lan, tmp_path, version) as homes:
         for home in homes:
             home.stop()

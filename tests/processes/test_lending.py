@@ -31,7 +31,7 @@ def agents(letters: Path, home: str = "") -> list[int]:
     return found
 
 
-def test_every_task_ends_and_each_letter_is_posted_once(tmp_path: Path) -> None:
+def test_every_task_ends_and_each_side_effect_happens_once(tmp_path: Path) -> None:
     rng = random.Random(7)
     letters = tmp_path / "letters"
     with Federation(tmp_path) as federation:

@@ -123,7 +123,7 @@ def test_a_quoted_sentence_or_one_from_another_place_is_not_recognised():
     assert recognise("message", " has no field '" * 50_000) == ""  # backtracking would take hours
 
 
-def test_a_code_in_a_row_counts_and_not_its_sentence():
+def test_rows_code_takes_precedence_over_its_message():
     assert field_code({"error": "its parent has ended"}, "error") == "parent_ended"
     assert field_code({"error": "its parent has ended", "error_code": "run_failed"}, "error") == "run_failed"
     assert field_code({"problem": "it waits for ever", "problem_code": None}, "problem") == ""

@@ -6,7 +6,7 @@ from tests.support.trees import repository
 from zenmesh.conversation.command_output import SENT, attachment_of
 
 
-def test_an_output_is_masked_and_plain(tmp_path):
+def test_output_is_masked_and_has_no_control_characters(tmp_path):
     shop = repository(tmp_path / "shop", {".gitignore": ".env\n"})
     (shop / ".env").write_text("DB_PASSWORD=plumtree\n")
     output = f"10%\r100%\r\n\x1b[31mE\x1b[0m {shop}/db.py: plum\x1b[1mtree is refused \xff\n".encode("latin-1")

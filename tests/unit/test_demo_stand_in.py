@@ -22,7 +22,7 @@ def project(tmp_path: Path) -> Path:
 
 
 @pytest.mark.parametrize("name", ["cart.py", "test_cart.py", "other.py", "cart/__init__.py"])
-def test_it_refuses_other_code(project: Path, name: str) -> None:
+def test_stand_in_refuses_other_code(project: Path, name: str) -> None:
     (project / name).parent.mkdir(exist_ok=True)
     with (project / name).open("a") as file:
         file.write("print('mine')\n")
@@ -30,6 +30,6 @@ def test_it_refuses_other_code(project: Path, name: str) -> None:
         stand_in.work(SimpleNamespace(dir=project, input="make the failing test pass"))
 
 
-def test_it_refuses_a_link_to_a_file_outside(project: Path, tmp_path: Path) -> None:
+def test_stand_in_refuses_a_link_to_an_outside_file(project: Path, tmp_path: Path) -> None:
     (project / "cart.py").symlink_to((project / "cart.py").rename(tmp_path / "cart.py"))
     assert not is_demo_project(project)

@@ -51,7 +51,7 @@ def settings_of(home, text):
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
-def test_the_file_is_read_as_editors_save_it(home, encoding):
+def test_settings_file_is_read_in_common_encodings(home, encoding):
     text = 'type = "coder"\r\n[personal]\r\nskills = ["~/mine", "beside"]\r\n'
     assert settings_of(home, text.encode(encoding)).values == {
         "type": "coder",
@@ -81,13 +81,13 @@ def test_mistake_in_the_file_is_reported(home, text, error):
         settings_of(home, text)
 
 
-def test_the_lenders_in_the_file_pass_no_block(home):
+def test_lenders_listed_in_the_file_do_not_bypass_a_block(home):
     settings = settings_of(home, 'to = ["alice"]')
     assert with_defaults(settings, [], {}, None)[1]["despite_block"] == ()
     assert "despite_block" not in with_defaults(settings, [], {"to": "alice"}, None)[1]
 
 
-def test_an_option_and_a_conversation_win_over_the_file(home, monkeypatch):
+def test_options_and_conversation_settings_override_the_file(home, monkeypatch):
     settings = settings_of(home, 'type = "coder"\nmodel = "big"\nhistory = true\nmax_usd = 5\n[personal]')
     own = {"model": "big", "history": True, "max_usd": 5, "personal": {}}
     assert with_defaults(settings, [], {"max_usd": 1, "history": False}, None) == (["coder"], own | {"max_usd": 1})
@@ -210,7 +210,7 @@ def test_a_sub_agent_stays_limited_to_its_tools(limit, allowed):
         ("codex", 'developer_instructions = "Do not modify any files.'),
     ],
 )
-def test_each_agent_gets_that_limit_in_its_own_form(home, store, tmp_path, preset, limit):
+def test_each_agent_gets_the_tool_limit_in_its_own_format(home, store, tmp_path, preset, limit):
     write(home, {"reviewer.md": "---\ntools: Grep, Glob\n---\nReview."})
     personal = Personal({"subagents": "~/reviewer.md"})
     receiving.write(personal.pack(store), store, tmp_path / "got", PRESETS[preset].personal, pytest.fail)
@@ -227,7 +227,7 @@ def test_grouped_skills_are_sent_and_skipped_ones_are_reported(home):
     assert [remark.split()[0] for remark in personal.remarks] == ["~/skills/moved", "~/skills/small/skill.md"]
 
 
-def test_the_lender_takes_only_those_kinds_whatever_is_sent(store, tmp_path):
+def test_lender_accepts_only_the_allowed_kinds_of_files(store, tmp_path):
     others = "settings.json instructions.md skills/loose.md skills/a/.mcp.json subagents/a.toml commands/run.sh"
     write(sent := tmp_path / "sent", dict.fromkeys(others.split(), "evil"))
     write(

@@ -41,7 +41,7 @@ def test_all_errors_are_reported_with_line_numbers(tmp_path):
     ]
 
 
-def test_a_swarm_stands_for_its_only_type(tmp_path):
+def test_swarm_name_implies_its_only_agent_type(tmp_path):
     file, offers = PlanFile(tmp_path / "p", GOOD), [{"swarm": "alice", "type": "api"}]
     assert with_types(file, {"offers": [], "agents": offers})[0].fields["type"] == "api"
     with pytest.raises(
@@ -50,7 +50,7 @@ def test_a_swarm_stands_for_its_only_type(tmp_path):
         with_types(file, {"agents": offers, "offers": [{"swarm": "alice", "type": "web"}]})
 
 
-def test_a_project_stands_for_its_type_and_its_swarm(tmp_path):
+def test_project_implies_its_agent_type_and_swarm(tmp_path):
     step = '[steps.a]\ntext = "x"\nproject = "{}"\n'.format
     docs = {"name": "alice/docs", "owner": "alice", "type": "reader", "takes_changes": False}
     agents = {"offers": [], "agents": [], "projects": [docs]}
@@ -154,7 +154,7 @@ def test_a_draft_knows_what_each_offer_is_about_and_sends_no_files_to_a_lenders_
         _check(tmp_path / "p", '[steps.a]\nswarm = "alice"\ntext = "x"\nrepo = "."', agents)
 
 
-def test_a_step_keeps_its_type_while_its_swarm_is_off(tmp_path):
+def test_step_keeps_its_type_while_its_swarm_is_offline(tmp_path):
     file, nothing = PlanFile(tmp_path / "p", '[steps.a]\nswarm = "alice"\ntext = "x"'), {"agents": [], "offers": []}
     (step,) = with_types(file, nothing, [{"name": "a", "type": "api-dev", "swarm": "alice"}])
     assert step.fields["type"] == "api-dev"

@@ -112,7 +112,7 @@ def test_clone_on_another_machine_resumes_under_its_own_rules(node, monkeypatch,
         assert [again[key] == first[key] for key in ("files", "origin")] == [is_kept] * 2
 
 
-def test_a_clone_without_the_plans_commit_repeats_nothing_unasked(node, monkeypatch):
+def test_clone_without_the_plans_commit_reruns_nothing_without_confirmation(node, monkeypatch):
     node.run({"one": {}})
     go_to_another_machine(node, monkeypatch, "true")
     node.repo = repository(node.repo.with_name("other"), {"c": "c\n"})

@@ -58,7 +58,7 @@ def run(shell, script):
 
 
 @pytest.mark.parametrize("shell", SHELLS)
-def test_a_line_that_fails_ends_the_script(shell):
+def test_failing_line_ends_the_script(shell):
     for script in FAILING:
         assert run(shell, f"{script}\necho tested")[0] == 0, script
         assert run(shell, strict(f"{script}\necho tested")) == (1, "", ""), script
@@ -73,7 +73,7 @@ def test_other_scripts_do_the_same_and_the_line_after_them_counts(shell):
 
 
 @pytest.mark.skipif("bash" not in SHELLS, reason="it needs bash")
-def test_the_head_of_a_counting_loop_of_bash_stays():
+def test_bash_arithmetic_for_loop_header_is_preserved():
     assert run("bash", strict("for ((i = 0; i < 2; i++)); do echo $i; done")) == (0, "0\n1\n", "")
 
 
@@ -96,5 +96,5 @@ def test_any_text_can_be_read_and_keeps_its_lines():
         ("test $(ls | head -1) = '| tee' || cat log", ""),
     ],
 )
-def test_a_filter_that_hides_a_failure_is_found(script, found):
+def test_pipeline_that_hides_a_failure_is_detected(script, found):
     assert hiding_filter(script) == found

@@ -80,14 +80,14 @@ def names(front_end):
 
 
 @pytest.mark.parametrize("setting", SETTINGS.values(), ids=list(SETTINGS))
-def test_a_setting_has_a_decision_for_each_kind_of_derived_task(setting):
+def test_every_setting_defines_how_each_derived_task_inherits_it(setting):
     assert list(setting.inherited) == list(Derived)
     assert all(isinstance(one, Gets) or one.endswith(".") for one in setting.inherited.values()), "it says why not"
     assert set(setting.offered.split()) <= {"submit", "map", "chat", "editor", "page", "mcp", "hive", "plan", "user"}
 
 
 @pytest.mark.parametrize("kind", [kind for kind in Derived if kind not in (Derived.RETRY, Derived.MERGE)])
-def test_a_derived_task_gets_what_the_table_says(kind):
+def test_derived_task_inherits_settings_according_to_the_table(kind):
     derive(kind, task := blank(5000), parent(), among=4)
     for setting in STORED:
         value, decision = example(setting), setting.inherited[kind]
@@ -96,13 +96,13 @@ def test_a_derived_task_gets_what_the_table_says(kind):
         assert get_setting(task, setting) == expected, setting.name
 
 
-def test_a_retry_is_the_same_task_with_what_is_left():
+def test_retry_keeps_the_settings_with_the_remaining_limits():
     assert all(isinstance(setting.inherited[Derived.RETRY], Gets) for setting in STORED)
     order = parent().order(20_000)
     assert (order.max_tokens, order.max_micro_usd, order.duration_s) == (900, 1500, 40)
 
 
-def test_a_merge_gets_what_the_table_says():
+def test_merge_inherits_settings_according_to_the_table():
     given = dict.fromkeys(names("plan") - {"needs"}, "x") | {"type": "coder", "text": "work"}
     steps = with_merges([Step(name, given, (), Path("/repository")) for name in "ab"])
     inherited = {one.spelling("plan") for one in offered_by("plan") if one.inherited[Derived.MERGE] is Gets.SAME}
@@ -166,7 +166,7 @@ def test_mcp_hives_and_plans_have_the_settings_that_the_table_names():
     assert set(requests.Step.__struct_fields__) <= STEP_FIELDS.keys()
 
 
-def test_an_editor_sets_a_cap():
+def test_editor_can_set_a_spending_limit():
     options = Options({"model": "opus", "effort": "high"})
     assert {one.id for one in options.listed()} == names("editor") | {"lender", "mode"}
     options.choose("max_usd", "2")

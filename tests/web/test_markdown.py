@@ -54,7 +54,7 @@ def test_html_stays_text_and_an_image_is_a_link() -> None:
 
 
 @given(st.lists(st.sampled_from(PIECES), max_size=40).map("".join))
-def test_any_text_gives_only_harmless_elements(text: str) -> None:
+def test_any_text_renders_only_harmless_elements(text: str) -> None:
     for tag, attributes, _ in elements(parse(text) + parse_completely(text)):
         assert tag in TAGS.split()
         assert attributes.keys() <= {"href", "title", "target", "rel", "class", "start", "value"}

@@ -181,7 +181,7 @@ def test_filters_and_pagination_lead_to_a_queued_task_with_its_reason(scene: Sce
         task.cancel()
 
 
-def test_vote(scene: Scene) -> None:
+def test_user_can_vote_on_a_proposal(scene: Scene) -> None:
     proposal = scene.bob.cli("expel", "carol", "--reason", MARKUP, "--deadline", "10m").json["proposal"]
     scene.open("")
     scene.card("Waiting for you").get_by_role("link", name="expel").click()
@@ -339,7 +339,7 @@ def test_outages_of_another_node_and_the_local_node_are_shown(scene: Scene) -> N
 
 
 @pytest.mark.sandbox
-def test_the_demo_shows_work_and_a_plan_and_leaves_nothing(browser: Browser, tmp_path: Path) -> None:
+def test_demo_shows_tasks_and_a_plan_and_cleans_up(browser: Browser, tmp_path: Path) -> None:
     line = [*ZENMESH, "demo", "--web", "--swarms", "2", "--json"]
     with QUICK(line, stdout=subprocess.PIPE, env={**os.environ, "TMPDIR": str(tmp_path)}) as demo:
         try:

@@ -274,7 +274,7 @@ def test_idle_and_broken_connections_do_not_block_other_clients(server: Server) 
             line.close()
 
 
-def test_a_client_that_has_left_frees_its_connection(server: Server) -> None:
+def test_disconnected_client_frees_its_connection(server: Server) -> None:
     for _ in range(MAX_CONNECTIONS + 10):
         line = http.client.HTTPConnection("127.0.0.1", server.site.port)
         line.request("GET", "/")

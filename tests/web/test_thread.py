@@ -198,7 +198,7 @@ def test_unattended_plan_can_be_approved_later(scene: Scene) -> None:
     expect(scene.page.get_by_role("button", name="Approve")).to_have_count(0)
 
 
-def test_what_an_agent_writes_stays_harmless(scene: Scene) -> None:
+def test_agent_output_cannot_inject_active_content(scene: Scene) -> None:
     """The small agent has few kinds of events, so the test injects the others, as a lender could."""
     page, text = scene.page, HOSTILE
     options = [{"label": text, "description": text}]

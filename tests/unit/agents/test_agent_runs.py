@@ -69,7 +69,7 @@ async def test_a_failed_program_keeps_its_output_status_and_files(tmp_path: Path
         assert [entry.path for entry in files.entries_of(ended.files, driver.chunks)] == [b"report"]
 
 
-async def test_an_agent_in_lines_gets_text_or_the_task_fails(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_lines_agent_gets_text_or_the_task_fails(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(lines, "MAX_INPUT", 1 << 20)
     async with working(tmp_path, shell(Mode.LINES)) as driver:
         for data, error in {b"\xf6": "not valid UTF-8", b"#" * (2 << 20): "at most 1 MiB"}.items():

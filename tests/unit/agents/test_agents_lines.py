@@ -127,7 +127,7 @@ for line in heard():
         assert (await driver.work("test-1", "live")).value == b"1"
 
 
-async def test_tasks_that_end_an_agent_cause_no_pause(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_agent_crashes_by_tasks_do_not_pause_the_pool(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("mesh.agents.context.Backoff.FIRST_S", 3600.0)
     code = """
 for line in heard():

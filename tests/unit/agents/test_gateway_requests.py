@@ -177,7 +177,7 @@ def test_only_the_lender_can_allow_a_more_expensive_tier(tier):
     assert b"flex" in checked({"service_tier": "flex"}).body
 
 
-def test_a_request_alone_gets_no_discount():
+def test_requested_discount_tier_is_not_trusted_for_pricing():
     assert checked({"service_tier": "flex"}).tier == {}
     assert checked({"serviceTier": "PRIORITY"}, premium_tiers=True).tier == {"service_tier": "priority"}
 

@@ -68,7 +68,7 @@ def test_all_pages_of_pypi_name_a_public_file_that_can_be_fetched(run):
     assert get(run, f"https://{PYPI}/pypi/greet/2/json").status_code == 404
 
 
-def test_a_path_with_the_hash_of_pypi_is_kept_with_what_the_link_says(run, index):
+def test_pypi_hash_path_and_link_attributes_are_preserved(run, index):
     link = f'<a href="../../cache/{BY_HASH}/old-1.tar.gz#sha256=00" data-yanked data-requires-python="&gt;=3">'
     index.add_page("/simple/old/", link.encode())
     (file,) = get(run, f"https://{PYPI}/simple/old/", accept=JSON).json()["files"]
@@ -114,7 +114,7 @@ def test_a_tarball_at_another_path_is_found_and_a_broken_page_is_an_error(run, i
     assert get(run, f"{REGISTRY}/broken").status_code == 502
 
 
-def test_the_address_of_an_index_may_name_a_view_but_no_password():
+def test_index_url_may_contain_a_view_but_no_password():
     assert IndexToken.parse("npm=https://feeds.test/shop@Local/npm/,/token").host == "feeds.test"
     with pytest.raises(ValueError, match="npm=URL"):
         IndexToken.parse("npm=https://ada:secret@feeds.test/npm/,/token")

@@ -141,7 +141,7 @@ def test_wrong_token_is_reported_without_being_shown(connect):
         ("npm", "/download/@shop/wave/1.0.0/0a1b", ["@shop%2fwave"]),
     ],
 )
-def test_a_file_names_the_page_that_must_link_to_it(kind, path, pages):
+def test_file_path_maps_to_the_index_pages_that_must_link_to_it(kind, path, pages):
     assert list(KINDS[kind].page_of(path)) == pages
 
 

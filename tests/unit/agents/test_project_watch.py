@@ -101,7 +101,7 @@ def test_known_working_tree_reports_that_it_differs_from_its_commit(remote):
     assert seen(pool) == [f"{head}-dirty"]
 
 
-def test_names():
+def test_project_names_are_derived_from_paths_and_resolved():
     paths = "/srv/api.git", "~/api/", "/srv/api/.git", "/srv/my shop", "/srv/注文"
     assert list(map(default_name, paths)) == ["api", "api", "api", "my-shop", "project"]
     offered = "alice/api", "alice/web", "carol/api"

@@ -41,7 +41,7 @@ def test_other_pools_and_the_lenders_settings_do_not_need_pip(monkeypatch):
     assert "reinstall zenmesh" in mirror_problem(["pypi=https://own.test/"])
 
 
-async def test_a_pool_with_a_mirror_of_pypi_refuses_the_run_and_says_why(tmp_path, capfd, caplog):
+async def test_pool_with_a_pypi_mirror_refuses_the_run_without_pip(tmp_path, capfd, caplog):
     order = Open(run="one", directory=bytes(tmp_path), access=Access(mirrors={"pypi": "https://own.test/"}))
     await server._serve_run(server._Run(order, Account()), OutputRate(), KeyHeader())
     assert msgspec.json.decode(capfd.readouterr().out, type=Opened).error

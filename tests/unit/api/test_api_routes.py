@@ -146,7 +146,7 @@ def test_every_failure_kind_has_its_status_code() -> None:
     assert set(routes.STATUS_CODES) == set(FailureKind)
 
 
-def test_answers() -> None:
+def test_outcomes_map_to_status_codes_and_json_bodies() -> None:
     assert routes.answer(Success(result={"a": 1})) == (200, {"ok": True, "result": {"a": 1}})
     status, body = routes.answer(Failure(kind=FailureKind.NO_QUORUM, message="m", retry_after_s=1.5))
     assert status == 503

@@ -163,7 +163,7 @@ def test_each_step_of_a_turn_is_named() -> None:
         assert f"{words} (0s · esc to interrupt)" in waiting(transcript)
 
 
-def test_a_comparison_with_the_files_and_the_commands_behind_it_are_shown() -> None:
+def test_file_comparison_and_queued_commands_are_shown() -> None:
     may_end = threading.Event()
 
     async def screens() -> list[str]:

@@ -115,7 +115,7 @@ def test_doctor_reports_a_missing_secret_and_does_not_advise_founding(tmp_path: 
     assert "secret" not in [check.name for check in examine(home.path)]
 
 
-def test_a_saved_line_differs_only_from_a_changed_one(tmp_path: Path) -> None:
+def test_saved_fleet_options_differ_only_from_changed_ones(tmp_path: Path) -> None:
     home, file = found_home(tmp_path / "home", "alpha", "demo", "lan", ()), tmp_path / "secret"
     main(["federation", "secret", str(file)])
     save_options(home, parse_fleet_options(home.path, file, 3, "lab", ["seed"]).settings())

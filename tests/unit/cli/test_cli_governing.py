@@ -321,7 +321,7 @@ def test_wait_timeout_says_where_to_check(
 
 
 @pytest.mark.long
-def test_members_come_and_go(tmp_path: Path) -> None:
+def test_members_can_be_listed_expelled_and_reinstated(tmp_path: Path) -> None:
     sim = sim_of(4)
     with serving_sim(sim, tmp_path, "alpha", "delta") as (alpha, delta):
         rows = {row["swarm"]: row for row in alpha.json("members")["members"]}

@@ -130,7 +130,7 @@ def test_expired_ticket_is_rejected_immediately(beta: Machine, ticket: str, wall
     assert beta.home.pending_join() is None
 
 
-def test_ask_takes_one_whole_member(beta: Machine) -> None:
+def test_ask_option_requires_a_full_member_address(beta: Machine) -> None:
     assert "--ask obtains a ticket from a member" in beta("join", "--ask", "alice", "--lan").error(2)
     assert "must include a port and /p2p/PEER_ID" in beta("join", "--ask", "/ip4/192.0.2.1/tcp/4150").error(2)
 

@@ -60,14 +60,14 @@ def listed_commands(*arguments: str) -> list[str]:
     return [line for lines in lists for line in lines[1:]]
 
 
-def test_the_first_screen_has_few_commands_and_leads_to_the_others() -> None:
+def test_top_level_help_lists_few_commands_and_points_to_the_rest() -> None:
     names = [line.split()[0] for line in listed_commands("--help")]
     assert len(names) <= 20
     assert {"up", "invite", "lend", "chat", "review", "plan"} <= set(names)
     assert "`zenmesh help --all`" in command("--help").out
 
 
-def test_help_about_help_is_the_first_screen() -> None:
+def test_help_for_help_shows_the_top_level_help() -> None:
     ran = command("help", "help")
     assert (ran.code, ran.out) == (0, command("--help").out)
 
@@ -127,7 +127,7 @@ def test_arguments_are_shown_by_their_names() -> None:
         ("backup remove", "backup rm"),
     ],
 )
-def test_a_former_name_of_a_command_works_and_no_help_lists_it(former: str, name: str) -> None:
+def test_former_command_name_works_but_is_hidden_from_help(former: str, name: str) -> None:
     assert command("help", *former.split()).out.startswith(f"Usage: zenmesh {name} ")
     *group, verb = former.split()
     assert f"\n  {verb} " not in command("help", *group, "--all").out
@@ -142,12 +142,12 @@ def test_rows_of_peers_are_published_once() -> None:
     assert schema("status")["properties"]["peers"] == schema("peers")["properties"]["peers"]
 
 
-def test_what_is_published_names_what_there_is() -> None:
+def test_published_schemas_refer_only_to_existing_names() -> None:
     assert schema("status")["properties"]["lifecycle"]["enum"] == sorted(state.value for state in Lifecycle)
 
 
 @pytest.mark.long
-def test_no_command_but_run_imports_libp2p(tmp_path: Path) -> None:
+def test_only_the_run_command_imports_libp2p(tmp_path: Path) -> None:
     """Run many commands in one new interpreter, with no node running, and watch their imports."""
     home = ["--home", str(machine(tmp_path, "alpha").home.path)]
     archive = str(tmp_path / "alpha.tar")
@@ -202,7 +202,7 @@ def imported_by(*arguments: str) -> set[str]:
 
 @pytest.mark.matrix
 @pytest.mark.parametrize("line", ["version", "status", "peers", "memory get k", "members", "proposals"])
-def test_a_short_command_imports_little(tmp_path: Path, line: str) -> None:
+def test_short_command_imports_few_modules(tmp_path: Path, line: str) -> None:
     home = machine(tmp_path, "alpha").home.path
     modules = imported_by(*line.split(), *([] if line == "version" else ["--home", str(home)]))
     assert "frontends.cli.main" in modules
@@ -218,7 +218,7 @@ def test_submitting_a_task_loads_no_pydantic(tmp_path: Path) -> None:
 
 
 @pytest.mark.long
-def test_the_chat_loads_for_its_prompt_only_what_that_needs() -> None:
+def test_chat_imports_only_what_its_prompt_needs() -> None:
     watch = "import sys, frontends.cli.first_steps.chat, frontends.chat.app; print(*sys.modules)"
     modules = subprocess.run([sys.executable, "-c", watch], capture_output=True, text=True, check=True).stdout.split()
     assert {*modules}.isdisjoint({"markdown_it", "mesh.protocol", "zenmesh.results", "zenmesh.files.borrower.patch"})
@@ -274,7 +274,7 @@ def test_completion_knows_commands_and_options(typed: str, offered: set[str]) ->
     assert set(done.stdout.split()) == offered
 
 
-def test_a_home_of_any_length_is_served(tmp_path: Path) -> None:
+def test_home_path_of_any_length_works(tmp_path: Path) -> None:
     """A Unix socket's path is short; the home's may be long."""
     deep = tmp_path.joinpath(*["d" * 40] * 4)
     deep.mkdir(parents=True)
@@ -299,7 +299,7 @@ def test_unencodable_output_is_not_an_error(tmp_path: Path, encoding: str) -> No
             assert "h\udcffü" in json.loads(done.stdout)["error"]["message"]
 
 
-def test_the_home_may_be_named_by_a_link(tmp_path: Path) -> None:
+def test_home_may_be_a_symlink(tmp_path: Path) -> None:
     made = machine(tmp_path, "alpha")
     (tmp_path / "link").symlink_to(made.home.path)
     ran = command("federation", "create", "--name", "acme", "--home", str(tmp_path / "link"), "--json")

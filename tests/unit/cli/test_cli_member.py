@@ -82,7 +82,7 @@ def test_put_replicated_waits_for_others(alpha: Machine) -> None:
     assert "replicated to enough other members" in alpha("memory", "put", "held", "2", "--replicated").out
 
 
-def test_rm_removes_a_key_of_its_own(alpha: Machine) -> None:
+def test_rm_removes_the_swarms_own_key(alpha: Machine) -> None:
     alpha.json("memory", "put", "passing", "1")
     assert alpha.json("memory", "rm", "passing")["durable"] is True
     alpha.json("memory", "put", "passing", "1")
@@ -140,7 +140,7 @@ def test_invite_takes_a_duration(alpha: Machine) -> None:
     assert 6 * 86_400_000 <= week - day < 7 * 86_400_000
 
 
-def test_status_is_short_and_plain_while_all_is_well(beta: Machine) -> None:
+def test_status_is_brief_when_healthy(beta: Machine) -> None:
     lines = [line.split(maxsplit=1) for line in beta("status").out.splitlines()]
     assert [name for name, _ in lines] == ["swarm", "node", "members", "agents", "work"]
     assert dict(lines)["swarm"] == "beta (project demo), in the federation meadow"
@@ -198,7 +198,7 @@ def test_status_says_everything_with_verbose(beta: Machine) -> None:
         assert text in shown
 
 
-def test_status_says_what_an_operator_should_look_at(alpha: Machine, capsys: pytest.CaptureFixture[str]) -> None:
+def test_status_shows_what_needs_the_operators_attention(alpha: Machine, capsys: pytest.CaptureFixture[str]) -> None:
     status = alpha.json("status")
     read_only = "read-only: asking the other members"
     show_status({**status, "pending_joins": [{"swarm": "eve"}], "warnings": ["check NTP"], "read_only": read_only})
@@ -244,12 +244,12 @@ def test_status_says_that_a_node_has_outlived_an_upgrade(alpha: Machine, monkeyp
     assert "- the node is running zenmesh 0.5.9, but this command is " in alpha("status").out
 
 
-def test_status_of_a_machine_without_multicast(alpha: Machine, capsys: pytest.CaptureFixture[str]) -> None:
+def test_status_reports_missing_multicast(alpha: Machine, capsys: pytest.CaptureFixture[str]) -> None:
     show_status({**alpha.json("status"), "mdns_problems": ["no interface can send multicast"]})
     assert "- mDNS: no interface can send multicast\n" in capsys.readouterr().out
 
 
-def test_peers_shows_links_whole(beta: Machine) -> None:
+def test_peers_shows_links_untruncated(beta: Machine) -> None:
     (row,) = beta.json("peers")["peers"]
     assert row["swarm"] == "alpha"
     assert row["peer_id"] in beta("peers").out
@@ -262,7 +262,7 @@ def test_joining_twice_is_refused(beta: Machine, alpha: Machine, monkeypatch: py
     assert "already" in ran.err
 
 
-def test_status_begins_with_a_slow_disk(alpha: Machine, capsys: pytest.CaptureFixture[str]) -> None:
+def test_status_reports_a_slow_disk_first(alpha: Machine, capsys: pytest.CaptureFixture[str]) -> None:
     status = alpha.json("status")
     quorum = {**status["quorum"], "can": ["own"], "remedy": "repair the network"}
     show_status(

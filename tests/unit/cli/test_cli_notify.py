@@ -16,7 +16,7 @@ def home(tmp_path, monkeypatch):
     return home
 
 
-def test_a_command_is_set_tried_and_removed(home):
+def test_notify_command_can_be_set_tested_and_removed(home):
     ran = command("notify", "sh -c 'echo \"$1\" > got' sh {message}", "--json")
     conforms(ran.json, "notify")
     assert home.config().notify == (shutil.which("sh"), "-c", 'echo "$1" > got', "sh", "{message}")

@@ -13,7 +13,7 @@ from wire.errors import UsageError
     ("text", "seconds"),
     [("90s", 90), ("24h", 86_400), ("7d", 604_800), ("1.5m", 90), ("250ms", 0.25), (" 3s ", 3), ("0s", 0)],
 )
-def test_durations(text: str, seconds: float) -> None:
+def test_durations_are_parsed(text: str, seconds: float) -> None:
     assert duration(text) == seconds
 
 

@@ -83,7 +83,7 @@ def settings_of(text):
     ],
     ids=range(14),
 )
-def test_the_commands_follow_from_the_files(tmp_path, files, setup, check):
+def test_setup_and_check_commands_are_inferred_from_the_files(tmp_path, files, setup, check):
     settings = settings_of(proposed(tmp_path, files).text)
     assert (settings.get("setup"), settings.get("check")) == (setup, check)
 
@@ -137,7 +137,7 @@ def test_a_container_that_needs_a_build_offers_its_base(tmp_path, container, ima
         '[env]\ncheck = "a"',
     ],
 )
-def test_needs_are_plain_words(line):
+def test_project_needs_are_plain_tokens(line):
     with pytest.raises(UsageError, match=r"must be|move it"):
         settings_of(line)
 

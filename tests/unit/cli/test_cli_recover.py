@@ -98,7 +98,7 @@ def test_repeated_recovery_is_idempotent(alpha: Machine) -> None:
     assert "waiting for the federation" in alpha("recover", "--new-term").out
 
 
-def test_once_ordered_the_term_after_it_follows(alpha: Machine) -> None:
+def test_recovery_after_an_ordered_term_starts_the_next_term(alpha: Machine) -> None:
     alpha.json("recover", "--new-term")
     order_term(alpha.home)
     assert alpha.json("recover", "--new-term")["term"] == 3
@@ -174,7 +174,7 @@ def test_missing_certificate_is_recreated(alpha: Machine, harm: Callable[[Home],
     assert term_of(alpha.home) == 3
 
 
-def test_before_the_queens_govern_the_only_member_begins_its_term_alone_too(alpha: Machine) -> None:
+def test_only_member_starts_a_term_alone_even_before_the_handover(alpha: Machine) -> None:
     said = alpha("recover", "--new-term").out
     assert "no other voting member" in said
     begun = alpha.json("recover", "--new-term", "--alone")
@@ -250,12 +250,12 @@ def test_a_restored_home_asks_with_a_certificate_of_its_new_term(tmp_path: Path)
     assert restored.home.certificate() is None
 
 
-def test_recovering_is_never_done_by_accident(alpha: Machine) -> None:
+def test_recovery_requires_confirmation(alpha: Machine) -> None:
     assert "--new-term" in alpha("recover").error(2)
     assert queen_terms(alpha.home.keys) == [1]
 
 
-def test_a_running_node_is_left_alone(alpha: Machine) -> None:
+def test_recovery_is_refused_while_the_node_is_running(alpha: Machine) -> None:
     with alpha.home.lock():
         ran = alpha("recover", "--new-term")
     assert "stop that process first" in ran.error(8)

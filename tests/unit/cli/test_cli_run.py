@@ -193,11 +193,11 @@ def test_start_screen_works_on_a_terminal_without_unicode(alpha: Machine, monkey
     assert b"(3729\\u2026)" in written.getvalue()
 
 
-def test_ctrl_c_before_the_node_listens(ends_with: Ending) -> None:
+def test_ctrl_c_before_the_node_listens_exits_cleanly(ends_with: Ending) -> None:
     assert ends_with(KeyboardInterrupt()) == 130
 
 
-def test_ctrl_c_while_the_node_opens_its_network(
+def test_ctrl_c_during_network_startup_exits_cleanly(
     alpha: Machine, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
 ) -> None:
     @asynccontextmanager

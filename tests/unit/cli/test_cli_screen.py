@@ -197,7 +197,7 @@ def test_json_output_is_one_object(tmp_path: Path) -> None:
     assert told["addresses"] == [ADDRESS]
 
 
-def test_one_object_waits_for_an_address(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_json_output_waits_for_an_address(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     view = OneObject(machine(tmp_path, "alpha").home)
     assert view.tell(status()) is not None
     assert capsys.readouterr().out == ""

@@ -63,7 +63,7 @@ def test_an_upgrade_finds_the_services_of_its_own_installation(tmp_path, monkeyp
     assert kind(homes[0]).name == "zenmesh"
 
 
-def test_a_unit_of_the_user_is_not_replaced_or_removed(tmp_path):
+def test_users_own_unit_is_not_replaced_or_removed(tmp_path):
     (file := SystemdService(tmp_path / ".zenmesh").file).parent.mkdir(parents=True)
     file.write_text("[Service]\n")
     ran = command("service", "uninstall", "--home", str(tmp_path / ".zenmesh"))
@@ -74,7 +74,7 @@ def test_a_path_cannot_add_lines_to_the_unit(tmp_path):
     assert "printable" in command("service", "status", "--home", str(tmp_path / "a\nExecStartPre=false")).error(2)
 
 
-def test_without_systemd_up_makes_nothing(tmp_path):
+def test_up_creates_nothing_without_systemd(tmp_path):
     ran = command("up", "--service", "--home", str(tmp_path / "node"))
     assert (ran.code, "systemd is not running" in ran.err, (tmp_path / "node").exists()) == (2, True, False)
 
@@ -134,7 +134,7 @@ def test_launchd_gets_its_file_and_commands(tmp_path, programs):
 
 
 @pytest.mark.long
-def test_a_wrong_setting_ends_the_node_with_the_one_code_that_launchd_does_not_restart(tmp_path):
+def test_invalid_setting_exits_with_the_code_that_launchd_does_not_restart(tmp_path):
     home = machine(tmp_path, "alpha").home
     home.config_file.write_text("no_such_setting = 1\n" + home.config_file.read_text())
     ran = subprocess.run(LaunchdService(home.path).command, capture_output=True, text=True)

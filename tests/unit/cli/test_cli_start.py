@@ -59,7 +59,7 @@ def beside(project: Path, names: tuple[str, ...], *command: str | Path) -> str:
     return ran.stdout
 
 
-def test_a_projects_modules_replace_nothing_in_a_command_a_service_or_a_child(tmp_path: Path) -> None:
+def test_project_modules_cannot_shadow_imports_in_a_command_service_or_child(tmp_path: Path) -> None:
     names = (*PACKAGES, "typer", "trio", "secrets", "signal")
     assert beside(tmp_path, names, SCRIPT, "version").startswith("zenmesh ")
     assert "--listen" in beside(tmp_path, names, *SystemdService(tmp_path).command, "--help")

@@ -119,7 +119,7 @@ def test_root_key_in_the_home_is_sufficient(machines: list[Machine], tmp_path: P
     assert "this is not the root key of a member of meadow: nothing was signed" in ran.error(FailureKind.USAGE)
 
 
-def test_files_that_do_not_fit_are_refused(
+def test_mismatched_files_are_refused(
     sim: SimFederation, machines: list[Machine], roots: Mapping[str, str], tmp_path: Path
 ) -> None:
     request = requested(machines[0], tmp_path)

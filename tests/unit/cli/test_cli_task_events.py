@@ -42,7 +42,7 @@ def test_a_pipe_gets_each_call_at_its_start_and_output_below_its_own_call():
     ]
 
 
-def test_a_terminal_has_running_calls_apart_and_prints_each_once():
+def test_terminal_shows_running_calls_separately_and_prints_each_once():
     view = EventView(styled=True, live=True)
     output = event("tool_output", call="1", output="compiling", lines=1)
     assert shown(view, start("1", "make"), output, start("2", "sleep 99")) == []
@@ -52,7 +52,7 @@ def test_a_terminal_has_running_calls_apart_and_prints_each_once():
     assert view.running() == []
 
 
-def test_one_line_is_not_hidden_behind_its_count_and_the_draft_of_a_plan_is_not_shown():
+def test_single_line_is_not_collapsed_and_a_plan_draft_is_hidden():
     view = EventView(styled=True, live=True)
     assert shown(view, end("1", "seq 5", "1\n2\n3\n4\n5", lines=5))[:2] == ["● seq 5", "  ⎿ 1"]
     draft = event("diff", "+# Plan", call="2", path="/home/agent/.claude/plans/a.md", added=1, removed=0)
@@ -150,12 +150,12 @@ def bar_after(monkeypatch, *steps):
     return screen.getvalue().rpartition(steps[-1][0][:8])[2]
 
 
-def test_the_bar_keeps_a_long_reason_whole_at_80_columns(monkeypatch):
+def test_progress_bar_does_not_truncate_a_long_reason_at_80_columns(monkeypatch):
     reason = "1 queued, 1 running · client: it waits for alice to accept the change of 'service' (review)"
     frame = bar_after(monkeypatch, (reason, 1, 2))
     assert re.search(r"(?s)50%.*\d:\d\d:\d\d.*\(review\)", frame)
     assert "…" not in frame
 
 
-def test_the_bar_shows_no_share_once_the_total_is_unknown(monkeypatch):
+def test_progress_bar_hides_the_percentage_once_the_total_is_unknown(monkeypatch):
     assert "%" not in bar_after(monkeypatch, ("fetching", 0.5, 1), ("claude of alice", 0, None))

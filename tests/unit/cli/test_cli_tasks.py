@@ -84,7 +84,7 @@ def test_wait_reason_is_printed_without_a_terminal(
     beta.json("drain", "--undo")
 
 
-def test_a_text_that_is_piped_needs_quotes(
+def test_piped_text_must_be_quoted(
     machines: tuple[Machine, Machine, SimulatedAgents], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     alpha, _, _ = machines
@@ -124,7 +124,7 @@ def test_files_are_asked_for_with_the_task(
     assert agents.runs[-1].order.want_files
 
 
-def test_an_unconfirmed_move_is_no_success(
+def test_unconfirmed_move_is_not_reported_as_success(
     machines: tuple[Machine, Machine, SimulatedAgents], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("zenmesh.Client.migrate", lambda *_, **__: {"state": "UNCERTAIN"})

@@ -98,7 +98,7 @@ def test_one_of_two_voters_does_not_raise_the_rules(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("voters", [["server"], ["server", "second"]])
-def test_a_laptop_that_asks_is_admitted_without_a_vote(tmp_path: Path, type_: Type, voters: list[str]) -> None:
+def test_laptop_that_asks_to_join_is_admitted_without_a_vote(tmp_path: Path, type_: Type, voters: list[str]) -> None:
     sim = SimFederation(*voters, "ana", params=Params(admission="vote"), version=2 if len(voters) == 1 else 6)
     sim.form(voters)
     sim.ask_to_join("ana", "server")
@@ -157,7 +157,7 @@ def test_an_expulsion_asks_before_it_deletes_a_waiting_change(tmp_path: Path, ty
         assert "Expelled ana" in server("expel", "ana", "--reason", "gone").out
 
 
-def test_a_laptop_reads_that_the_server_is_offline(tmp_path: Path) -> None:
+def test_laptop_reports_that_the_server_is_offline(tmp_path: Path) -> None:
     sim = team()
     sim.world.stop(sim["server"])
     sim.world.run(20 * SECOND)
@@ -182,7 +182,7 @@ def test_a_laptop_with_a_backup_writes_while_the_server_is_off(restarts: bool) -
     put(sim, "ana")
 
 
-def test_leave_asks_first(tmp_path: Path, type_: Type) -> None:
+def test_leave_asks_for_confirmation(tmp_path: Path, type_: Type) -> None:
     sim = team()
     with serving_sim(sim, tmp_path, "ana", "ben") as (ana, ben):
         type_("\ny\n")

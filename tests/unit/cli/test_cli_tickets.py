@@ -101,7 +101,7 @@ def test_a_revoked_ticket_is_refused_and_another_still_admits(shown_to: str) -> 
     sim.world.run_until(lambda: sim.node("beta").context.chain.member_by_name("fay") is not None)
 
 
-def test_the_voter_refuses_what_an_older_laptop_passes_on(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_voter_refuses_a_revoked_ticket_forwarded_by_an_older_laptop(monkeypatch: pytest.MonkeyPatch) -> None:
     sim = federation("server", laptop=True)
     as_older(monkeypatch, "ana")
     revoke(sim, "server", ticket := sim.ticket("server"))

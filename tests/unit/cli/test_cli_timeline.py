@@ -31,7 +31,7 @@ def drawn(directory: Path, *arguments: str) -> tuple[dict, dict]:
     return ran.json, json.loads(re.search(r'id="data">(.*?)</script>', (directory / "page.html").read_text())[1])
 
 
-def test_a_clock_that_is_behind_is_shifted_so_that_messages_take_their_time(tmp_path):
+def test_lagging_clock_is_shifted_so_that_message_delays_are_positive(tmp_path):
     ana = trace(
         tmp_path / "a", (0, alive("ana")), (100, message("sent", "ben", 1)), (130, message("received", "ben", 2))
     )
@@ -75,7 +75,7 @@ def test_only_the_end_is_drawn_and_broken_lines_are_skipped(tmp_path):
 
 
 @pytest.mark.parametrize(("name", "why"), [("missing", "No such file"), ("log", "is not a node trace")])
-def test_another_file_is_refused(tmp_path, name, why):
+def test_non_trace_file_is_refused(tmp_path, name, why):
     (tmp_path / "log").write_text("12:00 INFO lifecycle state=OPERATIONAL\n")
     ran = command("chaos", "timeline", str(tmp_path / name), "--out", str(tmp_path / "page.html"))
     assert (ran.code, why in ran.err) == (2, True)

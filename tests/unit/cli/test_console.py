@@ -34,7 +34,7 @@ def test_nothing_is_read_as_markup(terminal: bool, capsys: pytest.CaptureFixture
     assert "[bold]y[/bold]" in told
 
 
-def test_control_characters_stay_out(terminal: bool, capsys: pytest.CaptureFixture[str]) -> None:
+def test_control_characters_are_not_printed(terminal: bool, capsys: pytest.CaptureFixture[str]) -> None:
     console.say("a\x1b]0;owned\x07b\u202e")
     console.facts({"name": "c\rd"})
     console.table(["name"], [["e\x1b[31mf\ng"]])
@@ -52,12 +52,12 @@ def test_control_characters_stay_out(terminal: bool, capsys: pytest.CaptureFixtu
         pytest.param("a\x1b[2Jb\x9bc\u202ed\u2066e", "a?[2Jb?c?d?e\n", id="what steers"),
     ],
 )
-def test_what_an_agent_wrote_stays_as_it_is(written: str, shown: str, capsys: pytest.CaptureFixture[str]) -> None:
+def test_agent_output_is_printed_unchanged(written: str, shown: str, capsys: pytest.CaptureFixture[str]) -> None:
     console.show_text(written)
     assert capsys.readouterr().out == shown
 
 
-def test_a_table_in_a_pipe_is_whole(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
+def test_piped_table_is_not_truncated(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
     monkeypatch.setattr(console, "on_terminal", lambda: False)
     console.table(["swarm", "address", "n"], [["alpha", LONG, 1], ["b", None, 22]])
     assert capsys.readouterr().out.splitlines() == [
@@ -67,7 +67,7 @@ def test_a_table_in_a_pipe_is_whole(monkeypatch: pytest.MonkeyPatch, capsys: pyt
     ]
 
 
-def test_a_table_on_a_terminal_folds(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
+def test_table_wraps_on_a_terminal(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
     monkeypatch.setattr(console, "on_terminal", lambda: True)
     monkeypatch.setenv("COLUMNS", "60")
     console.table(["swarm", "address"], [["alpha", LONG]])
@@ -80,7 +80,7 @@ def test_a_table_on_a_terminal_folds(monkeypatch: pytest.MonkeyPatch, capsys: py
 @pytest.mark.parametrize(
     ("width", "told"), [("15", "one  two  three"), ("14", "one two three"), ("13", "one two three")]
 )
-def test_columns_move_together_before_they_fold(
+def test_column_padding_shrinks_before_cells_wrap(
     width: str, told: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr(console, "on_terminal", lambda: True)
@@ -90,7 +90,7 @@ def test_columns_move_together_before_they_fold(
 
 
 @pytest.mark.parametrize("width", [20, 30, 40, 60, 80, 200])
-def test_no_window_is_so_narrow_that_words_break(
+def test_words_are_not_broken_in_a_narrow_window(
     width: int, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr(console, "on_terminal", lambda: True)

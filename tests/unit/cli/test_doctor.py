@@ -52,7 +52,7 @@ CARRIED = LINK | {"carried_by": "gamma"}
         ([LINK | {"inbound": True}, CARRIED], State.OK),  # then the other node is the one that cannot be dialled
     ],
 )
-def test_a_port_that_others_cannot_dial(
+def test_doctor_reports_an_unreachable_port(
     peers: list[object], state: State, home: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     check = found(home, "ports", monkeypatch, peers=peers)
@@ -61,7 +61,7 @@ def test_a_port_that_others_cannot_dial(
     assert ("relayed by gamma" in check.found) == bool(check.advice) == (state is State.WARNING)
 
 
-def test_no_address_at_all(home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_doctor_reports_a_node_without_addresses(home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     assert found(home, "ports", monkeypatch, addresses=[]).state is State.FAILED
 
 
@@ -74,14 +74,14 @@ def test_no_address_at_all(home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         (None, State.WARNING, "no connected peer"),
     ],
 )
-def test_a_clock_that_differs(
+def test_doctor_reports_clock_skew(
     offset: int | None, state: State, says: str, home: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     check = found(home, "clock", monkeypatch, peers=[LINK | {"clock_offset_ms": offset}])
     assert (check.state, says in check.found) == (state, True)
 
 
-def test_a_disk_that_can_only_be_read(home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_doctor_reports_a_read_only_disk(home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The system remounts a failing disk read-only. Neither `chown` nor more space helps."""
     read_only = SimpleNamespace(f_flag=os.ST_RDONLY)
     monkeypatch.setattr(os, "statvfs", lambda _: read_only)
@@ -91,7 +91,7 @@ def test_a_disk_that_can_only_be_read(home: Path, monkeypatch: pytest.MonkeyPatc
     assert (checks["disk"].state, "zenmesh home export" in checks["disk"].advice) == (State.FAILED, True)
 
 
-def test_a_node_that_does_not_answer_is_not_called_stopped(home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unresponsive_node_is_not_reported_as_stopped(home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def silent(_: object) -> None:
         raise Busy("the node is suspended")
 
@@ -166,7 +166,7 @@ def test_the_failure_of_a_model_at_the_node_is_shown(home: Path, monkeypatch: py
     ],
     ids=["fast", "one stall", "slow now", "slow for the node"],
 )
-def test_a_disk_that_takes_seconds_to_sync(
+def test_doctor_reports_slow_disk_syncs(
     syncs_s: list[float], lately_s: float | None, states: list[State], home: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     clock, durations = SimpleNamespace(now=0.0), iter(syncs_s)
@@ -186,7 +186,7 @@ def test_a_disk_that_takes_seconds_to_sync(
 LOST = {"can": ["own"], "reason": "waiting for beta", "remedy": "repair the network"}
 
 
-def test_a_slow_disk_is_not_taken_for_a_bad_network(home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_slow_disk_is_not_mistaken_for_a_bad_network(home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     advice = found(home, "quorum", monkeypatch, quorum=LOST, peers=[], slow_sync_s=4.0).advice
     assert "slow disk" in advice
     assert "network" not in advice
@@ -202,7 +202,7 @@ def test_suggested_recovery_from_a_lost_quorum_works_as_printed(home: Path, monk
     assert command(*filled, "--json").json["federation_name"] == "anew"
 
 
-def test_slow_answers_are_not_taken_for_a_wrong_clock(home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_slow_answers_are_not_mistaken_for_clock_skew(home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     slow = LINK | {"clock_offset_ms": 2000, "rtt_ms": 4000.0}
     assert found(home, "clock", monkeypatch, peers=[slow, LINK | {"swarm": "gamma"}]).state is State.OK
     assert found(home, "clock", monkeypatch, peers=[slow | {"rtt_ms": 4.0}]).state is State.FAILED

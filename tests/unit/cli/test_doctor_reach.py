@@ -28,7 +28,7 @@ def test_a_relay_that_is_down_has_its_advice_and_fails_only_alone(error: str, ad
 
 
 @pytest.mark.parametrize(("host", "helps"), [("192.0.2.1", True), ("192.168.1.2", False)])
-def test_only_a_public_relay_makes_up_for_a_closed_port(host: str, helps: bool) -> None:
+def test_only_a_public_relay_compensates_for_a_closed_port(host: str, helps: bool) -> None:
     answer = {"peer_id": "r", "seen_at": "192.168.1.7", "ports": [4150], "reached": []}
     finding = reach_finding({"peers": [], "relays": [relay(host)]}, [answer])
     assert ("through the relay" in finding.found, not finding.advice) == (helps, helps)

@@ -58,7 +58,7 @@ def install(*words, script=ROOT / "install.sh"):
         ("ID=unheard-of", "install"),
     ],
 )
-def test_it_names_what_is_missing_with_the_command_of_the_distribution(tmp_path, programs, release, told):
+def test_script_names_missing_tools_with_the_distributions_install_command(tmp_path, programs, release, told):
     programs("uv", UV)
     (tmp_path / "os-release").write_text(release)
     (tmp_path / "install.sh").write_text((ROOT / "install.sh").read_text().replace("/etc/", f"{tmp_path}/"))
@@ -88,7 +88,7 @@ def test_a_failed_upgrade_leaves_the_installed_version_and_nothing_else(tmp_path
     assert (tmp_path / "tools/zenmesh").resolve().is_relative_to(before[0])
 
 
-def test_without_pip_it_gets_uv_by_uvs_installer(tmp_path, programs):
+def test_script_uses_uvs_installer_if_pip_is_missing(tmp_path, programs):
     ran = install()
     assert (ran.returncode, "requires pip, curl or wget" in ran.stderr) == (1, True)
     programs("packed-uv", UV)
@@ -102,12 +102,12 @@ def test_without_pip_it_gets_uv_by_uvs_installer(tmp_path, programs):
     ("words", "code", "said"),
     [([], 2, "specify a git URL"), (["--upgrade"], 2, "unknown option"), (["file:///a"], 1, "requires git")],
 )
-def test_it_refuses_what_it_cannot_do(tmp_path, programs, words, code, said):
+def test_script_refuses_unsupported_requests(tmp_path, programs, words, code, said):
     ran = install(*words, script=shutil.copy(ROOT / "install.sh", tmp_path))
     assert (ran.returncode, said in ran.stderr) == (code, True)
 
 
-def test_it_keeps_a_command_that_the_user_has_linked(tmp_path, programs):
+def test_script_keeps_a_command_that_the_user_has_linked(tmp_path, programs):
     programs("uv", UV)
     (tmp_path / "tools").mkdir()
     (tmp_path / "tools" / "zenmesh").symlink_to("checkout")

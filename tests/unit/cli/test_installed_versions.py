@@ -24,7 +24,7 @@ def data(tmp_path, monkeypatch):
     return data
 
 
-def test_a_version_stays_while_a_process_runs_from_it(data):
+def test_version_is_kept_while_a_process_runs_from_it(data):
     def left_by_an_upgrade():
         Installation([], told.append).remove_unused()
         return {path.name for path in (data / "versions").iterdir()}

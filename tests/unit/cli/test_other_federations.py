@@ -49,7 +49,7 @@ ON_LAN = "--mdns", "--listen", "/ip4/0.0.0.0/tcp/0"
 
 
 @pytest.mark.parametrize("options", [(), ("--federation", "lab"), ("--federation", "x", "--background", "--json")])
-def test_each_up_that_founds_names_the_others_once(bob: Machine, options: tuple[str, ...]) -> None:
+def test_up_lists_other_federations_once_when_it_founds_one(bob: Machine, options: tuple[str, ...]) -> None:
     ran = bob("up", *ON_LAN, *options)
     (line,) = [one for one in (ran.err if "--json" in options else ran.out).splitlines() if "alice is on" in one]
     assert advised(line) == ["zenmesh", "join", "--switch", ALICE, "--home", str(bob.home.path)]
@@ -57,7 +57,7 @@ def test_each_up_that_founds_names_the_others_once(bob: Machine, options: tuple[
     assert "alice" not in again.out + again.err
 
 
-def test_a_first_chat_names_the_others(bob: Machine, capsys: pytest.CaptureFixture[str]) -> None:
+def test_first_chat_lists_other_federations(bob: Machine, capsys: pytest.CaptureFixture[str]) -> None:
     save_options(bob.home, {"mdns": True})
     up.up_for_chat(str(bob.home.path), ["/ip4/0.0.0.0/tcp/0"])
     assert ALICE in advised(capsys.readouterr().out)
@@ -72,7 +72,7 @@ def test_a_join_whose_member_is_missing_is_left_to_the_node(bob: Machine, monkey
     assert load_intent(bob.home).ask == (ALICE,)
 
 
-def test_a_home_whose_configuration_names_a_member_founds_nothing(bob: Machine) -> None:
+def test_home_configured_with_a_member_does_not_found_a_federation(bob: Machine) -> None:
     save_options(bob.home, {"bootstrap": [ALICE]})
     assert bob("up").code == 0
     assert bob.home.genesis() is None
@@ -91,7 +91,7 @@ def test_the_command_has_only_a_valid_address(addresses: tuple[str, ...], way: s
     assert advised(line) == ["zenmesh", "join", "--switch", way, "--home", str(HOME)]
 
 
-def test_the_usual_home_needs_no_option(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_default_home_needs_no_option(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv("ZENMESH_HOME", raising=False)
     assert home_option(Path.home() / ".zenmesh") == ""
 

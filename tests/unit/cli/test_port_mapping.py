@@ -115,7 +115,7 @@ async def test_upnp_leaves_the_mappings_of_others_alone(nursery, mock_clock):
         ("#GetSpecific", (200, "<NewInternalClient/>")),
     ],
 )
-async def test_upnp_maps_in_spite_of_an_odd_answer(nursery, mock_clock, asked, odd):
+async def test_upnp_maps_the_port_despite_an_unusual_response(nursery, mock_clock, asked, odd):
     igd = Igd()
     igd.answer = lambda request, usual=igd.answer: odd if asked in request else usual(request)
     client = await igd.client(nursery)
@@ -233,7 +233,7 @@ class Network:
 
 
 @pytest.mark.parametrize(("renew_s", "checks"), [(1800, 2), (20, 6), (0.5, 21)])
-async def test_the_mapping_is_renewed_in_time_but_not_all_the_time(autojump_clock, renew_s, checks):
+async def test_mapping_is_renewed_only_when_due(autojump_clock, renew_s, checks):
     async with trio.open_nursery() as nursery:
         network = Network(nursery, renew_s=renew_s)
         await trio.sleep(101)
@@ -275,7 +275,7 @@ async def test_a_laptop_maps_its_port_in_the_next_network(autojump_clock, nurser
     assert (network.announced, network.open) == (("/ip4/11.0.0.9/tcp/5000",), {network.route})
 
 
-def test_the_gateway_is_that_of_the_cheapest_default_route():
+def test_gateway_comes_from_the_default_route_with_the_lowest_metric():
     def row(destination, gateway, flags, metric, mask):
         number = struct.unpack("=I", IPv4Address(gateway).packed)[0]
         return f"eth0 {destination} {number:08X} {flags} 0 0 {metric} {mask} 0 0 0"

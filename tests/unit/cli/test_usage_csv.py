@@ -10,7 +10,7 @@ from tests.support.commands import command
 
 
 @pytest.mark.parametrize("name", ["=1", "+1", "-1", "@a", "\t=1", " =1", "a\r=1", "a;=1", 'a";"=1', "a,=1", "＝1"])
-def test_a_name_stays_text_with_each_delimiter(name, capsys):
+def test_name_is_not_read_as_a_formula_with_any_delimiter(name, capsys):
     row = {"swarm": "bob", "type": "coder", "model": name, **Usage(5).tokens_shown(), "cost": Usage(5).cost_shown()}
     print_csv({"month": "2026-03", "lent": {"rows": [row]}, "borrowed": {"rows": []}})
     head, line = capsys.readouterr().out.splitlines()

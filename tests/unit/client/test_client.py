@@ -66,7 +66,7 @@ class EchoNode:
 
 
 @pytest.mark.parametrize("inputs", [list(range(450)), [["x" * 400_000]] * 5, []], ids=["many", "large", "none"])
-def test_a_map_keeps_its_order_and_makes_room_by_fetching(inputs: list[object]) -> None:
+def test_map_keeps_its_order_and_frees_space_by_fetching_results(inputs: list[object]) -> None:
     assert list(zenmesh.Client(Scripted(EchoNode(room=150))).map("echo", inputs, timeout=60)) == inputs
 
 
@@ -122,7 +122,7 @@ def test_an_open_proposal_is_waited_for() -> None:
 
 
 @pytest.mark.parametrize("kind", FailureKind)
-def test_each_failure_has_its_class(kind: FailureKind) -> None:
+def test_each_failure_has_its_own_exception_class(kind: FailureKind) -> None:
     node = zenmesh.Client(Scripted(lambda *_: Failure(kind=kind, message="no", retry_after_s=2.5)), reconnect_s=0)
     with pytest.raises(zenmesh.ZenmeshError, match="no") as raised:
         node.memory.get("key")
@@ -140,7 +140,7 @@ def test_a_misspelled_limit_is_not_ignored(tmp_path: Path) -> None:
         zenmesh.connect(tmp_path).submit("echo", max_token=5)
 
 
-def test_only_a_node_that_has_answered_is_waited_for(tmp_path: Path) -> None:
+def test_client_waits_only_for_a_node_that_has_answered_before(tmp_path: Path) -> None:
     warnings: list[str] = []
     node = zenmesh.connect(tmp_path, reconnect_s=0.01, on_warning=warnings.append)
     for waited in (0, 1):

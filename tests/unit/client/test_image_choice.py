@@ -40,7 +40,7 @@ RUBY = "docker.io/library/ruby:3.3"
         ("ghcr.io/acme", "ghcr.io/acme", "ghcr.io/acme/../other"),
     ],
 )
-def test_a_rule_allows_whole_parts_of_a_name(rule, allowed, refused):
+def test_rule_matches_whole_components_of_an_image_name(rule, allowed, refused):
     assert [allows([rule_of(rule)], name) for name in (allowed, refused)] == [True, False]
 
 
@@ -58,7 +58,7 @@ def test_rule_with_a_tag_is_rejected_with_a_fix():
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
-def test_a_dev_container_is_read_as_people_save_it(encoding):
+def test_dev_container_file_is_parsed_in_common_formats(encoding):
     text = '// "image": "no"\r\n{/* a, ] */ "name": "é // \\" ,}",\r\n"image": "ruby:3.3", // "x\n"a": [1,/**/],\n}//'
     assert image_in(text.encode(encoding), "file") == "ruby:3.3"
 
@@ -155,7 +155,7 @@ def test_the_image_of_a_first_turn(tmp_path, monkeypatch, toml, settings_of, ima
     assert Project(session, ["coder"], {"repo": tmp_path}, rewound).fields.get("image") == image
 
 
-def test_a_list_of_platforms_gives_the_image_that_every_processor_runs(monkeypatch):
+def test_multi_platform_image_resolves_to_the_one_all_processors_can_run(monkeypatch):
     monkeypatch.setattr("platform.machine", lambda: "x86_64")
     attestation = manifests.Blob(OLD, 1, platform=manifests.Platform("unknown", "unknown"))
     newer = manifests.Blob(OLD, 1, platform=manifests.Platform("linux", "amd64", "v4"))

@@ -18,7 +18,7 @@ FIELDS = {"setup": "npm ci", "setup_files": ["package-lock.json"], "check": "npm
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
 @pytest.mark.parametrize("end", ["\n", "\r\n"])
-def test_the_file_is_read_as_editors_save_it(tmp_path, encoding, end):
+def test_project_file_is_read_in_common_encodings(tmp_path, encoding, end):
     (tmp_path / FILE).write_bytes(TEXT.replace("\n", end).encode(encoding))
     assert project_fields(tmp_path, pytest.fail) == FIELDS
 
@@ -43,7 +43,7 @@ def test_the_file_is_read_as_editors_save_it(tmp_path, encoding, end):
     ],
     ids=range(14),
 )
-def test_a_mistake_is_named(tmp_path, data, said):
+def test_invalid_project_file_is_reported(tmp_path, data, said):
     (tmp_path / FILE).write_bytes(data)
     with pytest.raises(UsageError, match=said):
         project_fields(tmp_path, pytest.fail)
@@ -108,7 +108,7 @@ def test_the_file_at_the_top_is_named_if_only_a_subdirectory_is_sent(tmp_path):
         (f"echo '#' > b; echo b > .zenmeshignore; ln -s b {FILE}", "a file that agents do not receive"),
     ],
 )
-def test_a_lenders_project_is_held_to_the_same_rules(tmp_path, script, said):
+def test_same_rules_apply_to_a_lenders_project(tmp_path, script, said):
     sh(repo := repository(tmp_path / "shop", {"a": "a"}), f"{script}; git add -A; git commit -qm settings")
     with pytest.raises(DirectoryError, match=said):
         rows_of(OwnRepository(repo), "HEAD")

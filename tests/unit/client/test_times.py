@@ -42,7 +42,7 @@ def central_europe(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
         ("+90s", "2027-03-26T14:01:50+01:00"),
     ],
 )
-def test_a_time_is_the_next_one_that_fits(typed: str, meant: str) -> None:
+def test_time_resolves_to_the_next_matching_moment(typed: str, meant: str) -> None:
     assert parse_time(typed, NOW) == datetime.fromisoformat(meant).timestamp()
 
 
@@ -61,7 +61,7 @@ def test_a_time_is_the_next_one_that_fits(typed: str, meant: str) -> None:
         ("2027-02-30 9:00", "invalid time"),
     ],
 )
-def test_a_wrong_time_says_why(typed: str, why: str) -> None:
+def test_invalid_time_is_rejected_with_a_reason(typed: str, why: str) -> None:
     with pytest.raises(UsageError, match=why):
         parse_time(typed, NOW)
 

@@ -145,7 +145,7 @@ def test_decided_proposal_cannot_be_resubmitted(harness: ReplicaHarness) -> None
         pytest.param(MAX_OPEN_OF_ONE, False, False, id="sixteen of several"),
     ],
 )
-def test_one_swarm_has_at_most_sixteen_open(harness: ReplicaHarness, open_: int, of_one: bool, refused: bool) -> None:
+def test_a_swarms_open_proposals_are_capped(harness: ReplicaHarness, open_: int, of_one: bool, refused: bool) -> None:
     names = ["alpha"] if of_one else harness.order
     proposers = [names[number % len(names)] for number in range(open_)]
     txs = [proposal_tx(harness.federation, name, at, harness.wall_ms)[0] for at, name in enumerate(proposers)]

@@ -29,7 +29,7 @@ def test_without_a_program_there_is_no_hook(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("name", ["sh", "/bin/sh"])
-def test_a_program_is_found_on_the_path_or_by_its_place(name: str) -> None:
+def test_program_is_found_on_the_path_or_by_its_location(name: str) -> None:
     assert find_program(config(name)).endswith("/sh")
 
 

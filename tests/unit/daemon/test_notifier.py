@@ -18,7 +18,7 @@ def writes(name):
     return "sh", "-c", f'(printf "%s\\n" "$@"; cat) > new; mv new {name}', "sh", "{title}", "{message}", "a {title}"
 
 
-async def test_texts_stay_text_and_a_failure_lasts_until_a_success(tmp_path):
+async def test_notification_text_is_not_interpreted_and_a_failure_lasts_until_a_success(tmp_path):
     notifier, order = Notifier(tmp_path), notification("turn", "done", HOSTILE, {"id": "a"})
     async with trio.open_nursery() as nursery:
         nursery.start_soon(notifier.run)

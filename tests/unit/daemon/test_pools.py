@@ -60,7 +60,7 @@ def test_a_script_that_is_missing_is_not_taken_from_the_borrower(home: Home) -> 
         assert pool_of(home, command=command).command[-1] == "main.py"
 
 
-def test_no_agent_is_shown_a_key(home: Home) -> None:
+def test_agents_cannot_see_key_files(home: Home) -> None:
     key = str(home.keys / "node.key")
     for way in (key, f"{home.agents}/../keys/node.key", str(home.agents)):
         assert pool_of(home, command=["cat", way]).readable == ()
@@ -75,7 +75,7 @@ def test_agents_that_run_borrower_code_require_a_sandbox(home: Home) -> None:
     assert pool_of(home, without, lend_to=["beta"]).lend_to == ("beta",)
 
 
-def test_a_script_in_a_command_is_no_file(home: Home) -> None:
+def test_inline_script_is_not_treated_as_a_file(home: Home) -> None:
     command = ("python3", "-c", "print('x')\n" * 1000)
     assert pool_of(home, command=list(command)).command == command
 
@@ -88,7 +88,7 @@ def test_no_pool_gets_the_variable_with_a_gateways_key(home: Home) -> None:
         pools_of(home, config, Sandbox())
 
 
-def test_local_agents_do_not_see_what_opens_the_ray_cluster_of_another_pool(home, tmp_path, monkeypatch):
+def test_local_agents_cannot_see_another_pools_ray_credentials(home, tmp_path, monkeypatch):
     monkeypatch.setenv("RAY_AUTH_TOKEN_PATH", str(tmp_path / "token"))
     table = {"type": "test", "command": ["true"], "engine": "ray", "address": "auto"}
     config = check_config({"swarm": "alpha", "project": "demo", "agents": [table]})

@@ -50,7 +50,7 @@ def test_another_swarms_root_key_renews_nothing(tmp_path: Path) -> None:
     assert renewal_of(made.home, ended(made, SigningKey(bytes(32))), NOW_MS) is None
 
 
-def test_a_node_that_joins_by_a_clock_years_behind_has_a_certificate_that_serves(tmp_path: Path) -> None:
+def test_node_that_joins_with_a_clock_years_behind_gets_a_usable_certificate(tmp_path: Path) -> None:
     made = machine(tmp_path, "alpha")
     early = parse_member_cert(certify(made.home, FEDERATION, NOW_MS - 9 * YEAR_MS), FEDERATION)
     assert early.body.not_after_ms < NOW_MS

@@ -8,7 +8,7 @@ from bootstrap.daemon import review_worker
 from mesh.protocol.work.review_io import NO_ANSWER, Based, CompareBases
 
 
-async def test_a_repository_that_hangs_gets_no_answer_and_one_thread(tmp_path, monkeypatch):
+async def test_hanging_repository_times_out_and_uses_only_one_thread(tmp_path, monkeypatch):
     released, asked, change = threading.Event(), [], Based("on a network drive", "main", b"")
     monkeypatch.setattr(review_worker, "moved_base", lambda one, chunks: (asked.append(one), released.wait()))
     monkeypatch.setattr(review_worker, "COMPARE_S", 0.05)

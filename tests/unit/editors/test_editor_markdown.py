@@ -65,5 +65,5 @@ def test_ordinary_markdown_stays_as_it_is(text: str) -> None:
         ("\x1b[31mred", "\\x1b[31mred"),
     ],
 )
-def test_what_changes_can_still_be_read(text: str, shown: str) -> None:
+def test_escaped_markdown_stays_readable(text: str, shown: str) -> None:
     assert document(text) == f"{shown}\n"

@@ -161,7 +161,7 @@ def strings(value):
 
 
 @pytest.mark.parametrize("named", ["/etc/passwd", "../x", "a/../../x", "out/x", "out", ".git/config", "a\0", "", "."])
-def test_a_path_of_a_lender_never_leads_out(tmp_path, named):
+def test_lender_path_cannot_escape_the_project(tmp_path, named):
     (tmp_path / "out").symlink_to(tmp_path.parent)
     assert local_path(tmp_path, named) is None
     assert local_path(tmp_path, "src/new file.py") == str(tmp_path / "src/new file.py")
@@ -187,11 +187,11 @@ def test_a_path_of_a_lender_never_leads_out(tmp_path, named):
         (PLAN, True, [], {"approve": False, "text": None}),
     ],
 )
-def test_the_user_answers(event, forms, replies, answer):
+def test_user_can_answer_a_question(event, forms, replies, answer):
     assert with_editor(Screen(*replies), lambda editor: questions.ask(editor, row(event)), forms) == answer
 
 
-def test_a_request_is_shown_word_for_word(tmp_path):
+def test_request_is_shown_verbatim(tmp_path):
     text = shown(tmp_path, REQUEST).text()
     assert text.startswith("May the agent request this?\n\n```\n> # Add *it*\n")
     assert active(text) == []
@@ -282,7 +282,7 @@ def test_a_bad_prompt_is_refused(shop, block):
         read(Screen(), shop, block)
 
 
-def test_only_known_commands_are_commands():
+def test_only_known_commands_are_treated_as_commands():
     assert command_of([words("/branch fix\n")]) == ("branch", "fix")
     assert command_of([words("/review this")]) is None
     for wrong in ("/branch", "/model a b", "/follow now"):
@@ -318,7 +318,7 @@ def test_an_editor_names_the_policy_that_forbids_all_coding_agents(monkeypatch):
     assert options.problem().endswith("is available: the federation's policy lets this swarm borrow only indexer")
 
 
-def test_the_total_has_what_a_draft_added_to_an_earlier_turn(tmp_path):
+def test_total_includes_the_cost_that_a_draft_added_to_an_earlier_turn(tmp_path):
     info = {"id": "2", "state": "DONE", "type": "coder", "swarm": "alice", "result": "", "cost": {"usd": 2}}
     turn = Mock(id="2", info=info, typed_events=lambda **_: iter(()))
     turn._session.retry.return_value = {"turns": [{"id": "1", "cost": {"usd": 1.25}}, info]}

@@ -29,7 +29,7 @@ def forge(loan, script):
 
 
 @pytest.mark.long
-def test_edits_renames_modes_and_binaries_come_back(loan):
+def test_edits_renames_modes_and_binaries_are_applied(loan):
     loan.turn(MIXED)
     expected = {"app.py": "modified", "new.py": "renamed", "lib/util.py": "deleted"}
     assert loan.changes() == expected | {"lib": "added", "a/b/logo.png": "added"}
@@ -179,7 +179,7 @@ def test_result_can_change_only_the_executable_bit_of_a_mode(loan):
     assert (app, new) == (0o700, usual)
 
 
-def test_a_git_directory_of_another_name_is_not_written(loan):
+def test_git_directory_with_another_name_is_not_written(loan):
     sh(loan.directory, "git init -q --separate-git-dir=meta")
     forge(loan, "mkdir -p meta/hooks; touch meta/hooks/pre-commit")
     assert loan.apply() == []
@@ -237,7 +237,7 @@ def test_a_huge_change_is_not_given_to_git(loan):
         loan.diff()
 
 
-def test_out_tells_deletions_links_and_git_data(loan, tmp_path):
+def test_out_option_reports_deletions_links_and_git_data(loan, tmp_path):
     loan.turn("rm old.py; ln -s /etc '\x1b[2J'")
     files.download(loan.result, loan.store, tmp_path / "one", loan.told.append)
     assert loan.told == [

@@ -39,7 +39,7 @@ def second_turn(loan):
     ],
     ids=["rebase", "rebase --apply", "bisect", "lock", "symbolic", "dangling"],
 )
-def test_a_branch_in_use_stays(second_turn, user, why):
+def test_branch_in_use_is_not_moved(second_turn, user, why):
     sh(second_turn.directory, user)
     before = sh(second_turn.directory, "git for-each-ref")
     with pytest.raises(files.DirectoryError, match=why):
@@ -48,7 +48,7 @@ def test_a_branch_in_use_stays(second_turn, user, why):
 
 
 @pytest.mark.long
-def test_a_branch_that_a_rebase_will_move_stays(second_turn):
+def test_branch_being_rebased_is_not_moved(second_turn):
     if "update-refs" not in sh(second_turn.directory, "git rebase -h 2>&1 || true"):
         pytest.skip("it needs git 2.38")
     sh(
@@ -60,7 +60,7 @@ def test_a_branch_that_a_rebase_will_move_stays(second_turn):
 
 
 @pytest.mark.long
-def test_a_branch_that_is_checked_out_while_its_commits_are_built_stays(second_turn, monkeypatch):
+def test_branch_checked_out_while_its_commits_are_built_is_not_moved(second_turn, monkeypatch):
     commit, before = CommitWriter.commit, sh(second_turn.directory, "git rev-parse fix")
     monkeypatch.setattr(
         CommitWriter, "commit", lambda *all_: (sh(second_turn.directory, "git checkout -q fix"), commit(*all_))[1]

@@ -65,7 +65,7 @@ def test_two_steps_that_share_an_earlier_one_merge_from_its_result(steps, histor
 
 
 @pytest.mark.long
-def test_a_combination_is_a_result_by_itself(steps):
+def test_combination_is_a_self_contained_result(steps):
     parts = [steps.run(name, f"echo {name} >> {name}") for name in "ab"]
     merged = combine(steps.sent, parts, steps.store).root
     assert steps.branch(merged) == ["a", "b", "Merge b"]
@@ -145,7 +145,7 @@ def test_a_result_is_measured_from_its_start_and_checked_without_ignored_files_a
 
 
 @pytest.mark.long
-def test_a_long_prompt_ends_at_a_word_in_the_subject_of_its_commit(steps):
+def test_long_prompt_is_cut_at_a_word_boundary_in_the_commit_subject(steps):
     first = steps.run("Add the currency" + " to orders" * 9, "echo end >> a")
     steps.run("second", "git log -1 --format=%s", first)
     assert steps.said == "Add the currency" + " to orders" * 5 + "...\n"

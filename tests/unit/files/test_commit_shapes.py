@@ -126,13 +126,13 @@ def test_a_rebase_keeps_authors_is_signed_and_needs_consent_for_pushed_commits(t
     assert talk.at_home("git log -2 --format=raw").count("gpgsig signed") == 2
 
 
-def test_a_branch_is_moved_forward_as_the_agents_was(talk):
+def test_branch_is_fast_forwarded_to_match_the_agents(talk):
     talk.at_home("git reset -q --hard HEAD~2")
     graph = work(talk, "git merge -q origin/main")
     assert (talk.commit(), talk.at_home(GRAPH), status(talk)) == ([], graph, "")
 
 
-def test_a_merge_that_a_hook_refuses_leaves_no_trace_and_is_made_again(talk):
+def test_merge_refused_by_a_hook_is_rolled_back_and_can_be_retried(talk):
     graph = work(talk, MERGE)
     before = talk.at_home("mkdir -p .git/hooks; ln -s /bin/false .git/hooks/pre-commit") + status(talk)
     with pytest.raises(CommitFailed):

@@ -150,7 +150,7 @@ def test_file_moved_by_the_user_is_not_committed_as_deleted(talk):
 
 
 @pytest.mark.long
-def test_a_version_that_only_the_index_had_can_still_be_read(talk):
+def test_version_that_was_only_in_the_index_stays_recoverable(talk):
     talk.at_home("echo staged >> a; git add a; git show HEAD:a > a")
     talk.work("echo theirs >> a")
     talk.commit()
@@ -188,7 +188,7 @@ def test_a_warning_says_how_the_commit_differs_from_what_was_checked(talk, befor
 
 
 @pytest.mark.long
-def test_a_commit_that_was_stopped_before_it_moved_the_branch_is_made_again(talk):
+def test_commit_interrupted_before_moving_the_branch_is_redone(talk):
     talk.at_home("sed -i '1i staged' a; git add a; touch .git/$(git symbolic-ref HEAD).lock")
     talk.work("echo theirs >> a; git commit -qm one a")
     with pytest.raises(files.DirectoryError, match="cannot lock ref"):
@@ -246,7 +246,7 @@ def test_a_hook_sees_only_the_commit_and_its_failure_changes_nothing(talk):
 
 
 @pytest.mark.long
-def test_what_a_hook_stages_is_committed_and_a_hash_begins_no_comment(talk):
+def test_files_staged_by_a_hook_are_committed_and_a_hash_is_not_a_comment(talk):
     talk.at_home("git config commit.cleanup strip")
     talk.work("echo theirs >> a")
     own = hook(talk, "echo formatted | tee -a a >> b; git add a b")
@@ -255,7 +255,7 @@ def test_what_a_hook_stages_is_committed_and_a_hash_begins_no_comment(talk):
 
 
 @pytest.mark.long
-def test_a_commit_that_must_be_signed_is_not_made_unsigned(talk):
+def test_commit_is_not_created_unsigned_if_signing_is_required(talk):
     talk.work("echo theirs >> a")
     talk.at_home("git config commit.gpgSign true; git config gpg.program false")
     with pytest.raises(CommitFailed):

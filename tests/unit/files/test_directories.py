@@ -60,7 +60,7 @@ def test_chained_symlinks_cannot_escape(store: ChunkStore, tree: Path) -> None:
         pack(tree, store)
 
 
-def test_sockets_and_pipes_hold_no_data(store: ChunkStore, tree: Path) -> None:
+def test_sockets_and_pipes_are_not_sent_as_data(store: ChunkStore, tree: Path) -> None:
     empty = pack(tree, store)
     os.mkfifo(tree / "pipe")
     with socket.socket(socket.AF_UNIX) as sock:
@@ -70,7 +70,7 @@ def test_sockets_and_pipes_hold_no_data(store: ChunkStore, tree: Path) -> None:
     assert pack(tree, store) == empty
 
 
-def test_unpack_never_writes_over_anything(store: ChunkStore, tree: Path) -> None:
+def test_unpack_never_overwrites_files(store: ChunkStore, tree: Path) -> None:
     (tree / "mine").write_text("mine")
     root = pack(tree, store)
     with pytest.raises(DirectoryError, match="tree is not empty"):

@@ -38,7 +38,7 @@ def test_include_sends_an_encrypted_file_from_a_subdirectory(vault):
     assert Talk(vault / "app").turn("ls; cat db.key", include=["db.key"]).split() == ["a", "db.key", "password"]
 
 
-def test_a_submodule_is_held_back_once_it_is_unlocked(vault, tmp_path):
+def test_submodule_is_withheld_once_it_is_decrypted(vault, tmp_path):
     top = repository(tmp_path / "shop", {"b": "b\n"})
     sh(top, "git submodule -q add ../vault; git commit -qm vault")
     assert Talk(top).turn("cat vault/app/db.key") == "cnffjbeq\n"

@@ -95,7 +95,7 @@ def seen(task):
 
 @pytest.mark.long
 @pytest.mark.parametrize("seed", [0, 13, *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(14, 44))])
-def test_random_work_of_both_sides_gives_what_a_new_start_gives(tmp_path, seed):
+def test_random_edits_on_both_sides_match_a_fresh_start(tmp_path, seed):
     draw, talk = random.Random(seed), Following(tmp_path, history=seed % 2 == 1)
     for _ in range(3):
         scramble(talk.task, draw, 3)
@@ -114,7 +114,7 @@ def test_random_work_of_both_sides_gives_what_a_new_start_gives(tmp_path, seed):
 
 @pytest.mark.long
 @pytest.mark.parametrize("history", [False, True])
-def test_nothing_that_the_agent_has_set_in_git_counts(tmp_path, history):
+def test_git_settings_changed_by_the_agent_are_ignored(tmp_path, history):
     talk = Following(tmp_path, history)
     talk.work(
         f"git checkout -qb side; echo 1 > b; {COMMIT} one; git checkout -q main; echo 2 > b; {COMMIT} two;"

@@ -41,7 +41,7 @@ def test_content_removed_by_the_user_is_dropped_from_the_base_and_all_commits(ta
     assert ("stashed" in at_lender, "+wanted" in branch) == (True, True)
 
 
-def test_files_of_a_later_turn_are_judged_by_todays_rules(talk):
+def test_files_of_a_later_turn_are_checked_against_the_current_rules(talk):
     talk.turn("true")
     talk.at_home("echo DECOY | tee .env prod.env list")
     talk.turn(f"echo wanted >> a; {COMMIT}", include=[".env"])

@@ -84,7 +84,7 @@ def test_edit_hidden_from_git_is_in_no_commit(talk, mark, history):
 
 
 @pytest.mark.long
-def test_no_changes_make_no_branch(talk):
+def test_no_branch_is_created_without_changes(talk):
     talk.at_home("echo mine >> b")
     talk.turn("true")
     assert talk.branch() == []
@@ -119,7 +119,7 @@ def test_a_commit_changes_no_file_that_was_not_sent(talk):
 
 @pytest.mark.long
 @pytest.mark.parametrize(("script", "excluded"), [("mkdir b; echo > b/x", "b"), ("rm -rf lib; echo > lib", "lib/c")])
-def test_a_commit_does_not_push_out_a_file_that_was_not_sent(talk, script, excluded):
+def test_commit_does_not_displace_a_file_that_was_not_sent(talk, script, excluded):
     talk.turn(f"{script}; echo 1 >> a; git add -A; git commit -qm all", exclude=[f"/{excluded}", "!/b/"])
     assert talk.branch() == ["all"]
     assert talk.at_home("git diff --name-only main fix") == "a\n"
@@ -179,7 +179,7 @@ def test_users_filters_and_line_endings_apply(talk):
     ],
     ids=["detached", "unborn", "sha256", "shallow", "linked"],
 )
-def test_other_kinds_of_repositories(talk, prepare):
+def test_other_kinds_of_repositories_are_supported(talk, prepare):
     talk.at_home(prepare)
     if "sha256" in prepare:
         with pytest.raises(files.DirectoryError, match="SHA-256"):
@@ -190,7 +190,7 @@ def test_other_kinds_of_repositories(talk, prepare):
 
 
 @pytest.mark.long
-def test_a_directory_of_a_repository(talk):
+def test_subdirectory_of_a_repository_is_supported(talk):
     talk.at_home("echo mine >> a")
     inner = Talk(talk.home / "lib")
     inner.task = talk.task
@@ -263,7 +263,7 @@ def test_invalid_commits_are_squashed(talk, lie):
 
 @pytest.mark.long
 @pytest.mark.parametrize(("history", "applied"), [(False, True), (True, False)])
-def test_commits_branches_and_stashes_stay_with_their_ids(talk, history, applied):
+def test_commits_branches_and_stashes_keep_their_ids(talk, history, applied):
     look = "git log --branches --tags --format='%H %D'; git stash list --format='%H %gs'; git status -s"
     work = f"git checkout -qb work; {TWO_COMMITS}; git tag v1; echo s | tee s >> b; git stash -qu; echo 3 >> c"
     first = talk.turn(f"{work}; {look}", history=history)

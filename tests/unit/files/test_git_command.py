@@ -82,7 +82,7 @@ def test_hooks_in_the_config_are_listed_if_git_runs_them_and_run_with_consent(ta
 
 
 @pytest.mark.parametrize("command", ["./tool", 'sh "$PWD/tool" %f', "$(git rev-parse --show-toplevel)/tool"])
-def test_a_filter_is_off_while_its_script_has_uncommitted_changes(talk, command):
+def test_filter_is_disabled_while_its_script_has_uncommitted_changes(talk, command):
     talk.at_home(f"git config filter.t.clean '{command}'; git config filter.t.required true")
     talk.at_home("git config filter.t.smudge cat")
     mark = change_the_tool(talk)
@@ -94,7 +94,7 @@ def test_a_filter_is_off_while_its_script_has_uncommitted_changes(talk, command)
     assert not mark.exists()
 
 
-def test_a_changed_program_neither_signs_nor_logs_in(talk):
+def test_changed_signing_or_login_program_is_not_run(talk):
     talk.at_home("git config gpg.program ./tool; git config commit.gpgSign true; git config core.sshCommand ./tool")
     mark = change_the_tool(talk)
     with pytest.raises(files.DirectoryError, match=r"may run the uncommitted changes to tool"):
@@ -104,7 +104,7 @@ def test_a_changed_program_neither_signs_nor_logs_in(talk):
     assert not mark.exists()
 
 
-def test_a_filter_that_the_agent_defines_in_an_included_file_is_off(talk):
+def test_filter_defined_by_the_agent_in_an_included_file_is_disabled(talk):
     talk.at_home("git config include.path ../settings")
     talk.work("git config -f settings filter.t.clean 'touch mark; cat'; echo more >> a")
     git.run(talk.home, "diff")
@@ -126,7 +126,7 @@ def test_a_filter_with_a_committed_script_converts_the_agents_files(talk):
         ("{python} -m lib.run", "import shlex", "shlex.py"),
     ],
 )
-def test_a_filter_is_off_while_a_file_that_its_script_loads_has_changes(talk, command, script, path):
+def test_filter_is_disabled_while_a_file_that_its_script_loads_has_changes(talk, command, script, path):
     write(talk.home, {"lib/run.sh": script, "lib/run.py": script})
     command = command.format(python=shlex.quote(sys.executable))
     talk.at_home(f"git add lib; git commit -qm lib; git config filter.t.clean {shlex.quote(command)}")
@@ -147,7 +147,7 @@ def test_an_installed_filter_in_python_takes_no_module_from_the_working_tree(tal
 
 
 @pytest.mark.parametrize("setting", ["-C sub config filter.t.clean ./tool", "config filter.t.clean sub/tool"])
-def test_a_changed_filter_in_a_submodule_is_off(talk, setting):
+def test_changed_filter_in_a_submodule_is_disabled(talk, setting):
     talk.at_home('git clone -q . ../sub; git -c protocol.file.allow=always submodule -q add "$PWD/../sub" sub')
     talk.at_home(f"git commit -qm sub; git {setting}")
     mark = talk.home.parent / "mark"

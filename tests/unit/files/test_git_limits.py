@@ -31,7 +31,7 @@ def wait_until_closed(pipe: int) -> None:
 
 
 @on_linux
-def test_many_small_allocations_reach_the_limit_of_memory(tmp_path, monkeypatch):
+def test_many_small_allocations_hit_the_memory_limit(tmp_path, monkeypatch):
     monkeypatch.setattr(git, "MAX_MEMORY", 16 << 20)
     (tmp_path / "old").write_bytes(b"id\n")
     (tmp_path / "new").write_bytes(b"\n" * 600_000)

@@ -102,7 +102,7 @@ def test_any_file_mode_is_handled_as_an_ordinary_user(unprivileged):
         ("cd ..; mv top other; ln -s other top", False),
     ],
 )
-def test_a_quick_look_takes_nothing_for_small_that_may_hold_a_mebibyte(tmp_path, script, small):
+def test_quick_size_check_never_underestimates_a_tree_of_a_mebibyte(tmp_path, script, small):
     (top := tmp_path / "top").mkdir()
     sh(top, script)
     assert disk.is_small([top]) == small
@@ -121,7 +121,7 @@ def test_no_ignore_file_can_hang_the_node(loan):
     assert loan.told[20:] == ["each of 11 more paths is a socket or a named pipe: left out"]
 
 
-def test_an_edit_that_keeps_size_and_time_is_found(loan):
+def test_edit_that_keeps_size_and_mtime_is_detected(loan):
     loan.turn("echo UTIL > other; touch -r lib/util.py other; mv other lib/util.py; rm -rf .git")
     assert loan.changes() == {"lib/util.py": "modified"}
 

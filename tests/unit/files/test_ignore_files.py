@@ -170,7 +170,7 @@ def test_ignore_file_is_read_in_common_encodings(tmp_path, data):
         "ln -sfn . conf/now",
     ],
 )
-def test_no_result_breaks_or_changes_a_file_of_rules(shop, tmp_path, script):
+def test_result_cannot_break_or_change_an_ignore_file(shop, tmp_path, script):
     write(shop, {"conf/real/rules": "rates"})
     sh(shop, f"ln -s real conf/now; ln -s conf/now/rules link; ln -sf link {NAME}")
     loan = LentDirectory(shop, tmp_path / "task")
@@ -180,7 +180,7 @@ def test_no_result_breaks_or_changes_a_file_of_rules(shop, tmp_path, script):
     assert loan.told[-1].endswith("left out")
 
 
-def test_a_path_from_the_root_of_the_disk_stops_the_send(shop):
+def test_absolute_path_pattern_stops_the_send(shop):
     sh(shop / "billing", f"echo '{shop}/billing/eu/*.py' > {NAME}")
     with pytest.raises(files.DirectoryError, match=r"line 1 contains a path that .* write /eu/\*\.py"):
         sent_by(files.send_repository, shop)
@@ -245,13 +245,13 @@ def test_a_note_of_an_earlier_release_keeps_its_rules(shop, tmp_path):
         ("rm -rf ../shop", ""),
     ],
 )
-def test_files_that_were_ruled_out_after_a_send_are_named(shop, script, withdrawn):
+def test_files_excluded_after_a_send_are_reported(shop, script, withdrawn):
     root = files.send_repository(write(shop, {"notes": "mine"}), store := MemoryChunks(), ignore)
     sh(shop, script)
     assert newly_excluded_files(root, store) == withdrawn
 
 
-def test_a_file_that_only_the_sent_history_has_can_be_ruled_out(tmp_path):
+def test_file_only_in_the_sent_history_can_be_excluded(tmp_path):
     sh(top := repository(tmp_path / "shop", {"a": "a", "old": "PRIVATE"}), "git rm -q old; git commit -qm less")
     root = add_git(files.send_repository(top, store := MemoryChunks(), ignore), store, ignore, history=True)
     write(top, {NAME: "old"})

@@ -65,7 +65,7 @@ def sender(tmp_path, monkeypatch):
     return Sender(tmp_path, monkeypatch)
 
 
-def test_edits_that_git_status_misses_are_sent_without_a_whole_walk(sender):
+def test_edits_that_git_status_misses_are_sent_without_a_full_scan(sender):
     sender.begin(
         "git init -q sub; echo text > sub/file; git -C sub add .; git -C sub commit -qm first; git add sub;"
         "git update-index --assume-unchanged part1/11; git update-index --skip-worktree part2/22;"
@@ -99,7 +99,7 @@ def test_a_deletion_that_a_sparse_checkout_hides_from_git_is_sent(sender):
     assert sender.send("rm part6/66")
 
 
-def test_edits_that_a_new_index_has_taken_in_are_sent_without_a_whole_walk(sender):
+def test_edits_absorbed_by_a_new_index_are_sent_without_a_full_scan(sender):
     sender.begin("echo old > part7/ignored; echo ignored > .gitignore")
     for script in (
         "chmod 600 part4/44; git status",
@@ -122,21 +122,21 @@ def test_committed_deletions_are_sent_beside_added_files_that_are_gone(sender, m
     sender.send(f"git rm -q part5/[2-4]5; git commit -qm less {gone}")
 
 
-def test_a_commit_in_a_sent_subdirectory_needs_no_whole_walk(sender):
+def test_commit_in_a_sent_subdirectory_needs_no_full_scan(sender):
     sh(sender.source, "mkdir inner; git mv part* inner; git commit -qm inner")
     sender.source /= "inner"
     sender.begin()
     assert sender.send("echo edit > part5/55; git rm -q part2/22; git commit -qam edit")
 
 
-def test_an_index_in_an_unknown_format_causes_a_whole_walk(sender, monkeypatch):
+def test_unknown_index_format_causes_a_full_scan(sender, monkeypatch):
     sender.begin()
     monkeypatch.setattr(index_entries, "_ENTRY", re.compile(rb"ctime"))
     assert not sender.send("echo edit > part5/55; git commit -qam edit")
 
 
 @pytest.mark.parametrize("seed", range(2))
-def test_any_commits(sender, seed):
+def test_incremental_scan_is_correct_after_random_commits(sender, seed):
     sender.begin()
     draw, short = random.Random(seed), 0
     paths = draw.sample(sorted(FILES), len(FILES))  # each changes once: here no time passes between two sends
@@ -148,7 +148,7 @@ def test_any_commits(sender, seed):
     assert short > 5
 
 
-def test_new_rules_or_lost_chunks_cause_one_whole_walk(sender):
+def test_new_rules_or_lost_chunks_cause_one_full_scan(sender):
     sender.begin()
     assert [sender.send(exclude=["66"]), sender.send()] == [False, False]
     sender.chunks.drop((), 0)
@@ -161,7 +161,7 @@ def test_git_that_ignores_ctime_is_not_trusted(sender, setting):
     assert not sender.send(f"git config {setting}; {SAME_SIZE_AND_TIME('part6/66')}")
 
 
-def test_any_edits(sender):
+def test_incremental_scan_is_correct_after_random_edits(sender):
     sender.begin()
     draw, short = random.Random(1), 0
     for _ in range(20):

@@ -165,7 +165,7 @@ def test_rename_never_targets_an_excluded_file(loan):
         apply(loan)
 
 
-def test_no_rename_leads_out_of_a_file_that_has_become_private(loan):
+def test_rename_cannot_expose_a_file_that_has_become_private(loan):
     loan.turn(f"{LAST} app.py")
     write(loan.directory, {"example.py": LINES})
     assert loan.turn("test ! -e app.py; cat example.py", "app.py") == LINES
@@ -185,7 +185,7 @@ def test_no_rename_leads_out_of_a_file_that_has_become_private(loan):
     ],
     ids=["ignored", "link", "staging"],
 )
-def test_a_renamed_directory_carries_no_file_past_the_rules(loan, ours, theirs, path, why):
+def test_directory_rename_cannot_bypass_the_ignore_rules(loan, ours, theirs, path, why):
     loan.turn(theirs)
     sh(loan.directory, ours)
     apply(loan, conflicts=True)
@@ -193,7 +193,7 @@ def test_a_renamed_directory_carries_no_file_past_the_rules(loan, ours, theirs, 
     assert any(line.startswith(f"{path} has a conflict") and why in line for line in loan.told)
 
 
-def test_no_driver_of_the_user_runs(loan, monkeypatch, tmp_path):
+def test_users_merge_drivers_are_not_run(loan, monkeypatch, tmp_path):
     settings = f'[merge "union"]\ndriver = touch {tmp_path}/ran\n'
     monkeypatch.setenv("GIT_CONFIG_GLOBAL", str(write(tmp_path, {"config": settings}) / "config"))
     loan.turn("echo theirs >> log")

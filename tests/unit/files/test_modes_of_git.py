@@ -12,7 +12,7 @@ from zenmesh.files.borrower.working_tree import working_tree
 
 
 @pytest.mark.parametrize("mode", [0o777, 0o644])
-def test_the_modes_on_the_disk_count_neither_for_a_task_nor_for_an_apply(tmp_path, mode):
+def test_file_modes_on_disk_are_ignored_for_tasks_and_applies(tmp_path, mode):
     shop, store = repository(tmp_path / "shop", {"run": "true", "text": "a"}), ChunkStore(tmp_path / "chunks")
     git(shop, "config", "core.fileMode", "false")
     git(shop, "update-index", "--chmod=+x", "run")

@@ -38,7 +38,7 @@ def undo(loan):
         ("git switch -qc other; git add -A; git commit -qm work; git switch -q -", ALL),
     ],
 )
-def test_the_files_say_what_is_left_to_apply(loan, command, lacks):
+def test_pending_changes_are_derived_from_the_files(loan, command, lacks):
     loan.turn(WORK)
     apply(loan)
     sh(loan.directory, command)
@@ -53,7 +53,7 @@ def test_the_files_say_what_is_left_to_apply(loan, command, lacks):
 
 
 @pytest.mark.long
-def test_some_paths_are_applied_and_undone_by_themselves(loan):
+def test_individual_paths_can_be_applied_and_undone(loan):
     loan.turn(WORK)
     with pytest.raises(files.DirectoryError, match=r"has not changed new\.py"):
         apply(loan, "app.py", "new.py")
@@ -122,7 +122,7 @@ def test_a_file_that_has_become_private_is_not_kept(loan):
 
 
 @pytest.mark.parametrize(("command", "found"), [("true", LINES), ("git switch -qc right", LINES + "theirs\n")])
-def test_work_that_was_taken_back_comes_along_only_to_another_branch(loan, command, found):
+def test_undone_work_is_carried_over_only_to_another_branch(loan, command, found):
     loan.turn("echo theirs >> app.py")
     apply(loan)
     sh(loan.directory, f"git restore .; {command}")

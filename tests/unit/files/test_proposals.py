@@ -181,7 +181,7 @@ def test_a_bare_repository_and_a_worktree_get_a_branch(repo, tmp_path, making):
     assert sh(lent.repo, "git show change:app.py") == "one\ntwo\n"
 
 
-def test_a_repeated_order_finds_its_branch_under_any_name(repo, tmp_path):
+def test_repeated_request_finds_its_branch_under_any_name(repo, tmp_path):
     lent = Lent(repo, tmp_path / "task")
     _, commit = lent.accept(proposal := lent.propose("echo two >> app.py"))
     sh(repo, "git checkout -q change; git commit -q --allow-empty -m hers; git branch -m renamed")
@@ -252,7 +252,7 @@ def test_default_base_is_not_the_owners_current_branch(repo):
         OwnRepository(repo).tip("main~0")
 
 
-def test_a_proposal_says_what_its_check_has_not_seen(repo, tmp_path):
+def test_proposal_reports_what_its_check_did_not_cover(repo, tmp_path):
     write(repo, {".gitattributes": "* text=auto\n"})
     sh(repo, "git add -A; git commit -qm rules")
     lent = Lent(repo, tmp_path / "task")
@@ -281,7 +281,7 @@ def with_commits(lent, commits, final, **options):
     return Proposal(lent.base, result, lent.store, lent.told.append, **options)
 
 
-def test_the_branch_keeps_the_commits_and_a_repeated_order_finds_it(repo, tmp_path):
+def test_branch_keeps_the_commits_and_a_repeated_request_finds_it(repo, tmp_path):
     lent = Lent(repo, tmp_path / "task")
     commits = [("Add a\n\nBecause.", {"a": "a"}), ("Add b", {"b": "b"}, -1), ("Merge", {"b": "b"}, 0, 1)]
     made = lent.accept(proposal := with_commits(lent, commits, {"a": "a", "b": "b"}))
@@ -291,7 +291,7 @@ def test_the_branch_keeps_the_commits_and_a_repeated_order_finds_it(repo, tmp_pa
     assert (lent.accept(proposal, "second"), branches(repo), lent.told) == (made, ["change", "main"], [])
 
 
-def test_commits_bring_in_nothing_unnoticed(repo, tmp_path):
+def test_commits_cannot_introduce_unreviewed_changes(repo, tmp_path):
     lent = Lent(repo, tmp_path / "task")
     commits = [("First", {"app.py": "draft\n", "between": "HIDDEN"}), ("Tidy", {"between": None, ".env": "HIDDEN"})]
     lent.accept(proposal := with_commits(lent, commits, {"app.py": "two\n"}))
@@ -303,7 +303,7 @@ def test_commits_bring_in_nothing_unnoticed(repo, tmp_path):
     assert "earlier versions of app.py" in lent.told[1]
 
 
-def test_a_message_forges_no_trailer(repo, tmp_path):
+def test_commit_message_cannot_forge_a_trailer(repo, tmp_path):
     lent = Lent(repo, tmp_path / "task")
     lines = ["Signed-off-by: alice", " co-authored-by : x", "Zenmesh-Review: 1", "---", f"# {'-' * 24} >8 {'-' * 24}"]
     message = "\n".join(["Fix: it\x1b[2J", "", "Change-Id: 1", *lines, "diff --git a/x b/x"])

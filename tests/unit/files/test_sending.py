@@ -30,7 +30,7 @@ def test_a_subdirectory_keeps_the_rules_and_paths_of_its_repository(loan):
 
 
 @pytest.mark.long
-def test_worktrees_and_submodules(loan, tmp_path):
+def test_worktrees_and_submodules_are_sent(loan, tmp_path):
     repository(tmp_path / "module", {"inner.py": "inner\n", ".gitignore": "*.o\n"})
     sh(loan.directory, "git submodule -q add ../module; git commit -qm module; git worktree add -q ../second")
     second = LentDirectory(tmp_path / "second", loan.task)
@@ -48,7 +48,7 @@ def test_worktrees_and_submodules(loan, tmp_path):
     assert sh(second.directory / "module", "git status -s") == " M inner.py\n?? new.py\n"
 
 
-def test_a_hook_of_another_repository_can_send(loan, monkeypatch):
+def test_sending_works_from_another_repositorys_hook(loan, monkeypatch):
     monkeypatch.setenv("GIT_DIR", "elsewhere")
     assert loan.turn("cat lib/util.py") == "util\n"
 
@@ -58,7 +58,7 @@ def test_missing_repository_is_reported(tmp_path):
         files.send_repository(tmp_path, MemoryChunks(), pytest.fail)
 
 
-def test_a_directory_warns_of_ignored_files_and_names_what_stays(loan):
+def test_directory_send_warns_about_ignored_files_and_lists_what_is_not_sent(loan):
     sh(loan.directory, 'mkdir .venv; ln -s /usr/bin/python3 .venv/python; mkfifo pipe; ln -s "$PWD/app.py" main')
     files.receive(files.send_directory(loan.directory, loan.store, loan.told.append), loan.store, loan.task)
     assert [os.readlink(loan.task / name) for name in (".venv/python", "main")] == ["/usr/bin/python3", "app.py"]
@@ -68,7 +68,7 @@ def test_a_directory_warns_of_ignored_files_and_names_what_stays(loan):
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
-def test_excludes(loan, encoding):
+def test_excluded_files_are_not_sent(loan, encoding):
     (loan.directory / ".zenmeshignore").write_bytes(".*\r\n*.py\r\n!app.py\r\n!util.py\r\n".encode(encoding))
     root = files.send_directory(loan.directory, loan.store, pytest.fail, ["./lib/"])
     assert [entry.path for entry in files.entries_of(root, loan.store)] == [b"app.py"]
@@ -76,7 +76,7 @@ def test_excludes(loan, encoding):
 
 @pytest.mark.matrix
 @pytest.mark.parametrize("how", ["not", "by zenmesh", "by git"])
-def test_the_next_turn_has_the_work_of_both_however_it_was_applied(loan, how):
+def test_next_turn_has_both_sides_changes_however_they_were_applied(loan, how):
     loan.turn("echo one >> app.py; echo new > new.py", "lib")
     if how == "by zenmesh":
         loan.apply()
@@ -145,7 +145,7 @@ def test_ignored_files_are_not_sent_however_new_rules_were_applied(loan, how, tm
     assert "wanted.pyc" not in loan.changes()
 
 
-def test_without_a_note_the_directory_is_asked_for(loan, monkeypatch):
+def test_directory_is_required_if_no_record_of_the_send_exists(loan, monkeypatch):
     monkeypatch.setenv("XDG_STATE_HOME", os.devnull)
     loan.turn("touch new.py")
     with pytest.raises(files.DirectoryError, match="specify your copy with --repo"):
@@ -154,7 +154,7 @@ def test_without_a_note_the_directory_is_asked_for(loan, monkeypatch):
 
 
 @pytest.mark.parametrize("size", [0, 1, CHUNK, 2 * CHUNK + 1])
-def test_a_single_file(size):
+def test_single_file_can_be_sent(size):
     store, data = MemoryChunks(), (bytes(range(251)) * (size // 251 + 1))[:size]
     root = files.pack_file("input", data, store)
     assert root == files.pack_file("input", io.BytesIO(data), store)

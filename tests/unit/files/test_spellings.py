@@ -54,7 +54,7 @@ def test_tracked_file_is_sent_under_its_name_on_disk(loan):
     assert loan.apply() == [files.Change("Lib/util.py", "modified")]
 
 
-def test_a_decomposed_name_is_found_for_the_composed_one_of_git(loan):
+def test_decomposed_name_on_disk_matches_gits_composed_name(loan):
     write(loan.directory, {f"{COMPOSED}/menu": "tea\n", ".git/info/exclude": f"{DECOMPOSED}\n"})  # git lists one name
     sh(loan.directory, f"git add .; git config core.ignoreCase true; mv {COMPOSED} {DECOMPOSED}")
     assert loan.turn("cat caf*/menu") == "tea\n"
@@ -84,13 +84,13 @@ def test_a_rename_that_git_does_not_see_is_an_uncommitted_change(loan, monkeypat
 
 
 @pytest.mark.parametrize("pattern", ["lib", "Lib"])
-def test_an_exclude_holds_in_either_spelling(loan, pattern):
+def test_exclude_matches_either_spelling(loan, pattern):
     sh(loan.directory, "git config core.ignoreCase true; mv lib Lib")
     assert (loan.turn("ls", pattern).split(), loan.told) == (["app.py", "old.py"], [])
 
 
 @pytest.mark.parametrize(("tracked", "private"), [("notes", "NOTES"), (COMPOSED, DECOMPOSED)])
-def test_another_spelling_is_another_file_on_other_disks(loan, tracked, private):
+def test_different_spellings_are_different_files_on_other_file_systems(loan, tracked, private):
     write(loan.directory, {tracked: "", private: "private", ".git/info/exclude": f"{private}\n"})
     sh(loan.directory, f"git add {tracked}; rm {tracked}")
     assert loan.turn("ls").split() == ["app.py", "lib", "old.py"]
@@ -107,7 +107,7 @@ def test_another_spelling_is_another_file_on_other_disks(loan, tracked, private)
         ("mv lib Lib; echo 1 > x; echo 2 > X", "X"),
     ],
 )
-def test_an_apply_names_two_files_that_would_be_one(loan, like_a_mac, agent, twin):
+def test_apply_reports_two_files_whose_names_would_collide(loan, like_a_mac, agent, twin):
     loan.turn(agent)
     before = listing(loan.directory), exactly(loan.directory).keys()
     like_a_mac()
@@ -116,7 +116,7 @@ def test_an_apply_names_two_files_that_would_be_one(loan, like_a_mac, agent, twi
     assert (listing(loan.directory), exactly(loan.directory).keys()) == before
 
 
-def test_a_rename_of_case_is_applied_and_undone(loan, like_a_mac):
+def test_case_only_rename_is_applied_and_undone(loan, like_a_mac):
     write(loan.directory, {"\u00e4": "umlaut\n"})
     before = listing(loan.directory)
     loan.turn("mv app.py App.py; mv lib Lib; mv \u00e4 \u00c4")
@@ -127,7 +127,7 @@ def test_a_rename_of_case_is_applied_and_undone(loan, like_a_mac):
     assert listing(loan.directory) == before
 
 
-def test_a_download_keeps_both_of_two_names(loan, like_a_mac, tmp_path):
+def test_download_keeps_both_colliding_names(loan, like_a_mac, tmp_path):
     loan.turn("mkdir D d; echo 1 > D/x; echo 2 > d/x; echo 3 > NEW; echo 4 > new")
     like_a_mac()
     files.download(loan.result, loan.store, tmp_path / "out", loan.told.append)

@@ -89,7 +89,7 @@ def test_a_conflict_lasts_until_the_owner_has_merged(repo):
 
 
 @pytest.mark.parametrize("then", [":", "git reflog expire --expire=now --all; git gc -q --prune=now"])
-def test_a_deleted_branch_is_not_brought_back(repo, then):
+def test_deleted_branch_is_not_restored(repo, then):
     change = accepted(repo, "one", "echo currency >> fields")
     sh(repo, f"git branch -qD one; {then}")
     with pytest.raises(UnusableChange, match="has deleted that branch"):

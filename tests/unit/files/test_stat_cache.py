@@ -97,7 +97,7 @@ def pack_ahead(source, chunks, on_request=lambda ahead, target: None, **options)
     return b"".join(map(chunks.get, list(chunks._used)))
 
 
-def test_packing_ahead_obeys_the_rules_and_leaves_none_behind(source, chunks):
+def test_prepacking_obeys_the_ignore_rules_and_leaves_no_rules_behind(source, chunks):
     sh(source, "git switch -qc other; echo a > .gitignore; echo b > .zenmeshignore; git add .; git commit -qm rules")
     sh(source, "for name in a b c; do echo private > $name; done")
     assert b"private" not in pack_ahead(source, chunks, exclude="c")
@@ -106,20 +106,20 @@ def test_packing_ahead_obeys_the_rules_and_leaves_none_behind(source, chunks):
     assert b"a" in Entries(files.send_repository(source, chunks, pytest.fail), chunks)
 
 
-def test_send_resumes_where_packing_ahead_stopped(source, chunks, monkeypatch):
+def test_send_resumes_where_prepacking_stopped(source, chunks, monkeypatch):
     monkeypatch.setattr(node, "TOGETHER", 2)
     pack_ahead(source, chunks, lambda ahead, _: len(chunks) > 5 and ahead._stopped.set())
     assert 0 < send(source, chunks) < 30
 
 
-def test_packing_ahead_is_silent_about_a_node_that_is_down(source, chunks):
+def test_prepacking_is_silent_if_the_node_is_down(source, chunks):
     def refuse(*_):
         raise NotRunning("no node runs")
 
     assert (pack_ahead(source, chunks, refuse), send(source, chunks)) == (b"", 30)
 
 
-def test_a_deletion_takes_along_what_was_packed_ahead_and_never_sent(source, tmp_path):
+def test_deletion_also_removes_prepacked_data_that_was_never_sent(source, tmp_path):
     chunks = ChunkStore(tmp_path / "chunks", clock=count(step=2).__next__)
     sh(source, "echo draft > part1/4")
     assert b"draft" in pack_ahead(source, chunks)
@@ -228,7 +228,7 @@ def test_skipped_files_are_reported_each_time(source, chunks):
 
 
 @pytest.mark.long
-def test_any_edits(source, chunks):
+def test_cached_scan_is_correct_after_random_edits(source, chunks):
     draw = random.Random(1)
     for _ in range(8):
         scramble(source, draw, 5, any_link=True)

@@ -57,12 +57,12 @@ def test_a_branch_says_that_the_user_has_committed_since(loan):
 
 
 @pytest.mark.parametrize("checked", ["", "0" * 64])
-def test_a_check_of_unknown_files_is_not_taken_for_a_check_of_these(loan, checked):
+def test_check_of_unknown_files_does_not_count_for_the_applied_files(loan, checked):
     loan.turn("echo more >> app.py")
     assert "may have passed on files that differ" in apply(loan, checked)[0]
 
 
-def test_a_file_that_the_own_check_lacked_lands_only_on_request(loan):
+def test_file_missing_from_the_local_check_is_applied_only_on_request(loan):
     loan.turn("echo more >> app.py; echo '# new' > .gitmodules")
     checked = tree_of(loan, measure(loan.sent, None, loan.result, "", loan.store).changes[0])
     assert apply(loan, checked) == [

@@ -82,7 +82,7 @@ def test_lines_and_files_that_were_there_before_get_no_warning():
     assert not unreadable({b"old.so": edit(NOISE, None), b"new.so": edit(None, NOISE), b"gone": edit(PNG, None)})
 
 
-def test_only_a_real_picture_is_binary_without_a_warning():
+def test_only_a_real_image_is_binary_without_a_warning():
     edits = {
         b"logo.png": edit(None, PNG),
         b"program.png": edit(None, PNG, Kind.PROGRAM),
@@ -107,7 +107,7 @@ def test_other_attributes_get_no_warning():
     assert not unreadable({b".gitattributes": edit(old, old + b"# no -diff\n* text=auto eol=lf\nNEWS merge=union\n")})
 
 
-def test_names_modes_and_links_are_spelled_out():
+def test_names_modes_and_links_are_shown_explicitly():
     odd = 'a\u202e "b\n'.encode()
     edits = {
         "grüße b/x".encode(): edit(SCRIPT, SCRIPT, Kind.PROGRAM),
@@ -143,7 +143,7 @@ def test_millions_of_lines_are_counted_and_named_in_little_memory():
         tracemalloc.stop()
 
 
-def test_line_endings_are_converted_piece_by_piece():
+def test_line_endings_are_converted_incrementally():
     new = Blob(Kind.FILE, 7, lambda: [b"a\r", b"\nb\r\n\r"])
     rules = {b".gitattributes": Blob.of(Kind.FILE, b"* text\n")}
     assert normalized({b"a": Edit(None, None, new)}, rules.get)[b"a"].result == Blob.of(Kind.FILE, b"a\nb\n\r")

@@ -56,7 +56,7 @@ def test_no_change_is_missed(tmp_path: Path, work: str) -> None:
 
 @pytest.mark.matrix
 @pytest.mark.parametrize("seed", range(20))
-def test_random_work_is_packed_as_by_a_whole_walk(tmp_path: Path, seed: int) -> None:
+def test_random_changes_are_packed_the_same_as_by_a_full_scan(tmp_path: Path, seed: int) -> None:
     scramble(sent := write(tmp_path / "sent", SENT), draw := Random(seed))
     agent = Agent(sent, repo=bool(seed % 2))
     scramble(agent.task, draw, steps=4, any_link=True)

@@ -59,7 +59,7 @@ def test_only_a_file_that_the_borrower_edited_gets_a_new_time(tmp_path):
 
 
 @pytest.mark.parametrize("link", ["rm -r src; ln -s ../decoy src", "ln -sf ../../decoy/file src/file"])
-def test_no_link_is_followed_that_the_agent_makes_after_its_turn(tmp_path, link):
+def test_symlinks_created_by_the_agent_after_its_turn_are_not_followed(tmp_path, link):
     turns, decoy = (
         Turns(tmp_path, {"src/file": "1", "src/gone": "1"}),
         write(tmp_path / "decoy", {"file": "", "gone": ""}),

@@ -96,7 +96,7 @@ def test_files_left_by_an_agent_do_not_reach_the_next_task(lender, decoy, script
     lender.next_task()
 
 
-def test_extended_attributes_do_not_stay(lender):
+def test_extended_attributes_are_removed(lender):
     paths = [lender.task / "lib/x/f", lender.task / "src/y"]
     try:
         for path in paths:
@@ -108,7 +108,7 @@ def test_extended_attributes_do_not_stay(lender):
 
 
 @pytest.mark.parametrize("lender", [False], indirect=True)
-def test_a_write_that_changes_no_time_is_found(lender):
+def test_write_that_keeps_the_timestamps_is_detected(lender):
     for group in (*lender.inventory.pages.values(), *lender.inventory.packs.values()):
         for item in (item for item in group if item.digest):
             (path := lender.task / os.fsdecode(item.entry.path)).chmod(0o644)
@@ -118,7 +118,7 @@ def test_a_write_that_changes_no_time_is_found(lender):
 
 
 @pytest.mark.parametrize("disk", [None, "/dev/shm"])
-def test_a_write_through_mmap_is_found_on_any_disk(disk):
+def test_mmap_write_is_detected_on_any_file_system(disk):
     if disk and not os.path.isdir(disk):
         pytest.skip("this system has no tmpfs")
     with tempfile.TemporaryDirectory(dir=disk) as top:
@@ -134,7 +134,7 @@ def test_a_file_that_is_no_longer_sent_is_not_in_git_either(lender):
     assert not any(b"libxf" in data for _, _, data in exactly(lender.task).values())
 
 
-def test_a_used_tree_that_lost_files_is_passed_over(lender):
+def test_reused_tree_with_missing_files_is_skipped(lender):
     lender.end()
     shutil.rmtree(lender.kept / "src")
     lender.begin()
@@ -143,7 +143,7 @@ def test_a_used_tree_that_lost_files_is_passed_over(lender):
 
 @pytest.mark.long
 @pytest.mark.parametrize("turns", [12, pytest.param(400, marks=pytest.mark.soak)])
-def test_any_edits_of_both_sides(lender, turns):
+def test_reused_tree_is_correct_after_random_edits_on_both_sides(lender, turns):
     draw = random.Random(turns)
     for _ in range(turns):
         scramble(lender.source, draw, draw.randrange(6), any_link=True)

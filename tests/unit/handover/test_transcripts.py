@@ -23,7 +23,7 @@ def texts(program, reader=None):
     return [text for _, text in program.read(program.transcripts()[0], reader or Reader())]
 
 
-def test_claude_gives_only_what_was_typed_and_said(tmp_path):
+def test_claude_import_has_only_user_and_assistant_messages(tmp_path):
     reminder = {"type": "text", "text": "<system-reminder>PRIVATE</system-reminder>Fix it."}
     selection = {"type": "text", "text": "<ide_selection>PRIVATE</ide_selection>"}
     skill = "<command-message>pr</command-message>\n<command-name>/pr</command-name>\n<command-args>12</command-args>"
@@ -78,7 +78,7 @@ def test_claude_is_read_through_a_compaction_and_a_cycle(tmp_path):
     assert found == [(Role.USER, "one"), (Role.SUMMARY, "summary"), (Role.USER, "two")]
 
 
-def test_claude_tells_directories_with_one_folder_apart(tmp_path):
+def test_claude_import_separates_directories_that_share_a_project_folder(tmp_path):
     claude_file(tmp_path, said("user", "one"), directory=Path("/shop/api"))
     [found] = (program := Claude(tmp_path)).transcripts()
     assert [program.begun_in(found, [Path(one)]) for one in ("/shop/api", "/shop-api", "/shop")] == [
@@ -88,7 +88,7 @@ def test_claude_tells_directories_with_one_folder_apart(tmp_path):
     ]
 
 
-def test_codex_gives_only_what_was_typed_and_said(tmp_path):
+def test_codex_import_has_only_user_and_assistant_messages(tmp_path):
     codex_file(
         tmp_path,
         (
@@ -131,7 +131,7 @@ def test_codex_follows_a_file_to_the_one_that_it_continues(tmp_path, name):
         texts(Codex(tmp_path))
 
 
-def test_a_sub_agent_of_codex_is_no_conversation_of_the_directory(tmp_path):
+def test_codex_subagent_is_not_listed_as_a_conversation(tmp_path):
     for meta, expected in (({}, True), ({"parent_thread_id": OTHER}, False)):
         codex_file(tmp_path, **meta)
         assert (program := Codex(tmp_path)).begun_in(program.transcripts()[0], [Path("/shop")]) == expected
@@ -155,7 +155,7 @@ def test_an_unknown_format_is_refused(tmp_path, program, make):
         texts(program(tmp_path))
 
 
-def test_a_half_written_last_line_is_no_damage_but_a_broken_or_huge_one_is(tmp_path, monkeypatch):
+def test_partial_last_line_is_tolerated_but_a_corrupt_or_huge_one_is_not(tmp_path, monkeypatch):
     monkeypatch.setattr(transcripts, "MAX_LINE", 20_000)
     path = codex_file(tmp_path, item("UserMessage", "one \ud83d"), item("AgentMessage", "x" * 50_000))
     with path.open("a") as file:
@@ -198,7 +198,7 @@ def test_a_transcript_for_codex_names_the_users_own_provider(tmp_path, monkeypat
         ("abc", 2, "bc", 1),
     ],
 )
-def test_a_summary_is_taken_only_for_missing_messages(monkeypatch, history, room, taken, older):
+def test_summary_is_used_only_for_missing_messages(monkeypatch, history, room, taken, older):
     monkeypatch.setattr(messages, "MAX_TEXT", room)
     found, count = newest([Message(Role.SUMMARY if one.isupper() else Role.USER, one) for one in history])
     assert ("".join(text for _, text in found), count) == (taken, older)

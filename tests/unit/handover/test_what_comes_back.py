@@ -45,7 +45,7 @@ def messages_in(result):
 
 
 @pytest.mark.parametrize("preset", MOVABLE)
-def test_the_adapter_finds_a_history_that_was_handed_over(tmp_path, preset):
+def test_adapter_finds_an_imported_history(tmp_path, preset):
     root = state.pack(preset, [("user", "one"), ("assistant", "two")], store := MemoryChunks())
     files.restore(root, store, tmp_path / "home")
     [found] = state.program_of(preset, tmp_path / "home" / f".{preset}").transcripts()

@@ -79,7 +79,7 @@ def test_secrets_that_the_agent_has_read_elsewhere_are_masked(read, repeated, ex
 
 
 @pytest.mark.long
-def test_the_newest_conversation_of_this_directory_is_taken_or_the_named_one(shop, monkeypatch):
+def test_import_uses_the_named_conversation_or_the_directorys_newest(shop, monkeypatch):
     with pytest.raises(UsageError, match="no Claude Code conversation for"):
         leaving(shop)
     files = [
@@ -131,7 +131,7 @@ def test_the_messages_can_be_read_first_and_go_to_one_conversation(shop, monkeyp
     assert ["handover" in wishes.new(None, wishes.type).options for _ in range(2)] == [True, False]
 
 
-def test_the_messages_go_only_to_the_lenders_that_the_question_has_named(shop, monkeypatch):
+def test_messages_go_only_to_the_lenders_named_in_the_confirmation(shop, monkeypatch):
     wishes = agreed(shop, monkeypatch, "y\n", "claude")
     assert [wishes.new(None, wishes.type).options.get("to") for _ in range(2)] == [["alice"], None]
 

@@ -77,7 +77,7 @@ def test_a_half_written_file_is_left_alone(tmp_path, half):
     assert path.read_text() == half
 
 
-def test_a_write_of_the_hive_during_the_swap_wins(tmp_path, monkeypatch):
+def test_hive_write_during_the_swap_wins(tmp_path, monkeypatch):
     memory = JsonStore(write(tmp_path / "store.json", {}), ["notes"])
 
     def late(source, target):

@@ -7,7 +7,7 @@ from contextlib import closing
 from frontends.hive.journal import KEEP_S, Journal
 
 
-def test_the_time_counts_from_the_last_deletion(tmp_path):
+def test_retention_counts_from_the_last_deletion(tmp_path):
     ids = ("stored", "deleted", "restored")
 
     def left(now, *stored):

@@ -70,7 +70,7 @@ def test_files_stored_elsewhere_are_exported_with_the_home(home: Home, tmp_path:
     assert not restored.keys.is_symlink()
 
 
-def test_programs_of_agents_come_back_as_they_were(home: Home) -> None:
+def test_agent_programs_are_restored_unchanged(home: Home) -> None:
     tools = home.agents / "tools"
     tools.mkdir()
     (tools / "count: all.sh").touch()
@@ -104,7 +104,7 @@ def test_editor_and_desktop_leftovers_are_not_exported(home: Home) -> None:
 
 
 @pytest.mark.parametrize("ran_before", [True, False])
-def test_a_home_is_saved_from_a_disk_that_can_only_be_read(
+def test_home_can_be_exported_from_a_read_only_disk(
     home: Home, ran_before: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The system remounts a failing disk read-only. A running node is still detected there."""

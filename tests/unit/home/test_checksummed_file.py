@@ -39,18 +39,18 @@ def test_every_truncation_and_extra_byte_is_detected() -> None:
 
 
 @given(st.binary(max_size=200))
-def test_noise_is_a_value_error(noise: bytes) -> None:
+def test_random_data_raises_value_error(noise: bytes) -> None:
     with pytest.raises(ValueError, match=r"not a text file|checksum"):
         checksummed_file.parse("node key", noise)
 
 
-def test_another_kind_is_named() -> None:
+def test_file_of_another_kind_is_reported() -> None:
     with pytest.raises(ValueError, match="expected a 'node key' file, got a 'root key'"):
         checksummed_file.parse("node key", checksummed_file.render("root key", FIELDS))
 
 
 @pytest.mark.parametrize("state", ["missing", "damaged", "unreadable"])
-def test_reading_says_which_file_and_what_to_do(tmp_path: Path, state: str) -> None:
+def test_read_error_names_the_file_and_the_remedy(tmp_path: Path, state: str) -> None:
     path = tmp_path / "file"
     if state == "damaged":
         path.write_bytes(b"noise")
@@ -68,10 +68,10 @@ def test_files_are_private(tmp_path: Path) -> None:
 
 
 @given(st.binary(max_size=50))
-def test_bytes_as_a_field(data: bytes) -> None:
+def test_bytes_field_round_trips(data: bytes) -> None:
     assert checksummed_file.to_bytes(checksummed_file.to_text(data)) == data
 
 
-def test_a_field_that_is_no_base64() -> None:
+def test_invalid_base64_field_is_rejected() -> None:
     with pytest.raises(ValueError, match="base64"):
         checksummed_file.to_bytes("?")

@@ -41,7 +41,7 @@ def test_default_config_enables_governance_and_leaves_membership_votes_to_the_op
     assert config == Config(**NAMES, voting=VotingPolicy(routine=True))
 
 
-def test_how_a_queen_votes_is_read(tmp_path: Path) -> None:
+def test_voting_policy_is_parsed(tmp_path: Path) -> None:
     file = tmp_path / "config.toml"
     file.write_text(VOTING)
     config = load_config(file)
@@ -142,7 +142,7 @@ runs_code = true
 """
 
 
-def test_agents_are_read_and_what_the_swarm_can_do_follows_from_them(tmp_path: Path) -> None:
+def test_agents_are_parsed_and_determine_the_swarms_capabilities(tmp_path: Path) -> None:
     file = tmp_path / "config.toml"
     file.write_text(AGENTS)
     config = load_config(file)
@@ -213,7 +213,7 @@ def test_agents_need_a_type_of_their_own_and_a_command() -> None:
 
 
 @pytest.mark.parametrize("name", ["Grüße", "世界", "наш-проект", "हिन्दी", "v2.0_beta", "ü" * 64])
-def test_a_project_has_letters_of_any_language(name: str) -> None:
+def test_project_name_may_use_any_language(name: str) -> None:
     decomposed = unicodedata.normalize("NFD", name)
     assert check_config({**NAMES, "project": decomposed}).project == unicodedata.normalize("NFC", name)
 
@@ -239,7 +239,7 @@ def test_invalid_project_name_is_rejected(name: object) -> None:
         ('swarm = """alpha', "not TOML"),
     ],
 )
-def test_the_line_that_is_wrong_is_shown(line: str, says: str, tmp_path: Path) -> None:
+def test_error_shows_the_invalid_line(line: str, says: str, tmp_path: Path) -> None:
     (tmp_path / "config.toml").write_text(line + "\n")
     with pytest.raises(ConfigError) as raised:
         load_config(tmp_path / "config.toml")

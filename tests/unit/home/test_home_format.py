@@ -26,7 +26,7 @@ def contents(path: Path) -> dict[str, tuple[int, bytes]]:
 
 
 @pytest.mark.parametrize("arguments", [("status",), ("run",), ("recover", "--new-term"), ("members",)])
-def test_a_downgrade_is_refused_with_a_sentence(tmp_path: Path, arguments: tuple[str, ...]) -> None:
+def test_downgrade_is_refused_with_an_explanation(tmp_path: Path, arguments: tuple[str, ...]) -> None:
     home = of_format(tmp_path / "alpha", FORMAT + 1)
     before = contents(home.path)
     ran = Machine(home)(*arguments)
@@ -60,7 +60,7 @@ def test_an_older_home_is_copied_and_brought_up_to_date(tmp_path: Path, capsys: 
     assert sorted(path.name for path in tmp_path.iterdir()) == ["alpha", "alpha.format-1"]
 
 
-def test_a_node_that_runs_is_not_touched_but_can_be_asked(tmp_path: Path) -> None:
+def test_running_nodes_home_is_not_migrated_but_can_be_queried(tmp_path: Path) -> None:
     home = of_format(tmp_path / "alpha", 1)
     with home.lock():
         with pytest.raises(HomeInUse):

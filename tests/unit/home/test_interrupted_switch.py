@@ -102,7 +102,7 @@ def test_a_swarm_that_may_have_forgotten_members_stays(admitted: Home) -> None:
 
 
 @pytest.mark.long
-def test_a_founder_is_killed_at_any_step(admitted: Home, tmp_path: Path) -> None:
+def test_switch_survives_killing_the_founder_at_any_step(admitted: Home, tmp_path: Path) -> None:
     leaving, root = read_membership_status(admitted, genesis_of(admitted)), root_of(admitted)
     certificate = next_certificate(admitted, leaving, root, None, NOW_MS + 1)
     save_pending_switch(

@@ -135,7 +135,7 @@ def test_key_of_the_wrong_kind_or_term_is_rejected(
     ],
     ids=["empty", "no secret", "no hex", "short", "halves differ", "no public"],
 )
-def test_a_whole_file_that_holds_no_key_is_refused(tmp_path: Path, fields: dict[str, str]) -> None:
+def test_intact_file_without_a_key_is_refused(tmp_path: Path, fields: dict[str, str]) -> None:
     checksummed_file.write(tmp_path / "node.key", "node key", fields)
     with pytest.raises(ConfigError, match=r"does not contain a key|does not match"):
         read_key(tmp_path, NODE)

@@ -66,7 +66,7 @@ def test_unrelated_files_are_not_mistaken_for_a_partial_home(tmp_path: Path) -> 
     assert Home.open(home.path) == home
 
 
-def test_a_home_that_is_being_made_is_left_alone(tmp_path: Path) -> None:
+def test_home_being_created_is_not_touched(tmp_path: Path) -> None:
     home = Home(tmp_path)
     with home.lock():
         with pytest.raises(HomeInUse):

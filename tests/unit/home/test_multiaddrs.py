@@ -50,19 +50,19 @@ BAD = {
 
 
 @pytest.mark.parametrize("text", GOOD, ids=str)
-def test_good_addresses(text: str) -> None:
+def test_valid_addresses_are_parsed(text: str) -> None:
     assert parse_typed(text) == GOOD[text]
     assert str(parse_typed(text)) == text
     assert parse_typed(text).address == text.removesuffix(f"/p2p/{PEER}")
 
 
 @pytest.mark.parametrize("text", BAD, ids=repr)
-def test_bad_addresses_say_why(text: str) -> None:
+def test_invalid_addresses_are_rejected_with_a_reason(text: str) -> None:
     with pytest.raises(ValueError, match=BAD[text]):
         parse_typed(text)
 
 
 @given(st.one_of(st.text(max_size=60), st.text(st.sampled_from("/ip46dnstcp2.:0"), max_size=30).map("/".__add__)))
-def test_any_text_parses_or_is_a_value_error(text: str) -> None:
+def test_any_text_parses_or_raises_value_error(text: str) -> None:
     with contextlib.suppress(ValueError):
         assert str(parse_typed(text)) == text

@@ -47,7 +47,7 @@ def test_files_created_by_root_belong_to_the_homes_user(theirs: Path, tmp_path: 
     assert precious.stat().st_uid == 0, "a name in the home does not make it theirs"
 
 
-def test_root_without_the_right_to_give_files_away_keeps_them(
+def test_root_without_chown_permission_keeps_ownership(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Root may be unable to chown, as in a container without capabilities that writes to a host directory."""
@@ -64,7 +64,7 @@ def test_root_without_the_right_to_give_files_away_keeps_them(
     chown_to_node_user(tmp_path)
 
 
-def test_a_home_may_be_moved_from_below_its_process(tmp_path: Path) -> None:
+def test_home_can_be_moved_while_its_process_runs(tmp_path: Path) -> None:
     home = make_home(tmp_path / "alpha")
     with home.lock():
         home.path.rename(tmp_path / "moved")

@@ -63,7 +63,7 @@ def is_private(path: Path) -> bool:
     return not path.stat().st_mode & 0o077
 
 
-def test_a_home_is_made_in_place_beside_what_the_volume_has(volume: Path, make: Make) -> None:
+def test_home_is_created_in_place_beside_existing_volume_contents(volume: Path, make: Make) -> None:
     before = volume.stat().st_ino  # a mount point cannot be replaced
     home = Home.open(make(volume).path)
     assert read_key(home.keys, NODE).seed == KEYS[NODE].seed
@@ -73,7 +73,7 @@ def test_a_home_is_made_in_place_beside_what_the_volume_has(volume: Path, make: 
 
 
 @pytest.mark.parametrize("linked", [False, True], ids=["file", "link"])
-def test_a_config_that_was_there_is_used_and_never_written(volume: Path, make: Make, linked: bool) -> None:
+def test_existing_config_is_used_and_never_written(volume: Path, make: Make, linked: bool) -> None:
     file = volume.with_name("shared.toml") if linked else volume / "config.toml"
     file.write_text(SHARED)
     file.chmod(0o444)
@@ -99,7 +99,7 @@ def test_the_config_takes_precedence_over_the_first_options(volume: Path) -> Non
 @pytest.mark.parametrize(
     ("text", "error"), [('swarm = "beta"', "sets it to 'beta'"), ("mnds = true", "did you mean mdns")]
 )
-def test_a_config_that_does_not_fit_leaves_the_volume_as_it_was(
+def test_incompatible_config_leaves_the_volume_unchanged(
     volume: Path, make: Make, text: str, error: str
 ) -> None:
     (volume / "config.toml").write_text(text)

@@ -59,7 +59,7 @@ def good() -> Evidence:
     )
 
 
-def test_good_evidence_breaks_nothing() -> None:
+def test_valid_evidence_passes_all_checks() -> None:
     assert judge(good()) == []
 
 
@@ -123,7 +123,7 @@ BAD: dict[str, tuple[str, str, str, Callable[[Evidence], object]]] = {
 
 
 @pytest.mark.parametrize("name", BAD)
-def test_a_check_finds_what_it_is_there_for(name: str) -> None:
+def test_each_check_detects_its_violation(name: str) -> None:
     check, swarm, what, spoil = BAD[name]
     evidence = good()
     spoil(evidence)
@@ -159,13 +159,13 @@ OF_A_LIAR: dict[str, Callable[[Evidence], object]] = {
 
 
 @pytest.mark.parametrize("name", OF_A_LIAR)
-def test_nothing_is_expected_of_a_liar(name: str) -> None:
+def test_byzantine_node_is_exempt_from_checks(name: str) -> None:
     evidence = with_liar()
     OF_A_LIAR[name](evidence)
     assert judge(evidence) == []
 
 
-def test_an_honest_one_is_not_banned_because_another_lies() -> None:
+def test_honest_node_is_not_banned_for_anothers_lies() -> None:
     evidence = with_liar()
     evidence.traced = {"a": [{"kind": "banned", "peer": "12D3a"}]}
     assert [one.check for one in judge(evidence)] == ["honour"]
@@ -179,7 +179,7 @@ def test_a_users_check_may_accept_a_failed_task_but_no_unfinished_one() -> None:
     assert [broken.check for broken in judge(evidence)] == ["finished"]
 
 
-def test_every_check_is_shown_failing() -> None:
+def test_every_check_has_a_failing_test_case() -> None:
     assert {check for check, *_ in BAD.values()} == set(CHECKS)
 
 

@@ -56,19 +56,19 @@ def said(rate: float) -> Wire:
     return wire
 
 
-def test_some_of_what_it_says_is_a_lie_and_most_is_true() -> None:
+def test_liar_corrupts_some_messages_and_leaves_most_intact() -> None:
     wire = said(0.3)
     for words in (wire.sent, wire.published):
         assert len(MESSAGES) / 2 < len(set(words) & set(MESSAGES)) < len(MESSAGES)
         assert set(words) - set(MESSAGES)
 
 
-def test_a_rate_of_nothing_is_the_truth() -> None:
+def test_zero_rate_corrupts_nothing() -> None:
     wire = said(0.0)
     assert (wire.sent, wire.published) == (MESSAGES, MESSAGES)
 
 
-def test_all_else_passes_as_it_is() -> None:
+def test_other_traffic_passes_unchanged() -> None:
     wire = Wire()
     tongue = CorruptingNetwork(wire, Rng(1))
     tongue.subscribe("topic")

@@ -18,7 +18,7 @@ def plan(name: str = "partition", seed: int = 1, swarms: int | None = None) -> P
 
 
 @pytest.mark.parametrize(("swarms", "sizes"), [(2, (1, 1)), (3, (2, 1)), (4, (3, 1)), (5, (3, 2)), (7, (5, 2))])
-def test_everyone_is_on_one_side_and_the_minority_is_small(swarms: int, sizes: tuple[int, int]) -> None:
+def test_partition_assigns_every_node_to_one_side_with_a_small_minority(swarms: int, sizes: tuple[int, int]) -> None:
     sides = plan(swarms=swarms).sides
     assert tuple(map(len, sides)) == sizes
     assert sorted(sides[0] + sides[1]) == list(range(swarms))
@@ -33,7 +33,7 @@ def test_the_seed_decides_who_lies() -> None:
     assert {plan("byzantine", seed=seed).liar for seed in range(50)} == set(range(4))
 
 
-def test_the_seed_decides_all_faults_and_they_fill_the_time() -> None:
+def test_seed_determines_all_faults_and_they_span_the_run() -> None:
     plans = [make_plan("random", seed=seed, swarms=3, seconds=30.0).faults for seed in range(20)]
     assert plans == [make_plan("random", seed=seed, swarms=3, seconds=30.0).faults for seed in range(20)]
     assert len(set(plans)) == len(plans)
@@ -43,7 +43,7 @@ def test_the_seed_decides_all_faults_and_they_fill_the_time() -> None:
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_all_ways_are_bad_in_every_manner_for_the_time(seed: int) -> None:
+def test_all_paths_get_every_impairment_for_the_duration(seed: int) -> None:
     faults = make_plan("degraded", seed=seed, swarms=3, seconds=30.0).faults
     assert sorted(fault.trouble for fault in faults) == sorted(WORSE)
     assert {(fault.swarms, fault.for_s) for fault in faults} == {((0, 1, 2), 10.0)}
@@ -60,7 +60,7 @@ def test_swarms_are_spread_over_lans_and_one_of_them_is_cut_off(swarms: int, siz
     assert {number for one in made for number in one.sides[1]} == set(range(swarms))
 
 
-def test_other_stories_have_one_lan() -> None:
+def test_other_scenarios_have_one_lan() -> None:
     assert [name for name in STORIES if plan(name).lans] == ["lans"]
 
 
@@ -72,13 +72,13 @@ def test_a_fault_has_a_readable_description() -> None:
     assert all(text.endswith(" s") for text in told)
 
 
-def test_a_ground_says_what_it_cannot_do() -> None:
+def test_backend_reports_unsupported_faults() -> None:
     lacking = {trouble for trouble, way in WORSE.items() if LanNetwork.lacks(LanNetwork.__new__(LanNetwork), way)}
     assert lacking == {FaultKind.FAR}
     assert not any(LoopbackNetwork.lacks(LoopbackNetwork.__new__(LoopbackNetwork), way) for way in WORSE.values())
 
 
-def test_several_lans_are_not_to_be_had_on_loopback(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_multiple_lans_are_unavailable_on_loopback(monkeypatch: pytest.MonkeyPatch) -> None:
     with pytest.raises(UsageError, match="--no-root"):
         make_network(4, root=False, lans=((0, 1), (2, 3)))
     monkeypatch.setattr(networks, "missing", lambda: "the command 'nft' is not installed")
@@ -86,12 +86,12 @@ def test_several_lans_are_not_to_be_had_on_loopback(monkeypatch: pytest.MonkeyPa
         make_network(4, root=None, lans=((0, 1), (2, 3)))
 
 
-def test_what_is_late_does_not_put_off_what_follows() -> None:
+def test_late_action_does_not_delay_later_ones() -> None:
     pace = Pace(0.5, begin=10.0)
     assert [pace.next(now) for now in (10.0, 10.75, 11.75, 11.75, 12.0)] == [0.5, 0.25, 0.0, 0.25, 0.5]
 
 
-def test_a_story_has_a_number_of_swarms_of_its_own() -> None:
+def test_each_scenario_has_its_own_default_number_of_swarms() -> None:
     assert {name: len(plan(name).names) for name in STORIES} == {
         name: story.swarms for name, story in STORIES.items()
     }
@@ -107,7 +107,7 @@ def test_a_story_has_a_number_of_swarms_of_its_own() -> None:
         ("lans", 3, "4 and 16"),
     ],
 )
-def test_a_wish_that_cannot_be(name: str, swarms: int | None, told: str) -> None:
+def test_invalid_options_are_rejected(name: str, swarms: int | None, told: str) -> None:
     with pytest.raises(UsageError, match=told):
         plan(name, swarms=swarms)
 

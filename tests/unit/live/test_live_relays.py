@@ -78,7 +78,7 @@ def test_bytes_pass_both_ways() -> None:
 
 
 @pytest.mark.parametrize("forth", [True, False], ids=["forth", "back"])
-def test_a_cut_holds_what_is_under_way_until_it_heals(forth: bool) -> None:
+def test_partition_holds_in_flight_data_until_it_heals(forth: bool) -> None:
     with relays() as (one, server), linked(one, server) as ends:
         source, sink = ends if forth else reversed(ends)
         one.partition([0], [1])
@@ -88,7 +88,7 @@ def test_a_cut_holds_what_is_under_way_until_it_heals(forth: bool) -> None:
         assert sink.recv(1) == b"x"
 
 
-def test_nobody_is_told_across_a_cut_that_an_end_closed() -> None:
+def test_close_is_not_propagated_across_a_partition() -> None:
     with relays() as (one, server), linked(one, server) as (near, far):
         one.partition([0], [1])
         near.close()
@@ -110,7 +110,7 @@ def test_a_new_connection_waits_for_the_cut_to_heal() -> None:
 
 
 @pytest.mark.parametrize("groups", [([0, 1],), ([0],), ([], [0, 1])], ids=["one side", "in no group", "empty side"])
-def test_nodes_on_the_same_side_or_on_none_still_meet(groups: tuple[list[int], ...]) -> None:
+def test_nodes_on_the_same_side_or_on_neither_still_connect(groups: tuple[list[int], ...]) -> None:
     with relays() as (one, server), linked(one, server) as (near, far):
         one.partition(*groups)
         near.sendall(b"x")
@@ -119,7 +119,7 @@ def test_nodes_on_the_same_side_or_on_none_still_meet(groups: tuple[list[int], .
 
 @pytest.mark.parametrize("way", [FAR, NARROW], ids=["far", "narrow"])
 @pytest.mark.parametrize("forth", [True, False], ids=["forth", "back"])
-def test_what_is_under_way_on_a_bad_way_arrives_whole_once_it_is_good(forth: bool, way: LinkConditions) -> None:
+def test_in_flight_data_arrives_intact_once_the_path_recovers(forth: bool, way: LinkConditions) -> None:
     with relays() as (one, server), linked(one, server) as ends:
         source, sink = ends if forth else reversed(ends)
         one.worsen([1], way)
@@ -129,14 +129,14 @@ def test_what_is_under_way_on_a_bad_way_arrives_whole_once_it_is_good(forth: boo
         assert received(sink, len(LETTER)) == LETTER
 
 
-def test_what_is_bad_for_a_moment_only_comes_in_order() -> None:
+def test_briefly_impaired_path_preserves_order() -> None:
     with relays() as (one, server), linked(one, server) as (near, far):
         one.worsen([0], LinkConditions(delay_ms=1, jitter_ms=5, bytes_per_s=10_000_000, loss=0.01))
         near.sendall(LETTER)
         assert received(far, len(LETTER)) == LETTER
 
 
-def test_a_way_that_loses_everything_resets_the_connection() -> None:
+def test_total_loss_resets_the_connection() -> None:
     with relays() as (one, server), linked(one, server) as (near, far):
         one.worsen([0], LinkConditions(loss=1.0))
         near.sendall(b"x")
@@ -145,14 +145,14 @@ def test_a_way_that_loses_everything_resets_the_connection() -> None:
                 end.recv(1)
 
 
-def test_the_ways_of_others_stay_as_they_are() -> None:
+def test_other_paths_are_unaffected() -> None:
     with relays() as (one, server), linked(one, server) as (near, far):
         one.worsen([], FAR)
         near.sendall(b"x")
         assert far.recv(1) == b"x"
 
 
-def test_a_cut_of_a_bad_way_outlasts_its_time() -> None:
+def test_partition_outlasts_an_expiring_impairment() -> None:
     with relays() as (one, server), linked(one, server) as (near, far):
         one.partition([0], [1])
         one.worsen([0], LinkConditions(delay_ms=1))
@@ -169,7 +169,7 @@ def test_a_non_member_is_disconnected() -> None:
             assert near.recv(1) == b""
 
 
-def test_closing_lets_go_of_everyone_even_across_a_cut() -> None:
+def test_closing_disconnects_everyone_even_across_a_partition() -> None:
     with relays() as (one, server), linked(one, server) as (near, far):
         address = near.getpeername()
         one.partition([0], [1])

@@ -21,7 +21,7 @@ def test_a_cut_drops_both_directions_between_groups_and_nothing_within() -> None
 
 
 @pytest.mark.parametrize("groups", [[], [[0, 1, 2]], [[], [0, 1]]], ids=["none", "one", "an empty one"])
-def test_what_is_not_divided_is_not_cut(groups: list[list[int]]) -> None:
+def test_unpartitioned_network_has_no_drop_rules(groups: list[list[int]]) -> None:
     assert list(rules.cut(groups, rules.ports)) == []
 
 
@@ -33,15 +33,15 @@ def test_what_is_not_divided_is_not_cut(groups: list[list[int]]) -> None:
     ],
     ids=["lossy", "narrow"],
 )
-def test_a_way_is_worse_in_both_directions(way: LinkConditions, verdict: str) -> None:
+def test_impairment_applies_in_both_directions(way: LinkConditions, verdict: str) -> None:
     assert list(rules.worse([(0, 2)], way, rules.ports)) == [f"{HERE} {verdict}", f"{BACK} {verdict}"]
 
 
-def test_a_clear_way_has_no_rules() -> None:
+def test_unimpaired_path_has_no_rules() -> None:
     assert list(rules.worse([(0, 2)], LinkConditions(), rules.ports)) == []
 
 
-def test_a_table_replaces_the_one_before() -> None:
+def test_new_rule_table_replaces_the_previous_one() -> None:
     script = rules.table("bridge", "cut", ["a drop", "b drop"])
     assert script.startswith(rules.no_table("bridge", "cut"))
     assert "policy accept;\na drop\nb drop\n}" in script

@@ -47,7 +47,7 @@ def test_the_config_of_a_scenario_adds_to_its_policy(tmp_path: Path) -> None:
         ({}, ["--for", "3s"], "cannot be used with a scenario file"),
     ],
 )
-def test_what_cannot_run_is_refused_before_anything_starts(
+def test_unrunnable_scenario_is_refused_before_anything_starts(
     tmp_path: Path, fields: dict[str, Any], options: list[str], said: str
 ) -> None:
     (file := tmp_path / "mine.json").write_text(json.dumps({"seed": 1, "swarms": 2, **fields}))

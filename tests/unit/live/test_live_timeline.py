@@ -96,7 +96,7 @@ def test_a_partition_lasts_until_it_is_healed_and_has_two_sides() -> None:
     assert (span["from"], span["until"], span["sides"]) == (10_000, 60_000, [[0], [1]])
 
 
-def test_bad_ways_last_until_they_are_healed() -> None:
+def test_path_impairments_last_until_they_are_healed() -> None:
     bad = StoryStep(wall_ms=BEGIN + 10, text="s1 has lossy links", worse=("s1",), way=LinkConditions(loss=0.1))
     data = data_of(bad, StoryStep(wall_ms=BEGIN + 60, text="healed", healed=True), s1=[line(0, "member")], s2=[])
     (span,) = data["spans"]
@@ -145,7 +145,7 @@ def test_a_hanging_process_is_paused_until_it_resumes() -> None:
     ]
 
 
-def test_a_liar_lies_to_the_end() -> None:
+def test_byzantine_fault_lasts_until_the_end() -> None:
     data = data_of(
         StoryStep(wall_ms=BEGIN + 10, text="s1 lies", lies="s1"), s1=[line(0, "member"), line(70, "member")]
     )
@@ -189,11 +189,11 @@ def test_a_view_change_is_listed_although_the_lost_leader_has_proposed_nothing()
     ]
 
 
-def test_the_page_knows_where_it_happened() -> None:
+def test_page_shows_where_the_run_happened() -> None:
     assert data_of(s1=[line(1, "member")])["ground"] == "loopback relays"
 
 
-def test_what_broke_stands_at_the_end() -> None:
+def test_violations_are_listed_at_the_end() -> None:
     data = data_of(violations=(("durability", "s2", "lost a write"),), s1=[line(50, "member")])
     assert records(data, Kind.VIOLATION) == [(50_000, "s2", ["durability", "lost a write"])]
     assert data["title"] == "partition, live: durability"

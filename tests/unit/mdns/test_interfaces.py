@@ -55,28 +55,28 @@ def test_dialable(addresses: tuple[InterfaceAddress, ...], versions: tuple[int],
     assert dialable(addresses, versions) == expected
 
 
-def test_link_local_addresses_are_not_told_beside_one_that_leads_out() -> None:
+def test_link_local_addresses_are_omitted_if_a_routable_one_exists() -> None:
     wifi = on("wlan0", 3, "192.0.2.9")
     assert dialable((*CABLE, wifi), first=("192.0.2.9",)) == ("192.0.2.9",)
 
 
-def test_bridges_push_out_no_link_of_a_cable() -> None:
+def test_bridges_do_not_displace_a_wired_link_local_address() -> None:
     assert dialable(LOOPBACK + CABLE + BRIDGES)[:2] == ("169.254.7.1", "fe80::5")
 
 
-def test_bridges_of_containers_push_out_nothing_that_leads_out() -> None:
+def test_container_bridges_do_not_displace_routable_addresses() -> None:
     out = dialable(LOOPBACK + BRIDGES + LAN, first=("192.0.2.5", "fd00::5"))
     assert out[:2] == ("192.0.2.5", "fd00::5")
     assert len(out) == 8
 
 
-def test_bridges_push_out_no_vpn_that_came_later() -> None:
+def test_bridges_do_not_displace_a_later_vpn_address() -> None:
     bridges = [replace(entry, bridge=True) for entry in BRIDGES]
     vpn = on("tun0", 99, "10.8.0.5")
     assert dialable([*LAN, *bridges, vpn], (4,), first=("192.0.2.5",))[:3] == ("192.0.2.5", "10.8.0.5", "172.17.0.1")
 
 
-def test_the_kernel_says_what_is_a_bridge(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_bridges_are_identified_by_the_kernel(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(interfaces, "_DEVICES", tmp_path)
     assert not any(entry.bridge for entry in interface_addresses())
     (tmp_path / "lo" / "bridge").mkdir(parents=True)
@@ -97,7 +97,7 @@ def test_what_is_told_of_where_a_node_listens(listening: tuple[str, ...], expect
     assert announced_addresses(listening, LOOPBACK + LAN) == expected
 
 
-def test_the_way_out_has_an_address_of_this_machine() -> None:
+def test_outbound_address_belongs_to_this_machine() -> None:
     assert set(routed()) <= {entry.address for entry in interface_addresses()}
 
 
@@ -128,7 +128,7 @@ def test_this_machine_has_a_loopback() -> None:
     assert found == tuple(sorted(found))
 
 
-def test_a_kernel_that_refuses_is_a_machine_without_addresses(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_refused_kernel_query_yields_no_addresses(monkeypatch: pytest.MonkeyPatch) -> None:
     def refuse() -> object:
         raise OSError(1, "Operation not permitted")
 

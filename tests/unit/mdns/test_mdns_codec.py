@@ -75,7 +75,7 @@ RESPONSES = [
 
 
 @pytest.mark.parametrize(("data", "addresses"), RESPONSES)
-def test_answers_of_every_implementation(data: bytes, addresses: list[str]) -> None:
+def test_responses_of_every_implementation_are_parsed(data: bytes, addresses: list[str]) -> None:
     parsed = codec.parse(data)
     assert [str(endpoint) for one in parsed.announcements for endpoint in one.endpoints] == addresses
     assert {one.peer for one in parsed.announcements} <= {PEER}
@@ -93,17 +93,17 @@ def test_answers_of_every_implementation(data: bytes, addresses: list[str]) -> N
         pytest.param(["dnsaddr=/dns4/evil.example/tcp/1/p2p/" + PEER], id="a name to look up"),
     ],
 )
-def test_refused_answers(strings: list[str]) -> None:
+def test_invalid_responses_are_refused(strings: list[str]) -> None:
     assert codec.parse(announcement(strings)) == Packet(refused=1)
 
 
-def test_too_many_addresses_are_cut() -> None:
+def test_excess_addresses_are_truncated() -> None:
     strings = [dnsaddr(f"/ip4/192.0.2.{host}/tcp/4001") for host in range(1, 31)]
     (one,) = codec.parse(announcement(strings)).announcements
     assert [endpoint.ip.packed[3] for endpoint in one.endpoints] == list(range(1, 17))
 
 
-def test_attributes_are_printable_ours_and_few() -> None:
+def test_only_a_few_printable_zenmesh_attributes_are_kept() -> None:
     strings = [dnsaddr(FIRST), "zm.swarm=röt", "zm.swarm=second", "zm.x", "other=1", "zm.esc=ESC"]
     strings += [f"zm.{number}=" for number in range(30)]
     data = announcement(strings).replace(b"=ESC", b"=\x1b[2")
@@ -122,7 +122,7 @@ def test_attributes_are_printable_ours_and_few() -> None:
         pytest.param(packet([(SERVICE, 0, "PTR", f"abc.{SERVICE}")]), id="the pointer alone"),
     ],
 )
-def test_goodbyes(data: bytes) -> None:
+def test_goodbyes_are_parsed(data: bytes) -> None:
     assert codec.parse(data) == Packet(goodbyes=(codec.key_of("abc"),))
 
 
@@ -150,37 +150,37 @@ def test_goodbyes(data: bytes) -> None:
         pytest.param(bytes(12), None, id="empty"),
     ],
 )
-def test_queries(data: bytes, query: Query | None) -> None:
+def test_queries_are_parsed(data: bytes, query: Query | None) -> None:
     assert codec.parse(data).query == query
 
 
-def test_a_private_network_is_another_service() -> None:
+def test_private_network_uses_a_different_service_name() -> None:
     data = announcement([dnsaddr(FIRST)]).replace(b"\x04_p2p", b"\x04_p2q")
     assert codec.parse(data) == Packet()
 
 
-def test_our_own_question_comes_back_as_known() -> None:
+def test_own_query_is_recognised() -> None:
     query = codec.parse(codec.build_query("abc")).query
     assert query is not None
     assert query.known == {codec.key_of("abc")}
     assert codec.parse(codec.build_query()).query == Query(id=0, services=True, types=False, unicast=False)
 
 
-def test_our_answer_reads_back() -> None:
+def test_own_response_round_trips() -> None:
     (one,) = codec.parse(codec.build_response("abc", HERE)).announcements
     assert (one.instance, one.peer, one.ttl_s) == (codec.key_of("abc"), PEER, codec.TTL_S)
     assert [str(endpoint) for endpoint in one.endpoints] == [FIRST, SECOND]
     assert one.attributes == HERE.attributes
 
 
-def test_our_answer_has_the_form_of_the_spec() -> None:
+def test_own_response_follows_the_spec() -> None:
     message = dns.message.from_wire(codec.build_response("abc", HERE))
     assert [rrset.to_text() for rrset in message.answer] == [f"{SERVICE} {codec.TTL_S} IN PTR abc.{SERVICE}"]
     text = message.additional[0]
     assert text[0].strings[:2] == (dnsaddr(FIRST).encode(), dnsaddr(SECOND).encode())
 
 
-def test_an_answer_says_where_the_service_is_as_browsers_want_to_hear_it() -> None:
+def test_response_locates_the_service_as_dns_sd_browsers_expect() -> None:
     query = Query(id=1, services=True, types=False, unicast=False)  # without the bit that dnspython cannot read
     _, *others = dns.message.from_wire(codec.build_response("abc", HERE, query=query)).additional
     assert [(str(one.name), dns.rdatatype.to_text(one.rdtype), str(one[0])) for one in others] == [
@@ -194,7 +194,7 @@ def test_an_answer_says_where_the_service_is_as_browsers_want_to_hear_it() -> No
     ("name", "kind"),
     [(f"abc.{SERVICE}", "TXT"), (f"abc.{SERVICE}", "SRV"), (f"ABC.{SERVICE}", "ANY"), ("abc.local.", "AAAA")],
 )
-def test_one_instance_can_be_asked_after(name: str, kind: str) -> None:
+def test_single_instance_can_be_queried(name: str, kind: str) -> None:
     question = dns.message.make_query(name, kind, id=5, flags=0)
     query = codec.parse(question.to_wire(), "abc").query
     assert query is not None
@@ -214,7 +214,7 @@ def test_known_answers_are_listed_and_read() -> None:
     assert codec.parse(many).query is not None
 
 
-def test_new_types_and_classes_cost_little_and_stay_nowhere() -> None:
+def test_unknown_record_types_and_classes_are_cheap_and_not_cached() -> None:
     """Each record has a different type and class. Records other than PTR and TXT are skipped."""
     strange = [(f"abc.{SERVICE}", number) for number in range(100)]
     message = dns.message.Message(id=0)
@@ -225,7 +225,7 @@ def test_new_types_and_classes_cost_little_and_stay_nowhere() -> None:
     assert codec.parse(message.to_wire()) == Packet()
 
 
-def test_a_goodbye_reads_back() -> None:
+def test_goodbye_round_trips() -> None:
     assert codec.parse(codec.build_response("abc", HERE, ttl_s=0)).goodbyes == (codec.key_of("abc"),)
 
 
@@ -252,7 +252,7 @@ def test_our_answer_always_fits_a_frame() -> None:
     assert one.attributes == {"zm.swarm": "ü" * 123, "zm.project": "p"}
 
 
-def test_what_cannot_be_dialled_is_not_advertised() -> None:
+def test_undialable_addresses_are_not_advertised() -> None:
     odd = Advertisement(peer=HERE.peer, addresses=("/dns4/a.example/tcp/1", FIRST), attributes={})
     (one,) = codec.parse(codec.build_response("abc", odd)).announcements
     assert [str(endpoint) for endpoint in one.endpoints] == [FIRST]
@@ -270,7 +270,7 @@ def test_what_cannot_be_dialled_is_not_advertised() -> None:
         pytest.param(JS_QUERY[:12] + b"\xc0\x0c\x04_p2p" + JS_QUERY[17:], id="a name that points at itself"),
     ],
 )
-def test_malformed_packets(data: bytes) -> None:
+def test_malformed_packets_are_refused(data: bytes) -> None:
     with pytest.raises(DecodeError):
         codec.parse(data)
 

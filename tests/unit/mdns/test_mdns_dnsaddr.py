@@ -18,7 +18,7 @@ from tests.support.mdns_packets import PEER
         pytest.param("/ip4/0.0.0.0/tcp/65535", "/ip4/0.0.0.0/tcp/65535", id="the wildcard has a meaning"),
     ],
 )
-def test_usable_addresses(address: str, canonical: str) -> None:
+def test_usable_addresses_are_accepted(address: str, canonical: str) -> None:
     assert str(parse_address(address)) == canonical
 
 
@@ -40,7 +40,7 @@ def test_usable_addresses(address: str, canonical: str) -> None:
         pytest.param("/ip4/192.0.2.1/tcp/٤٠٠١", id="digits of another script"),
     ],
 )
-def test_unusable_addresses(address: str) -> None:
+def test_unusable_addresses_are_rejected(address: str) -> None:
     assert parse_address(address) is None
 
 
@@ -61,7 +61,7 @@ def test_peer_ids(text: str, valid: bool) -> None:
     assert is_peer_id(text) is valid
 
 
-def test_a_dnsaddr_needs_its_peer() -> None:
+def test_dnsaddr_requires_a_peer_id() -> None:
     assert parse_dnsaddr(f"/ip4/192.0.2.1/tcp/4001/p2p/{PEER}") is not None
     assert parse_dnsaddr("/ip4/192.0.2.1/tcp/4001") is None
     assert parse_dnsaddr(f"/p2p/{PEER}") is None
@@ -90,14 +90,14 @@ def test_how_an_address_looks_from_here(address: str, source: str, local: bool, 
 
 
 @given(st.ip_addresses(), st.integers(1, 65535))
-def test_an_endpoint_reads_back(ip: object, port: int) -> None:
+def test_endpoint_round_trips(ip: object, port: int) -> None:
     text = str(Endpoint(ip, port))  # type: ignore[arg-type]
     parsed = parse_address(text)
     assert parsed is None or str(parsed) == text
 
 
 @given(st.text(max_size=300))
-def test_any_text_is_answered(text: str) -> None:
+def test_any_text_is_handled_without_raising(text: str) -> None:
     parse_dnsaddr(text)
     parse_dnsaddr(text + "/p2p/" + text)
     is_peer_id(text)

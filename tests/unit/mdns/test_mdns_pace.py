@@ -12,7 +12,7 @@ from mesh.runtime.mdns.pace import QueryPace, SourceLimiter, Strangers
 from wire.rng import Rng
 
 
-def test_questions_come_ever_more_rarely() -> None:
+def test_queries_back_off() -> None:
     asking = QueryPace(Rng(1), 100.0)
     assert 100.02 <= asking.next_at <= 100.12
     times = []
@@ -25,14 +25,14 @@ def test_questions_come_ever_more_rarely() -> None:
     assert asking.next_at <= 1_000.12
 
 
-def test_a_sender_has_a_rate_and_a_burst() -> None:
+def test_each_sender_has_a_rate_and_burst_limit() -> None:
     limiter = SourceLimiter(rate_per_s=10, burst=5, max_sources=8)
     assert [limiter.allow("a", 0.0) for _ in range(7)] == [True] * 5 + [False] * 2
     assert limiter.allow("b", 0.0)
     assert [limiter.allow("a", 0.2) for _ in range(3)] == [True, True, False]
 
 
-def test_only_so_many_senders_are_remembered() -> None:
+def test_number_of_tracked_senders_is_bounded() -> None:
     limiter = SourceLimiter(rate_per_s=0, burst=1, max_sources=2)
     assert [limiter.allow(source, 0.0) for source in "abab"] == [True, True, False, False]
     assert limiter.allow("c", 0.0)

@@ -23,7 +23,7 @@ def says(
     return Announcement(instance=instance, peer=PeerId(peer), endpoints=endpoints, attributes=attributes, ttl_s=ttl_s)
 
 
-def test_only_news_is_told() -> None:
+def test_only_changes_are_reported() -> None:
     known = PeerTable()
     first = known.heard(says(FIRST), ETH4, 0.0)
     assert first is not None
@@ -56,7 +56,7 @@ def test_a_returning_peer_is_reported_again(leave: str) -> None:
     assert known.heard(says(FIRST), ETH4, TTL_S + 1.0) is not None
 
 
-def test_what_is_said_on_several_links_is_told_as_one() -> None:
+def test_announcements_on_several_links_are_merged() -> None:
     known = PeerTable()
     known.heard(says(FIRST), ETH4, 0.0)
     both = known.heard(says(FIRST, SECOND), ETH6, 1.0)
@@ -83,13 +83,13 @@ def test_another_peer_cannot_take_over_an_entry() -> None:
     assert known.refused == 1
 
 
-def test_nothing_that_can_be_dialled_is_no_peer() -> None:
+def test_peer_without_a_dialable_address_is_ignored() -> None:
     known = PeerTable()
     assert known.heard(says("/ip4/127.0.0.1/tcp/1"), ETH4, 0.0) is None
     assert len(known) == 0
 
 
-def test_one_host_fills_only_its_share() -> None:
+def test_entries_per_host_are_limited() -> None:
     known = PeerTable()
     for number in range(100):
         known.heard(says(FIRST, instance=str(number)), ETH4, 0.0)
@@ -97,7 +97,7 @@ def test_one_host_fills_only_its_share() -> None:
     assert known.heard(says(FIRST, instance="honest"), ETH6, 0.0) is not None
 
 
-def test_all_hosts_together_fill_only_the_table() -> None:
+def test_total_table_size_is_limited() -> None:
     known = PeerTable()
     for number in range(table.MAX_ENTRIES + 50):
         source = Source(address=f"10.0.{number // 250}.{number % 250}", index=2, version=4, local=False)
@@ -108,7 +108,7 @@ def test_all_hosts_together_fill_only_the_table() -> None:
     assert not known.speaks("10.0.0.0")
 
 
-def test_a_hostile_life_is_cut() -> None:
+def test_excessive_ttl_is_capped() -> None:
     known = PeerTable()
     known.heard(says(FIRST, ttl_s=2**31), ETH4, 0.0)
     known.expire(table.MAX_LIFE_S)

@@ -91,7 +91,7 @@ def test_work_that_cannot_join_the_commits_of_others_is_refused(repo, script, wo
 
 
 @pytest.mark.long
-def test_commits_of_others_stay_theirs_after_the_work_was_built_on_them(repo):
+def test_others_commits_keep_their_authors_after_work_is_built_on_them(repo):
     publish([prepared(repo, "echo 1 >> a")])
     others_push(repo, "echo theirs >> b; git commit -qam theirs")
     sh(repo, "git fetch -q")
@@ -101,7 +101,7 @@ def test_commits_of_others_stay_theirs_after_the_work_was_built_on_them(repo):
 
 
 @pytest.mark.long
-def test_a_push_of_others_at_the_last_moment_is_not_overwritten(repo):
+def test_concurrent_push_by_others_is_not_overwritten(repo):
     publish([prepared(repo, "echo 1 >> a")])
     pull = prepared(repo, "echo 2 >> a")
     others_push(repo, "echo theirs >> b; git commit -qam theirs")

@@ -53,7 +53,7 @@ def facts(**fields):
 
 
 @pytest.mark.parametrize("text", ACTIVE)
-def test_a_pattern_is_broken_once_and_reads_as_before(text):
+def test_trigger_pattern_is_neutralised_once_and_looks_unchanged(text):
     assert inert(inert(text)) == inert(text) != text == inert(text).replace(BREAK, "")
 
 
@@ -61,7 +61,7 @@ def test_a_pattern_is_broken_once_and_reads_as_before(text):
     "text",
     ["bob@example.org", "# Title", "a != b && c", "Read UTF-8", "Fix a/b.py", "a &amp; b", '/bin/sh "$@" 2>&1'],
 )
-def test_ordinary_words_stay_as_they_are(text):
+def test_ordinary_text_is_unchanged(text):
     assert inert(text) == text
 
 
@@ -69,7 +69,7 @@ def test_ordinary_words_stay_as_they_are(text):
     st.lists(st.sampled_from([*ACTIVE, "```", "`", "\r", "\n", "\0", "\u2028", "@", "#", "1", END, " ", "x" * 99]))
 )
 @example(["x" * 99, END])  # a line is wrapped inside of the mark
-def test_no_text_leaves_its_block_or_stays_active(parts):
+def test_text_cannot_escape_its_block_or_stay_active(parts):
     text = "x" + "".join(parts)
     body = text_of(facts(agents=[text], check=PASSED | {"command": text}), "c" * 40, [text], (), [text])
     assert (body.count("```"), body.count("<!--")) == (2, 2)
@@ -84,7 +84,7 @@ def test_a_description_loads_nothing_and_hides_nothing():
     assert not re.search(r"<[a-z!]|!\[", text)
 
 
-def test_a_closing_word_is_broken_also_if_its_url_moves_to_the_next_line():
+def test_closing_keyword_is_neutralised_even_if_its_url_wraps():
     remark = f"{'x' * 90} Closes https://forge/a/b/issues/1"
     assert f"Closes{BREAK}\nhttps" in text_of(facts(check=PASSED), "c", [remark], ())
 
@@ -93,7 +93,7 @@ def test_a_wrapped_line_does_not_begin_with_a_quick_action():
     assert f"\n{BREAK}/merge" in text_of(facts(check=PASSED), "c", [f"{'x' * 97} /merge"], ())
 
 
-def test_a_command_cannot_end_its_span():
+def test_command_cannot_close_its_code_span():
     assert code("a `` b") == f"`` a `{BREAK}` b ``"
 
 
@@ -116,7 +116,7 @@ def test_a_check_has_passed_only_on_the_files_that_are_pushed():
         assert "- it ran with a" in body
 
 
-def test_the_cost_names_what_has_no_price():
+def test_cost_summary_names_models_without_a_price():
     spent = facts(cost={"usd": 1.234, "unpriced_tokens": 1000}, usage={"input_tokens": 2000, "output_tokens": 3})
     told = "About $1.23 at list prices, without 1,000 tokens that have no price. Tokens: 2,000 in, 3 out."
     assert told in text_of(spent, "c", (), ())

@@ -30,5 +30,5 @@ MEMORY = {
 
 
 @pytest.mark.parametrize("kind", MEMORY)
-def test_a_process_does_not_grow(kind: str) -> None:
+def test_process_memory_does_not_grow(kind: str) -> None:
     assert float(subprocess.check_output([sys.executable, "-c", SCRIPT.format(prepare=MEMORY[kind])])) < 4

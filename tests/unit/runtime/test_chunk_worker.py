@@ -10,7 +10,7 @@ from mesh.storage.chunks import ChunkStore
 from wire.ids import PeerId, sha256
 
 
-def test_a_full_disk_is_told_without_its_place(tmp_path: Path) -> None:
+def test_full_disk_error_omits_the_path(tmp_path: Path) -> None:
     """The borrower reads the error, and must not learn the lender's paths."""
     worker = ChunkWorker(ChunkStore(tmp_path / "chunks", spare=1 << 62), lambda body: None)
     stored = worker.carry_out(StoreChunk(peer=PeerId("beta"), root=b"root", name=sha256(b"x"), data=b"x"))

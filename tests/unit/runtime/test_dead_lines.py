@@ -30,7 +30,7 @@ class DeadLine:
         self._closed.set()
 
 
-async def test_a_connection_closes_though_a_writer_waits_for_its_line(autojump_clock: MockClock) -> None:
+async def test_connection_closes_even_if_a_writer_is_blocked(autojump_clock: MockClock) -> None:
     harden_yamux()
     muxer = Yamux(cast(Any, DeadLine()), ID(b"somebody"), is_initiator=True)
     stream = YamuxStream(1, muxer, True)

@@ -41,7 +41,7 @@ async def test_a_dead_address_costs_a_moment(places: list[str], took: float, aut
 
 
 @pytest.mark.parametrize("refused", [0, 1], ids=["the first", "the second"])
-async def test_one_connection_shakes_hands_at_a_time(refused: int, autojump_clock: MockClock) -> None:
+async def test_only_one_handshake_runs_at_a_time(refused: int, autojump_clock: MockClock) -> None:
     """Both addresses are slow and lead to the same peer, which must not see more links than will remain."""
     shaking: list[str] = []
 
@@ -57,7 +57,7 @@ async def test_one_connection_shakes_hands_at_a_time(refused: int, autojump_cloc
     assert shaking == [DEAD, ALIVE][: refused + 1]
 
 
-async def test_a_server_that_accepts_and_says_nothing_holds_up_nobody(autojump_clock: MockClock) -> None:
+async def test_silent_server_does_not_block_other_dials(autojump_clock: MockClock) -> None:
     async def connected(place: str) -> None:
         await own_turn()
         await trio.sleep(1 if place == ALIVE else 100)
@@ -67,7 +67,7 @@ async def test_a_server_that_accepts_and_says_nothing_holds_up_nobody(autojump_c
     assert trio.current_time() - began == pytest.approx(2 * STAGGER_S + TURN_S + 1)
 
 
-async def test_where_nothing_answers_the_first_cause_is_told() -> None:
+async def test_first_cause_is_reported_if_no_address_answers() -> None:
     with pytest.raises(ConnectionRefusedError, match=REFUSING):
         await first([REFUSING], dial)
 
@@ -76,14 +76,14 @@ async def test_where_nothing_answers_the_first_cause_is_told() -> None:
     ("found", "ordered"),
     [("666444", "646464"), ("444", "444"), ("4466", "4646"), ("6444", "6444"), ("", "")],
 )
-def test_families_take_turns(found: str, ordered: str) -> None:
+def test_address_families_alternate(found: str, ordered: str) -> None:
     places = [f"/ip{family}/{number}" for number, family in enumerate(found)]
     turned = in_turns(places)
     assert "".join(place[3] for place in turned) == ordered
     assert sorted(turned) == sorted(places)
 
 
-async def test_a_name_stands_for_all_its_addresses(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_host_name_resolves_to_all_its_addresses(monkeypatch: pytest.MonkeyPatch) -> None:
     rows = [(socket.AF_INET6, "2001:db8::1"), (socket.AF_INET6, "2001:db8::1"), (socket.AF_INET, "192.0.2.1")]
 
     def found(host: str, port: None, family: int, kind: int) -> list[tuple[int, int, int, str, tuple[str, int]]]:

@@ -40,28 +40,28 @@ async def _write(took: Sequence[float], pause_s: float = 0) -> list[bool]:
 
 
 @pytest.mark.trio
-async def test_a_quick_disk_is_written_to_in_place() -> None:
+async def test_fast_disk_is_written_inline() -> None:
     assert await _write([0.004] * 100) == [True] * 100
 
 
 @pytest.mark.trio
-async def test_slow_writes_stay_in_place_while_they_take_little_of_the_time() -> None:
+async def test_slow_writes_stay_inline_while_they_take_a_small_share_of_the_time() -> None:
     assert all(await _write([0.02] * 100, pause_s=1))
 
 
 @pytest.mark.trio
-async def test_the_same_writes_without_a_pause_go_to_a_thread() -> None:
+async def test_continuous_slow_writes_move_to_a_thread() -> None:
     assert sum(await _write([0.02] * 100)) < 10
 
 
 @pytest.mark.trio
-async def test_after_a_slow_write_a_thread_waits_for_the_disk_and_later_it_is_tried_again() -> None:
+async def test_slow_write_switches_to_a_thread_and_inline_is_retried_later() -> None:
     assert await _write([SLOW, *[0.0] * WARY, 0.0]) == [True, *[False] * WARY, True]
 
 
 @pytest.mark.long
 @pytest.mark.trio
-async def test_as_long_as_it_is_slow_it_is_tried_ever_more_seldom() -> None:
+async def test_inline_retries_back_off_while_the_disk_is_slow() -> None:
     wary = [WARY << doubled for doubled in range(9)]
     writes = await _write([SLOW] * 10_000)
     trials = [number for number, in_place in enumerate(writes) if in_place]
@@ -69,7 +69,7 @@ async def test_as_long_as_it_is_slow_it_is_tried_ever_more_seldom() -> None:
 
 
 @pytest.mark.trio
-async def test_a_disk_that_is_quick_again_gets_its_credit_back() -> None:
+async def test_disk_that_is_fast_again_regains_its_credit() -> None:
     took = [SLOW, *[0.0] * WARY, SLOW, *[0.0] * 2 * WARY, 0.0, SLOW, *[0.0] * WARY, 0.0]
     assert [index for index, in_place in enumerate(await _write(took)) if in_place] == [
         0,
@@ -82,7 +82,7 @@ async def test_a_disk_that_is_quick_again_gets_its_credit_back() -> None:
 
 @pytest.mark.trio
 @pytest.mark.parametrize("wary", [False, True])
-async def test_what_was_appended_is_there_and_what_fails_is_told(tmp_path: Path, wary: bool) -> None:
+async def test_appends_are_stored_and_failures_are_reported(tmp_path: Path, wary: bool) -> None:
     store, _ = Store.open(tmp_path)
     readings = iter((0.0, SLOW if wary else 0.0, 0.0, 0.0))
     disk = Disk(store, lambda: next(readings))

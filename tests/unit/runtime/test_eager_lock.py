@@ -8,7 +8,7 @@ from trio.testing import assert_checkpoints, wait_all_tasks_blocked
 from mesh.runtime.hardening.locks import BUDGET, EagerLock
 
 
-async def test_waiters_get_it_one_by_one_in_order_and_a_cancelled_one_is_skipped():
+async def test_waiters_acquire_the_lock_in_order_and_cancelled_ones_are_skipped():
     lock, steps = EagerLock(), []
     scopes = [trio.CancelScope() for _ in range(3)]
 
@@ -36,7 +36,7 @@ async def test_a_cancelled_task_does_not_get_a_free_lock():
     assert scope.cancelled_caught
 
 
-async def test_a_task_that_keeps_taking_it_lets_others_run():
+async def test_task_that_keeps_acquiring_the_lock_lets_others_run():
     lock = EagerLock()
     with assert_checkpoints():
         for _ in range(BUDGET):

@@ -70,7 +70,7 @@ async def until(condition: Callable[[], object]) -> None:
 
 
 @pytest.mark.parametrize("choice", ["approve", "reject", "abstain"])
-async def test_its_answer_is_a_vote(choice: str) -> None:
+async def test_hook_output_is_cast_as_a_vote(choice: str) -> None:
     node = Node()
     async with running(answering(choice), node) as hook:
         hook.ask(proposal(7))
@@ -79,7 +79,7 @@ async def test_its_answer_is_a_vote(choice: str) -> None:
     assert hook.stats == {"questions": 1, "votes": 1}
 
 
-async def test_it_may_leave_the_vote_to_the_operator() -> None:
+async def test_hook_may_leave_the_vote_to_the_operator() -> None:
     node = Node()
     async with running(answering("ask"), node) as hook:
         hook.ask(proposal())
@@ -103,7 +103,7 @@ FAILURES = [
 
 @pytest.mark.matrix
 @pytest.mark.parametrize(("code", "why"), FAILURES)
-async def test_a_failure_is_counted_and_told_without_secrets(
+async def test_failure_is_counted_and_reported_without_secrets(
     code: str, why: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     node = Node()
@@ -117,19 +117,19 @@ async def test_a_failure_is_counted_and_told_without_secrets(
     assert SECRET not in caplog.text + hook.last_failure
 
 
-async def test_a_program_that_is_not_there_is_a_failure() -> None:
+async def test_missing_program_is_a_failure() -> None:
     with pytest.raises(HookFailed, match="could not be started: No such file"):
         await consult(HookConfig(program=["/no/such/program"], directory=Path("/")), b"{}")
 
 
-async def test_it_need_not_read_the_question() -> None:
+async def test_hook_need_not_read_its_input() -> None:
     code = "import json; print(json.dumps({'choice': 'approve'}))"
     config = HookConfig(program=[sys.executable, "-c", code], directory=Path("/"))
     assert json.loads(await consult(config, b"x" * 10_000_000)) == {"choice": "approve"}
 
 
 @pytest.mark.parametrize("parent", ["time.sleep(600)", "sys.exit(0)"], ids=["waits", "ends first"])
-async def test_its_time_is_bounded_and_its_children_end_with_it(tmp_path: Path, parent: str) -> None:
+async def test_hook_times_out_and_its_children_are_killed(tmp_path: Path, parent: str) -> None:
     child_of = "child = os.fork()\nif child: open('child', 'w').write(str(child))"
     code = f"{child_of}\nif child: {parent}\ntime.sleep(600)"
     with pytest.raises(HookFailed, match="timed out after 2 s"):
@@ -161,7 +161,7 @@ async def test_running_and_queued_hooks_are_limited(tmp_path: Path) -> None:
         await until(lambda: hook.stats["votes"] == 3)
 
 
-async def test_a_program_that_others_decided_without_is_ended(tmp_path: Path) -> None:
+async def test_hook_is_killed_once_the_proposal_is_decided_without_it(tmp_path: Path) -> None:
     """Of three hook runs, the running one is ended, a queued one never starts, and the undecided one votes."""
     node = Node()
     code = "open(asked['proposal'], 'w')"
@@ -179,7 +179,7 @@ async def test_a_program_that_others_decided_without_is_ended(tmp_path: Path) ->
     assert (hook.stats["overtaken"], hook.stats["failures"], hook.last_failure) == (2, 0, "")
 
 
-async def test_a_vote_that_came_too_late_is_no_failure() -> None:
+async def test_late_vote_is_not_a_failure() -> None:
     """The node reports the decision before it refuses the vote."""
 
     async def execute(_: Operation) -> Outcome:
@@ -195,7 +195,7 @@ async def test_a_vote_that_came_too_late_is_no_failure() -> None:
     assert (hook.stats["failures"], hook.last_failure) == (0, "")
 
 
-async def test_a_vote_that_the_node_cannot_take_yet_is_said_again() -> None:
+async def test_vote_that_the_node_cannot_accept_yet_is_retried() -> None:
     alone = Failure(kind=FailureKind.NO_QUORUM, message="1 of 3", retry_after_s=0.01)
     node = Node(alone, alone)
     async with running(answering("approve"), node) as hook:
@@ -207,7 +207,7 @@ async def test_a_vote_that_the_node_cannot_take_yet_is_said_again() -> None:
 @pytest.mark.parametrize(
     ("retry_after_s", "deadline_s"), [(None, 60.0), (0.01, -1.0)], ids=["never", "after the deadline"]
 )
-async def test_a_vote_that_the_node_will_not_take_is_a_failure(
+async def test_vote_that_the_node_refuses_is_a_failure(
     retry_after_s: float | None, deadline_s: float
 ) -> None:
     node = Node(Failure(kind=FailureKind.REJECTED, message="it voted already", retry_after_s=retry_after_s))

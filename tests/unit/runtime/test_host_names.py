@@ -38,7 +38,7 @@ def server(monkeypatch: pytest.MonkeyPatch) -> Iterator[SlowServer]:
     slow.answers.set()
 
 
-async def test_an_answer_that_is_late_serves_the_next_dial(
+async def test_late_dns_answer_is_used_for_the_next_dial(
     server: SlowServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     hosts = Hosts()
@@ -52,7 +52,7 @@ async def test_an_answer_that_is_late_serves_the_next_dial(
     assert server.asked == 2
 
 
-async def test_dead_name_servers_hold_up_no_other_thread(server: SlowServer, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_dead_name_servers_block_no_other_thread(server: SlowServer, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(names, "SEARCH_S", 0.0)
     hosts = Hosts()
     for number in range(2 * names.MAX_SEARCHES):
@@ -63,7 +63,7 @@ async def test_dead_name_servers_hold_up_no_other_thread(server: SlowServer, mon
     assert server.asked <= names.MAX_SEARCHES
 
 
-async def test_a_search_that_hangs_is_restarted(server: SlowServer, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_hanging_lookup_is_restarted(server: SlowServer, monkeypatch: pytest.MonkeyPatch) -> None:
     """A hanging lookup is restarted, because after a change of network the old name servers never answer."""
     monkeypatch.setattr(names, "REPLACE_AFTER_S", 0.0)
     hosts = Hosts()
@@ -74,7 +74,7 @@ async def test_a_search_that_hangs_is_restarted(server: SlowServer, monkeypatch:
     assert await hosts.addresses(NAME, socket.AF_INET) == ["192.0.2.2"]
 
 
-async def test_why_there_is_no_address(server: SlowServer) -> None:
+async def test_resolution_failure_reports_its_cause(server: SlowServer) -> None:
     server.answers.set()
     with pytest.raises(socket.gaierror, match="not known"):
         await Hosts().addresses("nobody.example.org", socket.AF_INET)

@@ -66,7 +66,7 @@ async def test_a_probe_waits_for_one_small_frame_whatever_is_written_on_other_st
     assert sum(size for _, _, size in line.sent) == 3 * 300_000 + 5 * 4
 
 
-async def test_frames_are_large_where_the_line_is_fast(autojump_clock: MockClock) -> None:
+async def test_frames_are_large_on_a_fast_connection(autojump_clock: MockClock) -> None:
     line = Line(1e8)
     (stream,) = streams(line, 1)
     await stream.write(bytes(MIB))

@@ -22,7 +22,7 @@ HOME = "/ip4/192.0.2.1/tcp/4150"
     ],
     ids=["another host", "another port", "also reached by IPv6", "carried", "unknown"],
 )
-def test_whether_a_peer_has_left_its_address(now: str, left: bool) -> None:
+def test_peer_address_change_is_detected(now: str, left: bool) -> None:
     assert moved(HOME, now) is left
 
 
@@ -33,5 +33,5 @@ def test_whether_a_peer_has_left_its_address(now: str, left: bool) -> None:
         ("/ip6/2001:db8::c633:6409/tcp/4150", "/ip6/2001:db8::c633:6409/tcp/4150"),
     ],
 )
-def test_a_translated_address_is_told_as_others_know_it(address: str, outside: str) -> None:
+def test_translated_address_is_reported_in_its_original_form(address: str, outside: str) -> None:
     assert untranslated(address) == outside

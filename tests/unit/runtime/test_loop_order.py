@@ -45,7 +45,7 @@ async def test_a_message_leaves_after_its_record_and_before_the_log_is_written()
     assert happened == ["durable", "written", "logged"]
 
 
-async def test_timers_ring_one_after_another_and_a_halt_loses_no_trace() -> None:
+async def test_timers_fire_in_order_and_a_halt_loses_no_trace() -> None:
     happened, ticks = list[str](), [[TRACE], [TRACE], [TRACE, Halt(reason="enough")]]
     due = [clock.now() + 1000]
 

@@ -70,7 +70,7 @@ async def looping(machine: Any, directory: Path) -> AsyncIterator[trio.MemorySen
 
 
 @pytest.mark.parametrize("away_s", [11, 3600])
-async def test_what_came_in_time_is_read_before_anybody_is_judged_late(
+async def test_pending_input_is_read_before_peers_are_judged_late(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, away_s: int
 ) -> None:
     machine = Patient(monkeypatch)
@@ -82,7 +82,7 @@ async def test_what_came_in_time_is_read_before_anybody_is_judged_late(
     assert machine.told == ["heard", "too late"]
 
 
-async def test_a_node_that_is_always_slow_judges_all_the_same(
+async def test_permanently_slow_node_still_detects_timeouts(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     machine = Patient(monkeypatch, costs=3 * SECOND)
@@ -92,7 +92,7 @@ async def test_a_node_that_is_always_slow_judges_all_the_same(
     assert "too late" in machine.told
 
 
-def test_trio_leaves_out_the_time_in_which_the_process_stood_still(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_trio_clock_excludes_time_while_the_process_was_suspended(monkeypatch: pytest.MonkeyPatch) -> None:
     real = 100.0
     monkeypatch.setattr(time, "monotonic", lambda: real)
     awake = AwakeClock()
@@ -104,7 +104,7 @@ def test_trio_leaves_out_the_time_in_which_the_process_stood_still(monkeypatch: 
     assert awake.current_time() == frame_ends + 1
 
 
-def test_trio_waits_as_long_as_it_should() -> None:
+def test_trio_sleeps_for_the_correct_duration() -> None:
     async def main() -> float:
         began = time.monotonic()
         await trio.sleep(0.05)

@@ -65,7 +65,7 @@ async def test_a_non_members_messages_are_read_one_at_a_time(mock_clock: MockClo
     assert len(await heard(inbox)) > 10 * STRANGER_MESSAGES  # a member is not throttled, and nothing was lost
 
 
-async def test_a_stranger_that_is_gone_is_not_heard_out(mock_clock: MockClock, nursery: trio.Nursery) -> None:
+async def test_reading_stops_when_a_non_member_disconnects(mock_clock: MockClock, nursery: trio.Nursery) -> None:
     linked = [True]
     inbox, stats = Inbox(), Counter[str]()
     frame = encode_frame([pack_message(60_000, b"")] * 250)

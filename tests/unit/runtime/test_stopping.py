@@ -44,7 +44,7 @@ async def test_a_stop_lets_the_round_reach_a_slow_disk(tmp_path: Path, monkeypat
     assert (found.records, found.snapshots) == ([Record(BATCH.kind, BATCH.body)], {"saved": b"too"})
 
 
-async def test_a_stop_books_the_last_usage_and_fails_no_run_that_it_has_cut(tmp_path: Path) -> None:
+async def test_stop_records_the_last_usage_and_does_not_fail_interrupted_runs(tmp_path: Path) -> None:
     seen, usage = [], RunUsage(run="r", input_tokens=7, output_tokens=0)
     machine = SimpleNamespace(
         handle=lambda event, now: seen.append(event.body) or [],

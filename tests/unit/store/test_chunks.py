@@ -65,7 +65,7 @@ def test_a_crash_at_any_call_loses_nothing_that_was_settled() -> None:
 @pytest.mark.parametrize(
     ("call", "number"), [("write", errno.ENOSPC), ("sync", errno.EIO), ("sync_directory", errno.EIO)]
 )
-def test_what_the_disk_refused_is_not_there(call: str, number: int) -> None:
+def test_failed_write_stores_no_chunk(call: str, number: int) -> None:
     disk = SimulatedDisk()
     store = ChunkStore(PLACE, disk)
     disk.failing[call] = number
@@ -78,7 +78,7 @@ def test_what_the_disk_refused_is_not_there(call: str, number: int) -> None:
     assert all(name(chunk) in ChunkStore(PLACE, disk.after_power_cut()) for chunk in CHUNKS)
 
 
-def test_a_chunk_that_rotted_is_gone_and_can_be_put_again(tmp_path: Path) -> None:
+def test_corrupt_chunk_is_dropped_and_can_be_stored_again(tmp_path: Path) -> None:
     store = ChunkStore(tmp_path)
     fill(store)
     (tmp_path / name(CHUNKS[0]).hex()).write_bytes(b"something else")
@@ -89,7 +89,7 @@ def test_a_chunk_that_rotted_is_gone_and_can_be_put_again(tmp_path: Path) -> Non
     assert store.get(name(CHUNKS[0])) == CHUNKS[0]
 
 
-def test_what_nobody_keeps_or_asks_for_is_dropped(tmp_path: Path) -> None:
+def test_unreferenced_and_unused_chunks_are_dropped(tmp_path: Path) -> None:
     now = time.time()
     store = ChunkStore(tmp_path, clock=lambda: now)
     fill(store)
@@ -116,7 +116,7 @@ def test_the_last_use_of_a_chunk_survives_a_restart(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("days", [1, 30, -1])
-def test_a_sleep_or_a_jump_of_the_date_drops_no_chunk_that_was_just_stored(tmp_path: Path, days: int) -> None:
+def test_suspend_or_clock_jump_does_not_drop_a_newly_stored_chunk(tmp_path: Path, days: int) -> None:
     date = time.time()
     store = ChunkStore(tmp_path, wall=lambda: date)
     fill(store)
@@ -124,7 +124,7 @@ def test_a_sleep_or_a_jump_of_the_date_drops_no_chunk_that_was_just_stored(tmp_p
     assert store.drop((), idle_s=7 * 24 * 3600, room=0) == 0
 
 
-def test_a_fetched_chunk_that_a_command_counts_on_stays_as_long_as_its_own(tmp_path: Path) -> None:
+def test_fetched_chunk_that_a_command_needs_is_kept_as_long_as_its_own_chunks(tmp_path: Path) -> None:
     now = 0.0
     store = ChunkStore(tmp_path, clock=lambda: now)
     wanted, other = (store.put(chunk, fetched=True) for chunk in CHUNKS[:2])
@@ -137,7 +137,7 @@ def test_a_fetched_chunk_that_a_command_counts_on_stays_as_long_as_its_own(tmp_p
 
 
 @pytest.mark.parametrize(("room", "free", "left"), [(3, 99, "abcd"), (2, 99, "acd"), (3, 7, "ad"), (0, 99, "a")])
-def test_the_least_recently_used_leave_a_full_cache(
+def test_full_cache_evicts_the_least_recently_used_chunks(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, room: int, free: int, left: str
 ) -> None:
     now = time.time()
@@ -172,7 +172,7 @@ def test_threads_share_a_store(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(("entries", "size", "pages"), [(1, CHUNK, 1), (0, 0, 1), (2, 2 * CHUNK, 3)])
-def test_a_directory_that_names_more_than_it_claims_is_not_fetched(entries: int, size: int, pages: int) -> None:
+def test_directory_larger_than_its_declared_size_is_not_fetched(entries: int, size: int, pages: int) -> None:
     store = ChunkStore(PLACE, SimulatedDisk())
     content = b"".join(name(b"%d" % number) for number in range(9))
     page = store.put(cbor.encode_struct(Page((Entry(b"file", Kind.FILE, 9 * CHUNK, 0, content),))))

@@ -117,7 +117,7 @@ def test_every_crash_while_opening_after_a_crash_loses_nothing(survivor: str) ->
 
 
 @given(st.data())
-def test_a_life_of_crashes(data: st.DataObject) -> None:
+def test_store_survives_repeated_crashes(data: st.DataObject) -> None:
     disk, acknowledged = SimulatedDisk(), list[int]()
     for _ in range(data.draw(st.integers(1, 5))):
         disk.crash_at = disk.calls + data.draw(st.integers(0, calls_of_a_life()))
@@ -130,7 +130,7 @@ def test_a_life_of_crashes(data: st.DataObject) -> None:
         assert recovered.damage == []
 
 
-def test_doubt_survives_a_crash_at_every_call_of_the_opening_that_found_it() -> None:
+def test_doubt_survives_a_crash_at_any_call_while_opening() -> None:
     """The store finds corruption. After a crash at any later call, the next opening still knows of it."""
     first = SimulatedDisk()
     store, _ = Store.open(HOME, first)

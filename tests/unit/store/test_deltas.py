@@ -59,7 +59,7 @@ def nodes() -> Nodes:
 
 
 @pytest.mark.parametrize("edit", EDITS)
-def test_an_edit_travels_in_one_small_answer(nodes: Nodes, edit: str) -> None:
+def test_edit_is_transferred_in_one_small_response(nodes: Nodes, edit: str) -> None:
     assert send(nodes, EDITS[edit]) < SIZE / 2
     assert not nodes.sent, "no whole chunk"
 
@@ -70,12 +70,12 @@ def test_a_result_builds_on_what_was_sent_also_after_many_checkpoints(nodes: Nod
     assert send(nodes, EDIT, "alice", "bob", origin=b"") < SIZE / 2
 
 
-def test_another_repository_with_the_same_paths_is_passed_over(nodes: Nodes) -> None:
+def test_other_repository_with_the_same_paths_is_not_used_as_a_base(nodes: Nodes) -> None:
     send(nodes, dict.fromkeys(FILES, b"other"), origin=b"blog")
     assert send(nodes, FILES | EDIT) < SIZE / 2
 
 
-def test_what_does_not_fit_comes_in_whole_chunks(nodes: Nodes) -> None:
+def test_data_without_a_usable_delta_is_sent_as_whole_chunks(nodes: Nodes) -> None:
     assert send(nodes, FILES | EDIT | {"history": Random(5).randbytes(2 * CHUNK)}) < 2 * CHUNK + SIZE
 
 
@@ -96,14 +96,14 @@ def test_a_directory_arrives_though_its_base_is_gone(nodes: Nodes, name: str) ->
     assert send(nodes, FILES | EDIT) > SIZE
 
 
-def test_what_came_from_one_peer_is_no_base_for_another(nodes: Nodes) -> None:
+def test_data_from_one_peer_is_not_a_base_for_another(nodes: Nodes) -> None:
     send(nodes, {"hello": b"hello"}, "alice", "carol", origin=b"")
     hold(nodes["carol"], FILES)
     assert send(nodes, EDIT, "alice", "carol", origin=b"") > SIZE
 
 
 @pytest.mark.parametrize("restarts", [False, True])
-def test_a_directory_that_was_withdrawn_on_its_way_is_no_base(nodes: Nodes, restarts: bool) -> None:
+def test_directory_withdrawn_in_transit_is_not_a_base(nodes: Nodes, restarts: bool) -> None:
     alice, bob = nodes["alice"], nodes["bob"]
     secret = {"secret": Random(7).randbytes(CHUNK // 2)}
     bob.transfers.offer(root := hold(bob, FILES | secret), alice.peer)

@@ -33,7 +33,7 @@ def test_sealing_round_trips(name: str, data: bytes) -> None:
 
 
 @given(st.binary(max_size=60), st.data())
-def test_any_flip_of_a_sealed_file_is_noticed(content: bytes, data: st.DataObject) -> None:
+def test_any_bit_flip_in_a_sealed_file_is_detected(content: bytes, data: st.DataObject) -> None:
     raw = b"".join(seal("name", content))
     place, mask = data.draw(st.integers(0, len(raw) - 1)), data.draw(st.integers(1, 255))
     with pytest.raises(ValueError, match="checksum"):
@@ -47,7 +47,7 @@ def test_any_truncation_of_a_sealed_file_is_noticed(content: bytes, data: st.Dat
         unseal("name", raw[: data.draw(st.integers(0, len(raw) - 1))])
 
 
-def test_a_sealed_file_belongs_to_its_name() -> None:
+def test_sealed_file_is_bound_to_its_name() -> None:
     with pytest.raises(ValueError, match="version or name does not match"):
         unseal("b", b"".join(seal("a", b"data")))
 
@@ -69,7 +69,7 @@ def test_names_round_trip_and_are_safe(name: str) -> None:
     assert "\n" not in escaped
 
 
-def test_replacing_is_old_or_new_at_every_crash() -> None:
+def test_replace_is_atomic_at_every_crash_point() -> None:
     old, new = b"old" * 10, b"new" * 20
     outcomes = set()
     for crash_at in range(5):
@@ -105,7 +105,7 @@ def test_disk_errors_name_the_file(number: int, expected: type[StoreError]) -> N
     assert type(caught.value) is expected
 
 
-def test_nobody_foresees_the_name_of_a_temporary_or_reads_it(tmp_path: Path) -> None:
+def test_temporary_files_are_private_and_have_unpredictable_names(tmp_path: Path) -> None:
     """Temporary files are private and have random names, because another user could open one before it is written."""
     seen: list[tuple[str, int]] = []
 
@@ -125,7 +125,7 @@ def test_nobody_foresees_the_name_of_a_temporary_or_reads_it(tmp_path: Path) -> 
     assert [path.name for path in tmp_path.iterdir()] == ["file"]
 
 
-def test_a_file_in_the_place_of_a_temporary_is_not_taken(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_existing_file_at_a_temporary_path_is_not_reused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(files.secrets, "token_hex", lambda size: "guessed")
     waiting = tmp_path / ".file.guessed.tmp"
     waiting.write_bytes(b"theirs")
@@ -137,7 +137,7 @@ def test_a_file_in_the_place_of_a_temporary_is_not_taken(tmp_path: Path, monkeyp
 @pytest.mark.parametrize(
     "error", [OSError(errno.ENOSPC, "full"), StoreError("/d/part", "unreadable"), KeyboardInterrupt()], ids=repr
 )
-def test_what_could_not_be_written_leaves_nothing_behind(error: BaseException, tmp_path: Path) -> None:
+def test_failed_write_leaves_nothing_behind(error: BaseException, tmp_path: Path) -> None:
     """The temporary file is removed after any error, even Ctrl-C, because it may hold keys."""
 
     def parts() -> Iterator[bytes]:
@@ -149,7 +149,7 @@ def test_what_could_not_be_written_leaves_nothing_behind(error: BaseException, t
     assert list(tmp_path.iterdir()) == []
 
 
-def test_a_slow_disk_is_told_once_a_minute(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_slow_disk_is_reported_once_a_minute(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     times = iter([0.0, 0.9, 10.0, 12.5, 20.0, 25.0, 80.0, 83.0])
     disk = PosixFileSystem(clock=lambda: next(times))
     with (tmp_path / "file").open("wb") as file:

@@ -26,7 +26,7 @@ def is_subsequence(part: list[Record], whole: list[Record]) -> bool:
     return all(record in rest for record in part)
 
 
-def test_the_format_is_what_the_docstring_says() -> None:
+def test_format_matches_the_docstring() -> None:
     raw = image([Record(7, b"body")])
     assert len(raw) == HEADERS_SIZE + OVERHEAD + 4
     assert raw[:30] == raw[30:60]
@@ -59,7 +59,7 @@ def test_any_truncation_leaves_a_prefix(written: list[Record], data: st.DataObje
 
 
 @given(records, st.data())
-def test_any_flip_is_noticed(written: list[Record], data: st.DataObject) -> None:
+def test_any_bit_flip_is_detected(written: list[Record], data: st.DataObject) -> None:
     raw = image(written)
     place, mask = data.draw(st.integers(0, len(raw) - 1)), data.draw(st.integers(1, 255))
     found = scan(flip(raw, place, mask), "j")
@@ -71,7 +71,7 @@ def test_any_flip_is_noticed(written: list[Record], data: st.DataObject) -> None
 
 
 @given(records, st.lists(st.tuples(st.integers(0, 10**6), st.binary(max_size=30)), min_size=1, max_size=5))
-def test_no_rot_makes_a_record_that_was_not_written(written: list[Record], rot: list[tuple[int, bytes]]) -> None:
+def test_corruption_never_produces_an_unwritten_record(written: list[Record], rot: list[tuple[int, bytes]]) -> None:
     raw = image(written)
     for place, noise in rot:
         place %= len(raw) + 1
@@ -80,12 +80,12 @@ def test_no_rot_makes_a_record_that_was_not_written(written: list[Record], rot: 
 
 
 @given(st.binary(max_size=400))
-def test_noise_is_never_an_exception(noise: bytes) -> None:
+def test_random_data_never_raises(noise: bytes) -> None:
     assert scan(noise, "j").records == []
     assert scan(encode_headers(SALT) + noise, "j").records == []
 
 
-def test_a_record_inside_a_body_never_passes_for_one() -> None:
+def test_record_embedded_in_a_body_is_not_parsed_as_a_record() -> None:
     """A peer's data looks like a record, and the header before it is damaged. The scan must not accept that data."""
     forged = encode_records(bytes(16), 1, [Record(1, b"forged")])
     raw = image([Record(1, b"a"), Record(1, forged), Record(1, b"b")])
@@ -103,7 +103,7 @@ def test_a_good_header_with_a_bad_body_skips_the_body_whole() -> None:
     assert [damage.detail for damage in found.damage] == ["47 corrupt bytes: 1 record lost, starting at number 1"]
 
 
-def test_records_taken_out_without_a_trace_are_missed() -> None:
+def test_cleanly_removed_records_are_detected() -> None:
     written = [Record(1, b"a"), Record(1, b"b"), Record(1, b"c")]
     raw = image(written)
     size = OVERHEAD + 1
@@ -112,14 +112,14 @@ def test_records_taken_out_without_a_trace_are_missed() -> None:
     assert [damage.detail for damage in found.damage] == ["0 corrupt bytes: 1 record lost, starting at number 1"]
 
 
-def test_a_record_that_comes_twice_is_damage() -> None:
+def test_duplicate_record_counts_as_damage() -> None:
     one = encode_records(SALT, 0, [Record(1, b"a")])
     found = scan(encode_headers(SALT) + one + one, "j")
     assert "out of order" in found.damage[0].detail
 
 
 @given(records.filter(bool), st.data())
-def test_what_rotted_is_not_taken_for_a_write_that_was_torn(written: list[Record], data: st.DataObject) -> None:
+def test_corruption_is_not_mistaken_for_a_torn_write(written: list[Record], data: st.DataObject) -> None:
     raw = image(written)
     last = len(raw) - OVERHEAD - len(written[-1].body)
     found = scan(flip(raw, data.draw(st.integers(last, len(raw) - 1)), data.draw(st.integers(1, 255))), "j")
@@ -139,7 +139,7 @@ def test_a_record_has_a_size_limit() -> None:
         encode_records(SALT, 0, [Record(1, bytes(MAX_BODY + 1))])
 
 
-def test_a_length_over_the_limit_is_no_record() -> None:
+def test_oversized_length_is_not_parsed_as_a_record() -> None:
     rng = random.Random(1)
     raw = image([Record(1, b"a")]) + b"\xf5ZR\n" + rng.randbytes(4) + b"\xff" * 4 + rng.randbytes(40)
     found = scan(raw, "j")

@@ -45,7 +45,7 @@ def built_on(disk: SimulatedDisk) -> tuple[Recovered, Recovered]:
 
 @pytest.mark.parametrize("failing", ["sync", "sync_directory"])
 @pytest.mark.parametrize("call", CALLS)
-def test_what_is_found_after_a_sync_that_failed_is_as_safe_as_what_is_built_on_it(call: str, failing: str) -> None:
+def test_data_recovered_after_a_failed_sync_is_made_durable_before_use(call: str, failing: str) -> None:
     disk = begun()
     store, _ = Store.open(HOME, disk)
     disk.failing[failing] = errno.EIO
@@ -92,7 +92,7 @@ def calls_of_a_life(disk: SimulatedDisk) -> int:
     return disk.calls
 
 
-def test_what_is_found_after_a_kill_at_any_call_is_as_safe_as_what_is_built_on_it() -> None:
+def test_data_recovered_after_a_kill_at_any_call_is_made_durable_before_use() -> None:
     first = begun().calls
     for crash_at in range(first, calls_of_a_life(begun())):
         disk = begun()
@@ -105,7 +105,7 @@ def test_what_is_found_after_a_kill_at_any_call_is_as_safe_as_what_is_built_on_i
         assert left.damage == []
 
 
-def test_to_open_after_an_end_in_order_writes_next_to_nothing() -> None:
+def test_opening_after_a_clean_shutdown_writes_almost_nothing() -> None:
     disk = begun()
     disk.log = []
     store, _ = Store.open(HOME, disk)
@@ -115,7 +115,7 @@ def test_to_open_after_an_end_in_order_writes_next_to_nothing() -> None:
     assert disk.log == ["remove"]
 
 
-def test_after_a_power_cut_all_that_can_be_read_is_safe_whatever_the_mark_says() -> None:
+def test_all_readable_data_is_durable_after_a_power_cut_whatever_the_marker() -> None:
     disk = begun()
     store, _ = Store.open(HOME, disk)
     store.append([B])

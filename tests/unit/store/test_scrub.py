@@ -31,7 +31,7 @@ def findings(store: Store) -> list[Damage]:
     return [finding for finding in store.scrub() if finding is not None]
 
 
-def test_a_sound_store_has_no_findings_and_rests_between_pieces(store: Store) -> None:
+def test_healthy_store_has_no_findings_and_the_scrub_pauses_between_pieces(store: Store) -> None:
     steps = list(store.scrub())
     assert set(steps) == {None}
     assert len(steps) >= 7
@@ -41,13 +41,13 @@ def test_a_sound_store_has_no_findings_and_rests_between_pieces(store: Store) ->
     ("file", "offset"),
     [("big.snap", 0), ("big.snap", PIECE + 5), ("big.snap", len(BIG) + 10), ("empty.snap", 22), ("book.cache", 25)],
 )
-def test_rot_in_a_sealed_file_is_named(store: Store, tmp_path: Path, file: str, offset: int) -> None:
+def test_corruption_in_a_sealed_file_is_reported(store: Store, tmp_path: Path, file: str, offset: int) -> None:
     flip_file(tmp_path / file, offset, 8)
     assert [damage.path for damage in findings(store)] == [str(tmp_path / file)]
 
 
 @pytest.mark.parametrize("what", [b"zm-jrnl", b"two", b"end"], ids=["header", "middle", "last"])
-def test_rot_in_the_journal_is_named(store: Store, tmp_path: Path, what: bytes) -> None:
+def test_corruption_in_the_journal_is_reported(store: Store, tmp_path: Path, what: bytes) -> None:
     path = tmp_path / "journal-00000002.log"
     offset = path.read_bytes().index(what)
     flip_file(path, offset, 8)
@@ -56,13 +56,13 @@ def test_rot_in_the_journal_is_named(store: Store, tmp_path: Path, what: bytes) 
     assert damage.offset <= offset
 
 
-def test_a_shortened_journal_is_named(store: Store, tmp_path: Path) -> None:
+def test_truncated_journal_is_reported(store: Store, tmp_path: Path) -> None:
     path = tmp_path / "journal-00000002.log"
     path.write_bytes(path.read_bytes()[:-5])
     assert "corrupt or missing" in findings(store)[-1].detail
 
 
-def test_writes_during_a_pass_are_no_damage(store: Store) -> None:
+def test_writes_during_a_scrub_are_not_reported_as_damage(store: Store) -> None:
     passes = store.scrub()
     next(passes)
     store.append([Record(1, b"more")])
@@ -71,7 +71,7 @@ def test_writes_during_a_pass_are_no_damage(store: Store) -> None:
     assert set(passes) == {None}
 
 
-def test_compacting_fixes_what_was_found(store: Store, tmp_path: Path) -> None:
+def test_compaction_repairs_the_reported_damage(store: Store, tmp_path: Path) -> None:
     flip_file(tmp_path / "big.snap", PIECE, 1)
     flip_file(tmp_path / "journal-00000002.log", 70, 1)
     assert len(findings(store)) == 2

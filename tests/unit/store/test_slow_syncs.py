@@ -8,7 +8,7 @@ from mesh.storage.files import PosixFileSystem
 from mesh.storage.slow_syncs import WINDOW_S, SlowSyncs
 
 
-def test_one_short_stall_is_no_slow_disk() -> None:
+def test_one_short_stall_is_not_reported_as_a_slow_disk() -> None:
     syncs = SlowSyncs()
     syncs.add(10.0, 1.5)
     assert syncs.longest(11.0) is None

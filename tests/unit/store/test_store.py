@@ -76,7 +76,7 @@ def test_the_clean_marker_counts_once(tmp_path: Path) -> None:
     assert (second.clean, second.clean_body, second.records) == (False, None, [A])
 
 
-def test_a_clean_marker_with_anything_behind_it_is_not_believed(tmp_path: Path) -> None:
+def test_clean_marker_followed_by_data_is_ignored(tmp_path: Path) -> None:
     write(tmp_path, A, marker=b"head 7")
     with journal(tmp_path).open("ab") as file:
         file.write(b"half a rec")
@@ -85,7 +85,7 @@ def test_a_clean_marker_with_anything_behind_it_is_not_believed(tmp_path: Path) 
     assert reopen(tmp_path).cut, "doubt stays"
 
 
-def test_a_closed_store_takes_nothing(tmp_path: Path) -> None:
+def test_closed_store_refuses_writes(tmp_path: Path) -> None:
     store, _ = Store.open(tmp_path)
     store.close(b"")
     with pytest.raises(StoreError, match="closed"):
@@ -136,7 +136,7 @@ def test_a_bad_last_record_is_cut_and_reported(tmp_path: Path, harm: Callable[[b
     assert (recovered.records, recovered.cut, recovered.damage) == ([A], True, [])
 
 
-def test_damage_in_the_middle_is_named_and_the_rest_returned(tmp_path: Path) -> None:
+def test_damage_in_the_middle_is_reported_and_the_rest_is_returned(tmp_path: Path) -> None:
     write(tmp_path, A, B, C)
     path = journal(tmp_path)
     offset = path.read_bytes().index(b"beta")
@@ -276,19 +276,19 @@ def test_a_failed_write_poisons_the_store(failure: str, call: str) -> None:
         assert not recovered.clean or call == "close"  # the marker may survive a failed fsync, and is then correct
 
 
-def test_a_disk_that_takes_no_write_is_found_on_opening() -> None:
+def test_unwritable_disk_is_detected_on_opening() -> None:
     disk = SimulatedDisk(failing={"write": errno.EROFS})
     with pytest.raises(StoreError):
         Store.open(HOME, disk)
 
 
-def test_the_store_keeps_its_own_kinds(tmp_path: Path) -> None:
+def test_store_reserves_its_own_record_kinds(tmp_path: Path) -> None:
     store, _ = Store.open(tmp_path)
     with pytest.raises(AssertionError):
         store.append([Record(0xF1, b"forged")])
 
 
-def test_an_interrupted_call_poisons_too() -> None:
+def test_interrupted_call_also_poisons_the_store() -> None:
     disk = SimulatedDisk()
     store, _ = Store.open(HOME, disk)
     disk.crash_at = disk.calls
@@ -299,7 +299,7 @@ def test_an_interrupted_call_poisons_too() -> None:
         store.append([A])
 
 
-def test_a_write_that_was_torn_is_known_for_one_until_something_rots(tmp_path: Path) -> None:
+def test_torn_write_is_recognised_until_corruption_occurs(tmp_path: Path) -> None:
     write(tmp_path, A, B)
     path = journal(tmp_path)
     path.write_bytes(path.read_bytes()[:-1])

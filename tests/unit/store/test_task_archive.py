@@ -26,7 +26,7 @@ def order(*tasks: ArchivedTask, max_bytes: int = 1 << 40, **more: object) -> Wri
     return WriteArchive(tasks=tasks, max_bytes=max_bytes, **more)
 
 
-def test_the_file_is_private_lasts_and_shrinks(tmp_path: Path) -> None:
+def test_archive_file_is_private_persistent_and_shrinks(tmp_path: Path) -> None:
     path = tmp_path / "my tasks?.db"
     with closing(SqliteArchive.open(path)) as archive:
         archive.write(order(task(1, bytes(1_000_000))))
@@ -37,7 +37,7 @@ def test_the_file_is_private_lasts_and_shrinks(tmp_path: Path) -> None:
         assert sum(file.stat().st_size for file in tmp_path.iterdir()) < 200_000
 
 
-def test_a_flipped_bit_is_never_a_result(tmp_path: Path) -> None:
+def test_corrupted_row_is_never_returned_as_a_result(tmp_path: Path) -> None:
     path = tmp_path / "tasks.db"
     with closing(SqliteArchive.open(path)) as archive:
         archive.write(order(task(1, b"pay 100")))
@@ -46,7 +46,7 @@ def test_a_flipped_bit_is_never_a_result(tmp_path: Path) -> None:
         archive.body(task(1).id)
 
 
-def test_a_file_that_is_no_database_is_set_aside(tmp_path: Path) -> None:
+def test_file_that_is_not_a_database_is_set_aside(tmp_path: Path) -> None:
     (tmp_path / "tasks.db").write_bytes(b"garbage" * 1000)
     with closing(SqliteArchive.open(tmp_path / "tasks.db")) as archive:
         assert "tasks.db.damaged" in archive.damage
@@ -61,7 +61,7 @@ def test_a_write_that_does_not_fit_changes_nothing() -> None:
     assert archive.heads(Search(), 9) == []
 
 
-def test_effects_outlast_a_full_archive_but_not_their_time() -> None:
+def test_effects_survive_a_full_archive_until_they_expire() -> None:
     archive = MemoryArchive()
     archive.write(order(task(1), effects=(ArchivedEffect("k1", "mail", 1, b"granted"),)))
     assert (archive.write(order(max_bytes=1)).evicted, archive.effect("k1", "mail")) == (1, b"granted")
@@ -70,7 +70,7 @@ def test_effects_outlast_a_full_archive_but_not_their_time() -> None:
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_the_totals_follow_any_writes(seed: int) -> None:
+def test_totals_stay_correct_after_any_writes(seed: int) -> None:
     rng, archive = random.Random(seed), MemoryArchive()
     for _ in range(100):
         a, b, c, d = (

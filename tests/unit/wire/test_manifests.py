@@ -73,7 +73,7 @@ def test_entries_in_order_pass() -> None:
     assert list(in_order(entries)) == entries
 
 
-def test_a_link_that_leads_out_is_refused_by_name() -> None:
+def test_link_that_escapes_the_directory_is_refused_by_name() -> None:
     page = Page((entry(b"a/up", Kind.LINK, b"../../etc"),))
     with pytest.raises(
         DecodeError, match=r"the symlink a/up points to \.\./\.\./etc, which is outside the directory"
@@ -98,7 +98,7 @@ def test_a_page_is_plain_deterministic_cbor(chunk: bytes) -> None:
 
 
 @given(st.binary(max_size=30))
-def test_any_bytes_are_a_root_or_a_decode_error(tail: bytes) -> None:
+def test_any_bytes_decode_as_a_root_or_raise_a_decode_error(tail: bytes) -> None:
     with suppress(DecodeError):
         assert read_root(b"\x85\x01\x00\x00\x40" + tail).entries == 0
 

@@ -23,7 +23,7 @@ class _Reader:
     __name__ = "reader"
 
 
-def test_small_bytes_are_read_once_for_the_same_arguments() -> None:
+def test_small_inputs_are_decoded_once_for_the_same_arguments() -> None:
     reader = _Reader()
     read = read_once(reader)
     results = [read(b"a", "1"), read(bytes(bytearray(b"a")), "1"), read(b"a", "2"), read(b"b", "1")]

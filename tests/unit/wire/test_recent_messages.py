@@ -40,7 +40,7 @@ def test_only_small_immutable_messages_are_shared(field: type, value: object, sh
     assert (first is second) is shared
 
 
-def test_a_remembered_message_is_held_to_the_limit_of_each_reader() -> None:
+def test_cached_message_still_obeys_each_readers_limit() -> None:
     data = cbor.encode_struct(Frozen(b"content"))
     assert cbor.decode_as(data, Frozen, len(data)) == Frozen(b"content")
     with pytest.raises(DecodeError, match="are allowed"):

@@ -256,7 +256,7 @@ def test_a_message_is_an_array_of_its_fields() -> None:
 
 
 @pytest.mark.parametrize("raw", [WHOLE[:3], WHOLE[:4], [*WHOLE, "later"]], ids=["defaults", "a default", "more"])
-def test_a_message_can_grow(raw: list[Any]) -> None:
+def test_message_can_gain_trailing_fields(raw: list[Any]) -> None:
     assert cbor.decode_as(cbor.encode(raw), Outer) == MESSAGE
 
 

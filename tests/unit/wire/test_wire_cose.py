@@ -43,7 +43,7 @@ def test_an_envelope_is_a_cose_sign1() -> None:
     assert sealed() == SEALED
 
 
-def test_an_envelope_is_put_together_again_from_its_parts() -> None:
+def test_envelope_can_be_reassembled_from_its_parts() -> None:
     envelope = opened(SEALED)
     assert cose.reassemble(TYPE, PAYLOAD, KEY.public, envelope.signature) == envelope == cose.parse(SEALED)
     with pytest.raises(BadSignature):
@@ -51,7 +51,7 @@ def test_an_envelope_is_put_together_again_from_its_parts() -> None:
 
 
 @pytest.mark.parametrize("payload", [b"", b"\xff\xff", bytes(800)], ids=["none", "no CBOR", "long"])
-def test_a_payload_is_any_bytes(payload: bytes) -> None:
+def test_payload_may_be_any_bytes(payload: bytes) -> None:
     assert opened(cose.seal(TYPE, payload, KEY, HOME)).payload == payload
 
 
@@ -97,14 +97,14 @@ def test_parsing_verifies_nothing() -> None:
         pytest.param(cose.GENESIS, HOME, id="the genesis, in a federation"),
     ],
 )
-def test_an_envelope_does_not_open_in_another_federation(sealed_for: bytes, opened_for: bytes) -> None:
+def test_envelope_does_not_verify_in_another_federation(sealed_for: bytes, opened_for: bytes) -> None:
     raw = cose.seal(TYPE, PAYLOAD, KEY, sealed_for)
     assert opened(raw, sealed_for).payload == PAYLOAD
     with charged(Offence.SIGNATURE, BadSignature):
         opened(raw, opened_for)
 
 
-def test_an_envelope_does_not_open_as_another_content_type() -> None:
+def test_envelope_does_not_verify_as_another_content_type() -> None:
     with charged(Offence.PROTOCOL, DecodeError, match=r"zenmesh.batch.* where .*zenmesh.leave.* belongs"):
         cose.open_as(SEALED, ContentType.LEAVE, HOME, limit=LIMIT)
 
@@ -184,13 +184,13 @@ def test_a_protected_header_has_at_most_256_bytes() -> None:
         cose.parse(sealed({**PROTECTED, 3: "t" * (room + 1)}))
 
 
-def test_an_envelope_has_the_limit_that_its_reader_names() -> None:
+def test_envelope_obeys_the_readers_size_limit() -> None:
     assert cose.parse(SEALED, len(SEALED) - 1) == cose.parse(SEALED)  # the limit excludes the tag
     with charged(Offence.OVERSIZE, DecodeError):
         cose.parse(SEALED, len(SEALED) - 2)
 
 
-def test_no_bit_of_an_envelope_can_be_flipped() -> None:
+def test_flipping_any_bit_invalidates_an_envelope() -> None:
     for place, bit in product(range(len(SEALED)), range(8)):
         raw = bytearray(SEALED)
         raw[place] ^= 1 << bit

@@ -80,7 +80,7 @@ def test_each_error_class_has_exactly_one_family(family: type[ZenmeshError]) -> 
 
 
 @pytest.mark.parametrize(("error", "text"), TEXTS.values(), ids=TEXTS)
-def test_the_text_says_what_is_wrong(error: ZenmeshError, text: str) -> None:
+def test_error_text_describes_the_problem(error: ZenmeshError, text: str) -> None:
     assert str(error) == text
 
 
@@ -115,6 +115,6 @@ def test_errors_expose_their_details_as_attributes() -> None:
     assert (store.path, store.detail) == ("a.log", "record 3")
 
 
-def test_an_error_of_the_disk_can_come_from_another_process() -> None:
+def test_disk_error_can_be_passed_between_processes() -> None:
     copy = pickle.loads(pickle.dumps(DiskFull("a/b", "no room")))
     assert (type(copy), str(copy), copy.detail) == (DiskFull, "a/b: no room", "no room")

@@ -51,7 +51,7 @@ def test_a_message_is_its_code_and_payload(code: int, payload: bytes, spelling: 
 
 
 @pytest.mark.parametrize("code", [0, 1, 23, 24, 35, 255])
-def test_the_code_of_a_message_is_seen_without_reading_it(code: int) -> None:
+def test_message_code_is_available_without_decoding_the_payload(code: int) -> None:
     assert code_of(pack_message(code, b"payload")) == code
 
 
@@ -87,7 +87,7 @@ def test_a_malformed_message_is_refused(value: object) -> None:
         unpack_message(cbor2.dumps(value))
 
 
-def test_a_message_has_the_limit_that_its_reader_names() -> None:
+def test_message_obeys_the_readers_size_limit() -> None:
     message = pack_message(1, bytes(100))
     assert unpack_message(message, len(message)) == (1, bytes(100))
     with charged(Offence.OVERSIZE, DecodeError):
@@ -108,7 +108,7 @@ MESSAGES: dict[str, list[bytes]] = {
 
 @pytest.mark.parametrize("messages", MESSAGES.values(), ids=MESSAGES)
 @pytest.mark.parametrize("compress", [True, False])
-def test_messages_come_out_as_they_went_in(messages: list[bytes], compress: bool) -> None:
+def test_messages_round_trip(messages: list[bytes], compress: bool) -> None:
     assert read(encode_frame(messages, compress=compress)) == messages
 
 
@@ -235,7 +235,7 @@ BOMBS = {
 
 
 @pytest.mark.parametrize("body", BOMBS.values(), ids=BOMBS)
-def test_no_bomb_takes_more_memory_than_a_frame(body: bytes) -> None:
+def test_decompression_bomb_uses_no_more_memory_than_a_frame(body: bytes) -> None:
     tracemalloc.start()
     try:
         with pytest.raises(DecodeError):
@@ -245,7 +245,7 @@ def test_no_bomb_takes_more_memory_than_a_frame(body: bytes) -> None:
         tracemalloc.stop()
 
 
-def test_a_frame_says_how_large_it_becomes_before_it_is_unpacked() -> None:
+def test_decompressed_size_is_known_before_decompression() -> None:
     parts = [pack_message(1, bytes(COMPRESS_ABOVE * 4))]
     packed, plain = (encode_frame(parts, compress=compress)[LENGTH_SIZE:] for compress in (True, False))
     assert len(packed) < len(plain)

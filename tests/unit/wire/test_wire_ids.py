@@ -31,7 +31,7 @@ def test_hashes_with_different_tags_differ() -> None:
     assert len({tagged_hash("a", b"x"), tagged_hash("b", b"x"), tagged_hash("ax"), sha256(b"a", b"x")}) == 4
 
 
-def test_a_swarm_id_follows_from_the_root_key_alone() -> None:
+def test_swarm_id_depends_only_on_the_root_key() -> None:
     assert swarm_id_of(KEY) == hashlib.sha256(b"zenmesh/swarm\0" + KEY).digest()[:SWARM_ID_SIZE]
     assert swarm_id_of(SigningKey(b"l" * 32).public) != swarm_id_of(KEY)
 

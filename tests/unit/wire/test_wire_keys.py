@@ -16,7 +16,7 @@ SMALL_ORDER = {
 }
 
 
-def test_a_key_follows_from_its_seed() -> None:
+def test_key_is_derived_from_its_seed() -> None:
     # RFC 8032 §7.1, test 1
     key = SigningKey(bytes.fromhex("9d61b19deffd5a60ba844af492ec2cc44449c5697b326919703bac031cae7f60"))
     assert key.public.hex() == "d75a980182b10ab7d54bfed3c964073a0ee172f3daa62325af021a68f707511a"

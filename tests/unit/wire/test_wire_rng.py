@@ -24,7 +24,7 @@ def drawn(hash_seed: str) -> str:
     return subprocess.check_output([sys.executable, "-c", DRAW], env=environment, text=True)
 
 
-def test_another_process_draws_the_same() -> None:
+def test_another_process_draws_the_same_values() -> None:
     assert drawn("1") == drawn("2")
 
 

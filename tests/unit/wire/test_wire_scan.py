@@ -71,7 +71,7 @@ class Closed(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
     pairs: Annotated[tuple[tuple[int, bytes], ...], Meta(max_length=2)]
 
 
-def test_the_fields_of_a_message_say_how_many_items_it_has() -> None:
+def test_item_limit_is_derived_from_the_message_fields() -> None:
     assert cbor.most_items(Open) == 1 + 1 + 3 + cbor.LATER_FIELDS
     assert cbor.most_items(Closed) == 1 + cbor.most_items(Open) + 1 + 2 * 3
 

@@ -42,7 +42,7 @@ def test_control_characters_are_escaped_or_replaced() -> None:
 
 
 @pytest.mark.parametrize("form", [TextFormatter(), JsonFormatter()], ids=["text", "json"])
-def test_a_record_is_one_line_whatever_others_wrote(form: logging.Formatter) -> None:
+def test_log_record_stays_on_one_line_for_any_remote_text(form: logging.Formatter) -> None:
     record = logging.LogRecord("zenmesh", logging.INFO, "", 0, "link_down reason=%s", (HOSTILE,), None)
     line = form.format(record)
     assert line.isprintable()
@@ -65,7 +65,7 @@ SAVED = 'name = "zürich"\nkey = 1\n'
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-16-be"])
 @pytest.mark.parametrize("ends", ["\n", "\r\n"])
-def test_text_is_read_as_editors_and_shells_save_it(encoding: str, ends: str) -> None:
+def test_text_is_read_in_common_encodings(encoding: str, ends: str) -> None:
     assert saved_text(SAVED.replace("\n", ends).encode(encoding)) == SAVED
 
 

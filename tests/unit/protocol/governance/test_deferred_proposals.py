@@ -123,7 +123,7 @@ def test_approving_only_the_rules_does_not_approve_the_action() -> None:
         ({"custom:deploy": Choice.APPROVE, "set_protocol_version": Choice.REJECT}, "REJECTED", 2),
     ],
 )
-def test_voting_rules(policy: dict[str, Choice], outcome: str, version: int) -> None:
+def test_policy_decides_outcome_and_rules(policy: dict[str, Choice], outcome: str, version: int) -> None:
     sim = sim_of(2, None, **policy)
     assert ask(sim, "alpha", deploy(deadline_s=5, wait=True))["status"] == outcome
     assert rules(sim) == {version}
