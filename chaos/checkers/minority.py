@@ -67,7 +67,7 @@ class MinorityRefuses(Checker):
             at = heard.get(_node_of(world, voter))
             near = at is not None and now - at <= context.config.profile.contact_window
             weight += voter.weight if near or voter.swarm == context.me.swarm else 0
-        return f"weight {weight} of {voters.total}" if weight < quorum(voters) else ""
+        return f"{weight} of {voters.total} voting weight" if weight < quorum(voters) else ""
 
 
 def _node_of(world: World, voter: Validator) -> PeerId:

@@ -233,7 +233,7 @@ MORE = sha256(b"more")
 
 def differ(*groups: tuple[str, bytes, bytes]) -> str:
     """The expected message for these groups of hosts, each with its state root and block."""
-    held = (f"{hosts} hold {root.hex()[:8]} at block {block.hex()[:8]}" for hosts, root, block in groups)
+    held = (f"{hosts} at state {root.hex()[:8]} at block {block.hex()[:8]}" for hosts, root, block in groups)
     return f"the healed hosts did not converge: {', '.join(held)}"
 
 
