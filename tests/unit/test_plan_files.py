@@ -164,7 +164,7 @@ def test_step_keeps_its_type_while_its_swarm_is_offline(tmp_path):
         with_types(file, nothing | {"allowed_types": ["web"]})
 
 
-def test_a_budget_below_the_last_step_is_not_taken_for_that_steps_own(tmp_path):
+def test_max_usd_after_the_last_step_is_ambiguous(tmp_path):
     with pytest.raises(UsageError, match="p:11: step first: max_usd at the end of the file is ambiguous"):
         PlanFile(tmp_path / "p", f"{GOOD}max_usd = 5\n")
     assert PlanFile(tmp_path / "p", f"max_usd = 9\n{GOOD}max_usd = 5\n").steps[0].fields["max_usd"] == 5

@@ -65,7 +65,7 @@ def test_failing_line_ends_the_script(shell):
 
 
 @pytest.mark.parametrize("shell", SHELLS)
-def test_other_scripts_do_the_same_and_the_line_after_them_counts(shell):
+def test_strict_mode_keeps_passing_scripts_and_checks_the_next_line(shell):
     for script in PASSING:
         status, printed, errors = run(shell, script)
         assert (status, errors) == (0, ""), script

@@ -42,5 +42,5 @@ def test_tests_and_their_settings_are_distinguished_from_other_files() -> None:
         ("sh -ec 'if ./verify; then cat shop/cart.py; fi' && echo 'not closed", "verify"),
     ],
 )
-def test_a_program_or_settings_that_the_check_names_count(check: str, path: str) -> None:
+def test_files_named_by_the_check_count_as_tests(check: str, path: str) -> None:
     assert touched_tests([path, "shop/cart.py"], check) == [path]

@@ -47,7 +47,7 @@ POOL = Pool(type="test", command=(sys.executable, "-c", AGENT), mode=Mode.LINES)
     ("age_s", "took_s", "size", "expected_s"),
     [(0, 0, 0, 1), (150, 0.01, 100, 5), (7200, 0.01, 100, 15), (0, 3, 100, 30), (0, 0, 100 << 20, 400)],
 )
-def test_checkpoints_get_rarer_with_age_and_cost(age_s: float, took_s: float, size: int, expected_s: float) -> None:
+def test_checkpoints_back_off_with_age_and_cost(age_s: float, took_s: float, size: int, expected_s: float) -> None:
     assert interval_s(age_s, took_s, size) == expected_s
 
 

@@ -96,7 +96,7 @@ async def test_a_bad_request_is_a_usage_failure(control: FakeControl, path: Path
         ("GET", "/", 404),
     ],
 )
-async def test_paths(control: FakeControl, path: Path, method: str, target: str, status: int) -> None:
+async def test_route_statuses(control: FakeControl, path: Path, method: str, target: str, status: int) -> None:
     async with serving(control, path):
         assert (await request(path, method, target))[0] == status
 

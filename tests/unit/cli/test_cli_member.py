@@ -238,7 +238,7 @@ def test_status_counts_a_fleets_members_without_a_vote(alpha: Machine, capsys: p
     assert "web21 and 18 more" in " ".join(capsys.readouterr().out.split())
 
 
-def test_status_says_that_a_node_has_outlived_an_upgrade(alpha: Machine, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_status_reports_a_node_that_predates_an_upgrade(alpha: Machine, monkeypatch: pytest.MonkeyPatch) -> None:
     assert "the node is running zenmesh" not in alpha("status").out
     monkeypatch.setattr("mesh.api.server.VERSION", "0.5.9")
     assert "- the node is running zenmesh 0.5.9, but this command is " in alpha("status").out

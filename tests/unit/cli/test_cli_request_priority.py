@@ -11,7 +11,7 @@ from tests.support.commands import serving_sim
 
 
 @pytest.mark.long
-def test_priority_and_wait(tmp_path: Path) -> None:
+def test_request_accepts_priority_and_wait_options(tmp_path: Path) -> None:
     sim, _ = sim_of({"beta": (pool(),)}, "alpha", "beta")
     with serving_sim(sim, tmp_path, "alpha") as (alpha,):
         assert (

@@ -218,7 +218,7 @@ def test_ctrl_c_during_network_startup_exits_cleanly(
     assert "Traceback" not in capfd.readouterr().err
 
 
-def test_an_order_is_plain_text(alpha: Machine) -> None:
+def test_node_command_line_contains_no_key(alpha: Machine) -> None:
     """The options go in a command-line argument that every local user can read, so they must hold no secret."""
     order = Order(home=str(alpha.home.path), options=RunOptions(), log_format=None, as_json=False)
     with pytest.raises(Executed) as caught:

@@ -122,11 +122,11 @@ def test_following_waits_for_the_relays_and_ends_at_a_refusal() -> None:
 @pytest.mark.parametrize(
     ("received", "expected", "percent"), [(0, 0, 0), (5, 0, 0), (1, 3, 33), (3, 3, 100), (4, 3, 100)]
 )
-def test_progress(received: int, expected: int, percent: int) -> None:
+def test_sync_progress_is_a_percentage(received: int, expected: int, percent: int) -> None:
     assert progress_percent(status(sync={"received": received, "expected": expected})) == percent
 
 
-def test_lines_end_with_operational(capsys: pytest.CaptureFixture[str]) -> None:
+def test_line_output_ends_when_the_node_is_operational(capsys: pytest.CaptureFixture[str]) -> None:
     view = Lines()
     assert view.tell(status()) is not None
     assert view.tell(status(**READY)) is None

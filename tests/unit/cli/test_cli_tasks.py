@@ -109,7 +109,7 @@ def test_agents_show_what_they_do(machines: tuple[Machine, Machine, SimulatedAge
     assert "2 of 2" in alpha("agents").out
 
 
-def test_files_are_asked_for_with_the_task(
+def test_out_option_requires_files_to_be_requested_at_submit(
     machines: tuple[Machine, Machine, SimulatedAgents], tmp_path: Path
 ) -> None:
     """`task wait --out` must fail with a reason if the task did not ask for files."""

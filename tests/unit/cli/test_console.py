@@ -16,7 +16,7 @@ def terminal(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) ->
     return bool(request.param)
 
 
-def test_facts_are_one_line_each_and_never_cut(terminal: bool, capsys: pytest.CaptureFixture[str]) -> None:
+def test_facts_are_one_line_each_and_not_truncated(terminal: bool, capsys: pytest.CaptureFixture[str]) -> None:
     console.facts({"swarm": "alpha", "addresses": [LONG, "b"], "absent": None, "none": []})
     assert [line.rstrip() for line in capsys.readouterr().out.splitlines()] == [
         "swarm      alpha",

@@ -21,7 +21,7 @@ def relay(host: str = "192.0.2.1", error: str | None = None) -> dict[str, object
         ("connection refused", "its port"),
     ],
 )
-def test_a_relay_that_is_down_has_its_advice_and_fails_only_alone(error: str, advice: str) -> None:
+def test_down_relay_fails_only_if_it_is_the_only_relay(error: str, advice: str) -> None:
     (alone,) = relay_findings({"relays": [relay(error=error)]})
     beside, _ = relay_findings({"relays": [relay(error=error), relay()]})
     assert (advice in alone.advice, alone.failed, beside.failed) == (True, True, False)

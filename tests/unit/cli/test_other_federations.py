@@ -86,7 +86,7 @@ def test_home_configured_with_a_member_does_not_found_a_federation(bob: Machine)
         (("/dns4/a;reboot/tcp/1",), "-"),
     ],
 )
-def test_the_command_has_only_a_valid_address(addresses: tuple[str, ...], way: str) -> None:
+def test_switch_advice_uses_only_a_valid_address(addresses: tuple[str, ...], way: str) -> None:
     line = switch_advice(found_of(announced(addresses=addresses)), HOME)
     assert advised(line) == ["zenmesh", "join", "--switch", way, "--home", str(HOME)]
 

@@ -147,7 +147,7 @@ def test_a_lender_without_the_programs_offers_no_images(monkeypatch):
     ],
     ids=["is turned off after a rewind", "keeps its digest after a rewind", "costs nothing if there is none"],
 )
-def test_the_image_of_a_first_turn(tmp_path, monkeypatch, toml, settings_of, image):
+def test_first_turn_selects_the_expected_image(tmp_path, monkeypatch, toml, settings_of, image):
     (tmp_path / ".zenmesh.toml").write_text(toml)
     monkeypatch.setenv("PATH", "")
     rewound = settings_of and {"id": settings_of, "type": "coder", "image": f"{RUBY}@{OLD}"}

@@ -326,7 +326,7 @@ def test_the_next_attempt_gets_the_commits_of_a_checkpoint(talk):
     assert sh(talk.task, "git rev-parse HEAD") == head
 
 
-def test_a_plain_turn_needs_no_step(talk):
+def test_turn_without_commits_needs_no_git_transfer(talk):
     talk.send()
     files.receive(talk.sent, talk.store, talk.task, repo=True)
     assert not receive_git(talk.sent, None, talk.store, talk.task)

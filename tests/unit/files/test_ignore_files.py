@@ -224,7 +224,7 @@ def test_no_result_changes_the_target_of_a_link_that_was_not_sent(shop, tmp_path
     assert loan.told[-1] == "rules controls which files you send, so agents may not change it: left out"
 
 
-def test_a_note_of_an_earlier_release_keeps_its_rules(shop, tmp_path):
+def test_send_record_from_an_earlier_release_keeps_its_rules(shop, tmp_path):
     loan = LentDirectory(shop, tmp_path / "task")
     loan.turn("true")
     note = asdict(origins.recall(loan.sent))

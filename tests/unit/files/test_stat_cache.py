@@ -205,7 +205,7 @@ def test_a_damaged_cache_is_not_used(source, chunks):
     assert send(source, chunks) == 30
 
 
-def test_a_note_that_cannot_be_removed_does_not_keep_the_others(tmp_path):
+def test_undeletable_record_does_not_block_other_cleanup(tmp_path):
     sh(tmp_path, "mkdir stuck; touch old young; touch -t 200101010000 stuck old")
     origins.remove_old(tmp_path / name for name in ("gone", "stuck", "old", "young"))
     assert [(tmp_path / name).exists() for name in ("old", "young")] == [False, True]

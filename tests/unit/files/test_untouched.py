@@ -63,7 +63,7 @@ def test_random_changes_are_packed_the_same_as_by_a_full_scan(tmp_path: Path, se
     assert agent.packed(agent.counted()) == agent.packed()
 
 
-def test_packing_looks_only_at_the_way_to_a_change(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_packing_scans_only_the_path_to_a_change(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     agent = Agent(write(tmp_path / "sent", SENT), repo=False)
     write(agent.task, {"src/deep/one": "edited"})
     untouched, looked_at, lstat = agent.counted(), set(), os.lstat

@@ -91,7 +91,7 @@ def is_killed_at(last: int, home: Home) -> bool:
     return False
 
 
-def test_a_swarm_that_may_have_forgotten_members_stays(admitted: Home) -> None:
+def test_switch_is_refused_if_the_member_list_may_be_incomplete(admitted: Home) -> None:
     store, _ = Store.open(admitted.state)
     store.append([Record(RecordKind.BLOCK, b"no block")])
     store.close(None)

@@ -38,7 +38,7 @@ def test_key_round_trips(tmp_path: Path, name: KeyName) -> None:
     assert (tmp_path / name.file).stat().st_mode & 0o777 == 0o600
 
 
-def test_names() -> None:
+def test_key_file_names_depend_on_role_and_term() -> None:
     assert IDS == ["root.key", "node.key", "queen-0.key", "queen-17.key"]
     with pytest.raises(AssertionError):
         KeyName(Role.QUEEN)
@@ -147,7 +147,7 @@ def test_the_root_key_may_come_from_anywhere(tmp_path: Path) -> None:
     assert read_key_file(tmp_path / "stick.txt", ROOT).public == KEY.public
 
 
-def test_queen_terms(tmp_path: Path) -> None:
+def test_queen_terms_are_read_from_key_file_names(tmp_path: Path) -> None:
     for name in (queen(10), queen(2), NODE):
         write_key(tmp_path, name, KEY)
     for stranger in ("queen-01.key", "queen-x.key", "queen-3.key.bak"):

@@ -190,7 +190,7 @@ def test_a_migration_keeps_its_copy_on_the_volume(volume: Path, monkeypatch: pyt
     assert sorted(os.listdir(volume / ".format-1")) == ["agents", "config.toml", "format", "keys", "state"]
 
 
-def test_the_doctor_needs_no_rights_on_what_the_volume_brought(volume: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_doctor_ignores_preexisting_volume_files(volume: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     Home.create(volume, SETTINGS, KEYS)
     rights = {"lost+found": 0, "config.toml": os.R_OK}
     monkeypatch.setattr(os, "geteuid", lambda: USER)

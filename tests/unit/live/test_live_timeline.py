@@ -66,7 +66,7 @@ def sent(at_ms: int, to: str, crc: int) -> dict[str, Any]:
     return line(at_ms, "sent", peer=f"12D3{to}", channel="priority", type="PREPARE", bytes=90, crc=crc)
 
 
-def test_a_message_is_an_arrow_and_an_equal_one_before_it_may_be_lost() -> None:
+def test_arrival_is_matched_to_the_latest_identical_send() -> None:
     data = data_of(
         s2=[alive("s2"), line(9, "received", peer="12D3s1", crc=7)],
         s1=[alive("s1"), sent(2, "s2", 7), sent(9, "s2", 7), sent(9, "stranger", 7)],

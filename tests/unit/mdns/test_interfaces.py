@@ -93,7 +93,7 @@ def test_bridges_are_identified_by_the_kernel(tmp_path: Path, monkeypatch: pytes
     ],
     ids=["both families", "two ports", "loopback alone", "no loopback beside others"],
 )
-def test_what_is_told_of_where_a_node_listens(listening: tuple[str, ...], expected: tuple[str, ...]) -> None:
+def test_listen_addresses_expand_for_announcing(listening: tuple[str, ...], expected: tuple[str, ...]) -> None:
     assert announced_addresses(listening, LOOPBACK + LAN) == expected
 
 
@@ -112,11 +112,11 @@ def test_outbound_address_belongs_to_this_machine() -> None:
         ("fd00::1", Scope.GLOBAL),
     ],
 )
-def test_scopes(address: str, scope: Scope) -> None:
+def test_address_scope_is_classified(address: str, scope: Scope) -> None:
     assert scope_of(ip_address(address)) is scope
 
 
-def test_on_link() -> None:
+def test_on_link_matches_only_the_same_subnet() -> None:
     assert on("eth0", 2, "192.0.2.5").on_link(ip_address("192.0.2.200"))
     assert not on("eth0", 2, "192.0.2.5").on_link(ip_address("192.0.3.200"))
     assert not on("eth0", 2, "192.0.2.5").on_link(ip_address("fd00::1"))

@@ -57,7 +57,7 @@ def test_unusable_addresses_are_rejected(address: str) -> None:
         pytest.param("", False, id="empty"),
     ],
 )
-def test_peer_ids(text: str, valid: bool) -> None:
+def test_peer_ids_are_validated(text: str, valid: bool) -> None:
     assert is_peer_id(text) is valid
 
 
@@ -82,7 +82,7 @@ def test_dnsaddr_requires_a_peer_id() -> None:
         pytest.param("/ip6/fe80::1/tcp/1", "fe80::1", False, "/ip6/fe80::1/tcp/1", id="link-local"),
     ],
 )
-def test_how_an_address_looks_from_here(address: str, source: str, local: bool, expected: str | None) -> None:
+def test_address_is_adjusted_for_its_source(address: str, source: str, local: bool, expected: str | None) -> None:
     endpoint = parse_address(address)
     assert endpoint is not None
     seen = from_here(endpoint, source, local)

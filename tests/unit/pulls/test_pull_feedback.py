@@ -83,7 +83,7 @@ def test_a_comment_with_many_unclosed_marks_is_read_once():
     assert comment_text("x<!--" * 50_000, Secrets()).startswith("x<!--x<!--")
 
 
-def test_a_turn_is_lost_whichever_conversation_is_open():
+def test_lost_turn_is_detected_in_any_conversation():
     turns = [
         {"id": "done", "state": "DONE", "attempts": 1, "continues": None},
         {"id": "taken back", "state": "DONE", "attempts": 1, "continues": "done"},

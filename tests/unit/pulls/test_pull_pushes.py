@@ -299,7 +299,7 @@ def test_the_base_is_the_first_branch_that_the_remote_has(repo):
         ("origin private", "branch.main.remote private", "private private"),
     ],
 )
-def test_the_remotes_for_the_branch_and_for_the_pull_request(tmp_path, names, config, expected):
+def test_source_and_target_remotes_are_selected(tmp_path, names, config, expected):
     added = "".join(f"git remote add {name} https://github.com/{name}/shop;" for name in names.split())
     sh(tmp_path, f"git init -q --template=; {added} git config {config or 'a.b c'}")
     remotes = Remotes(Programs(tmp_path, prompts=False), "main", {"github.com", "gitlab.com"})

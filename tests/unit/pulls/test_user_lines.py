@@ -36,7 +36,7 @@ def talk(tmp_path):
         ("true", "echo agent >> a", "echo mine >> b", ["unpushed"]),
     ],
 )
-def test_the_concerns_come_from_the_finished_commit(talk, tmp_path, monkeypatch, before, agent, after, expected):
+def test_warnings_come_from_the_finished_commit(talk, tmp_path, monkeypatch, before, agent, after, expected):
     monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
     talk.at_home("git branch -M main; git clone -q --bare . ../origin; git remote add origin ../origin")
     SmallForge(tmp_path)

@@ -34,7 +34,7 @@ async def dial(place: str) -> None:
     ],
     ids=["the first", "behind a dead one", "behind one that refuses", "behind many"],
 )
-async def test_a_dead_address_costs_a_moment(places: list[str], took: float, autojump_clock: MockClock) -> None:
+async def test_dead_address_causes_a_short_delay(places: list[str], took: float, autojump_clock: MockClock) -> None:
     began = trio.current_time()
     await first(places, dial)
     assert trio.current_time() - began == pytest.approx(took)

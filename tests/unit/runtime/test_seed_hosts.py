@@ -34,7 +34,7 @@ def answer_of(place: str) -> Exception:
     return PeerIDMismatchesPubkey(f"remote_peer_id_from_pubkey={PEERS[place]}")
 
 
-async def test_a_node_hears_of_itself_only_after_a_slow_host_has_answered(autojump_clock) -> None:
+async def test_own_address_is_reported_only_after_a_slow_host_answers(autojump_clock) -> None:
     async def connect(peer: PeerId, place: str) -> None:
         await trio.sleep(3 if place == THERE else 0)
         raise answer_of(place)

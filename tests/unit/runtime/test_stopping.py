@@ -20,7 +20,7 @@ BATCH = Persist(kind=RecordKind.BATCH, body=b"the last batch")
 
 @pytest.mark.parametrize("at_start", [True, False])
 @pytest.mark.parametrize("before", [[], [Compact(snapshots={})]])
-async def test_a_stop_lets_the_round_reach_a_slow_disk(tmp_path: Path, monkeypatch, before, at_start) -> None:
+async def test_stop_waits_for_the_round_to_reach_a_slow_disk(tmp_path: Path, monkeypatch, before, at_start) -> None:
     monkeypatch.setattr(Disk, "quick", False)
     effects = [*before, BATCH, SaveFile(name="saved", data=b"too")]
 

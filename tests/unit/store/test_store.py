@@ -321,7 +321,7 @@ def test_torn_write_is_recognised_until_corruption_occurs(tmp_path: Path) -> Non
     assert (settled.doubt, settled.torn) == (Doubt.NONE, False)
 
 
-def test_a_torn_tail_is_the_lesser_doubt_until_there_is_damage(tmp_path: Path) -> None:
+def test_torn_tail_is_reported_as_tail_doubt_until_damage_occurs(tmp_path: Path) -> None:
     write(tmp_path, A, B)
     path = journal(tmp_path)
     path.write_bytes(path.read_bytes()[:-1])

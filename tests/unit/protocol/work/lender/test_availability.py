@@ -46,7 +46,7 @@ NIGHTS = "Mon-Fri 19:00-07:00"
         ("00:00-24:00", 2, 5, True, None),
     ],
 )
-def test_schedules(text: str, day: int, hour: int, is_open: bool, for_hours: int | None) -> None:
+def test_schedule_opening_hours(text: str, day: int, hour: int, is_open: bool, for_hours: int | None) -> None:
     schedule, at = parse_schedule(text), 2900 * WEEK_S + MONDAY_S + day * DAY_S + hour * 3600
     assert (schedule.is_open(at), schedule.changes_in_s(at)) == (is_open, for_hours and for_hours * 3600)
 
