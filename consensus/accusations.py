@@ -42,7 +42,10 @@ class Accusation(Statement, frozen=True):
 
     @property
     def charge(self) -> tuple[SwarmId, int, int]:
-        """The triple (accused, term, incarnation). Only accusations with the same charge count together."""
+        """The failure being alleged, as (accused, term, incarnation).
+
+        Accusations count towards the same certificate only if this value is equal.
+        """
         return SwarmId(self.accused), self.term, self.incarnation
 
 
@@ -74,18 +77,20 @@ def confirmed(accused: SwarmId, accusers: Iterable[SwarmId], voters: ValidatorSe
 
 
 def confirms(weight: int, accused: SwarmId, voters: ValidatorSet) -> bool:
-    """Whether accusers of this weight are enough to confirm the failure of `accused`."""
+    """Whether accusers with a total voting weight of `weight` are enough to confirm that `accused` has failed."""
     return 2 * weight > voters.total - voters.weight([accused])
 
 
 def open_certificate(
     raws: Iterable[bytes], voters: ValidatorSet, federation: bytes, verify: keys.Verify
 ) -> list[Accusation]:
-    """Verify and return a certificate's accusations: one charge, distinct accusers and enough weight.
+    """Verify a failure certificate, and return the accusations in it.
+
+    The accusations must allege the same failure, and come from distinct accusers with enough total voting weight.
 
     Raises:
         Stale: an accusation belongs to another epoch.
-        RemoteError: one of them is malformed or forged, or together they confirm nothing.
+        RemoteError: an accusation is malformed or forged, or the accusations do not confirm a failure.
     """
     bodies = [open_accusation(raw, voters, federation, verify) for raw in raws]
     accusers = dict.fromkeys(SwarmId(body.accuser) for body in bodies)

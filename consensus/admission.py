@@ -26,7 +26,7 @@ class JoinStatus(IntEnum):
 class JoinRequest(Struct, frozen=True, array_like=True):
     """A request to join: [federation, signed ticket, member certificate, proof of the ticket's key, rules].
 
-    An absent part is None. A joiner that sends no version knows only version 1.
+    Omitted fields are None. `rules` is the newest rules version that the joining node supports, and defaults to 1.
     """
 
     federation: Bytes32 | None

@@ -85,9 +85,10 @@ class Certificate(Struct, frozen=True, array_like=True, forbid_unknown_fields=Tr
 
 
 class JoinTx(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """Admit a swarm.
+    """Admit a swarm to the federation.
 
-    `grant` and `join` are derived from a ticket. `approved` is set if the creator admitted the swarm directly.
+    `grant` and `join` prove that the swarm holds a ticket. `approved` is set if the creator admitted the swarm
+    directly.
     """
 
     grant: Sealed | None
@@ -113,7 +114,7 @@ class PromoteStatement(Struct, frozen=True, array_like=True, forbid_unknown_fiel
 
 
 class TermBumpTx(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """Start a swarm's next term. The new queen signs its certificate and the end of the old term's log."""
+    """Start a swarm's next term. The new queen signs its own certificate and the position where the old log ends."""
 
     statement: Sealed
 
@@ -128,7 +129,10 @@ class TermBumpStatement(Struct, frozen=True, array_like=True, forbid_unknown_fie
 
 
 class RestoreTx(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """Start a new term for a swarm whose lost queen is required for a quorum. See `consensus.takeover`."""
+    """Start a new term for a swarm that has lost its queen, when no quorum is possible without that queen.
+
+    See `consensus.takeover`.
+    """
 
     statement: Sealed
 
@@ -233,7 +237,7 @@ class RenewTx(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
 
 
 class ExpireTx(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """Record that a swarm's certificate, valid until `not_after_ms`, has expired by the block's time."""
+    """Record that a swarm's certificate has expired: the block's time is past the certificate's `not_after_ms`."""
 
     swarm: Bytes16
     not_after_ms: Natural
@@ -309,7 +313,7 @@ def term_bump_tx(
 
 
 def restore_tx(bump: TermBumpTx) -> bytes:
-    """Return the transaction that applies the term change `bump` when no quorum can order it."""
+    """Return a RESTORE transaction, which applies the term change `bump` when no quorum is available."""
     return encode_tx(RestoreTx(bump.statement))
 
 

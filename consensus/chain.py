@@ -132,7 +132,8 @@ class Chain(Reader):
     def resume(self, saved: SavedCheckpoint, records: Sequence[HistoryRecord]) -> int:
         """Load the checkpoint `saved` into an empty chain. Return how many of `records` come before the checkpoint.
 
-        This node verified and stored `records` itself. The block after the checkpoint certifies its state.
+        `records` must come from this node's own storage, because they are assumed to be verified already. The
+        checkpoint's state is verified against the block that follows it.
 
         Raises:
             RemoteError: the checkpoint does not match the records.
@@ -243,9 +244,10 @@ class Chain(Reader):
         return self._history.records()
 
     def proof_of(self, height: int, since: int | None = None) -> list[HistoryRecord]:
-        """Return the records that prove the block at `height` (at least `first`) to a node that has the genesis.
+        """Return the records that prove the block at `height` to a node that has only the genesis.
 
-        Every block from the height `since` onwards is included.
+        `height` must be at least `first`. If `since` is given, every block from that height up to `height` is
+        included.
         """
         since = since or height
         return self.checkpoints.proof(self._history, since) + self._history.tail(since + 1)[: height - since]
@@ -314,9 +316,10 @@ class Chain(Reader):
         self.adopt(landed)
 
     def propose(self, txs: Sequence[bytes], time_ms: int, key: keys.SigningKey) -> tuple[bytes, bytes]:
-        """Return the next block with `txs`, and its certificate by `key` alone. The caller appends it.
+        """Build the next block from `txs`, and certify it with `key` alone. Return (block, certificate).
 
-        `key` belongs to the creator while it governs, or to the signer of a RESTORE.
+        The caller appends the block. `key` must be the creator's key while the creator governs, or the key that may
+        sign a RESTORE.
 
         Raises:
             RemoteError: a transaction is invalid, or `key` cannot decide the block alone.
@@ -432,7 +435,10 @@ class Chain(Reader):
             raise ProtocolViolation("certificate is for a different block", Offence.CHAIN)
 
     def _check_anchor(self, height: int, digest: bytes) -> None:
-        """Check a block against the ticket's anchor, since a holder of the creator's key can certify two chains."""
+        """If `height` is the height of the ticket's anchor block, check that `digest` matches the anchor.
+
+        Signatures alone are not enough, because anyone with the creator's key could certify two different chains.
+        """
         anchor = self._anchor
         if anchor is not None and height == anchor.height and digest != anchor.block_hash:
             raise ProtocolViolation(

@@ -17,7 +17,7 @@ _LARGEST = 1024 * MIB  # a generous limit, since this node wrote the file itself
 
 
 class SavedCheckpoint(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """A saved state, the number of history records that precede it, and the indexes derived from those records."""
+    """A checkpoint as stored on disk: a state, its position in the history, and indexes built from earlier blocks."""
 
     position: Natural
     epoch: Natural

@@ -83,7 +83,7 @@ class Growth:
         return sum(added[swarm] for minute, added in self._minutes.items() if minute > since)
 
     def exceeds(self, txs: Iterable[bytes], time_ms: int, allowed: int) -> bool:
-        """Whether the valid transactions `txs` would take a member above `allowed` bytes in an hour."""
+        """Whether `txs` would push any member over its hourly limit of `allowed` bytes. `txs` must be valid."""
         new: Counter[SwarmId] = Counter()
         for swarm, size in _all_added(txs):
             new[swarm] += size

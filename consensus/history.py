@@ -102,7 +102,7 @@ class History:
 
 
 class Checkpoint(NamedTuple):
-    """A state, and the position of the record that follows it."""
+    """A chain state, and the position in the history of the next block's record."""
 
     state: State
     position: int
@@ -124,7 +124,10 @@ class CheckpointIndex:
         return twin
 
     def note(self, height: int, before: State, after: State, position: int, *, landed: bool) -> None:
-        """Index the block at `height`, whose record is at `position`. Set `landed` if it follows a whole snapshot."""
+        """Index the block at `height`, whose record is at `position`.
+
+        Pass `landed=True` if the chain has just jumped to this block by state sync, using a whole snapshot.
+        """
         if after.epoch != before.epoch:
             self.turns.note(height, before.epoch, position, snapshot.encode(before, whole=False))
         if landed or (height > 1 and (height - 1) % self.spacing == 0):
@@ -133,7 +136,7 @@ class CheckpointIndex:
             del self._checkpoints[older]
 
     def resume(self, height: int, checkpoint: Checkpoint, turns: Iterable[EpochEnd]) -> None:
-        """Start from the checkpoint on disk and the epoch ends before it."""
+        """Initialize the index from a stored checkpoint and the epoch ends that precede it."""
         self.turns, self._checkpoints, self.saved = EpochEnds(turns), {height: checkpoint}, height
 
     def during(self, height: int, genesis: Genesis) -> State | None:
@@ -150,7 +153,7 @@ class CheckpointIndex:
         return self._checkpoints[height]
 
     def whole_snapshot(self, height: int) -> bytes:
-        """Return the whole snapshot of the checkpoint at `height`. The result is cached."""
+        """Return the snapshot of the checkpoint at `height`, including proposal outcomes. The result is cached."""
         raw = self._snapshots.get(height)
         if raw is None:
             raw = snapshot.encode(self._checkpoints[height].state, whole=True)

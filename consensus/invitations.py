@@ -41,9 +41,10 @@ def with_invitees(membership: Membership, swarm: SwarmId, creator: SwarmId) -> s
 def against_vote(
     membership: Membership, inviter: SwarmId, creator: SwarmId, most: int, guest: SwarmId = _NEXT
 ) -> str:
-    """Return why `inviter`'s `guest` needs a proposal to get a vote, or "" if it gets one automatically.
+    """Return why an invited member cannot get a vote without a proposal, or "" if it gets one automatically.
 
-    `guest` defaults to the next joiner. `most` is the number of voters that one member may invite.
+    `guest` is the member that `inviter` invited, and defaults to the next swarm to join. `most` is the maximum number
+    of voters that one member may invite.
     """
     voters = [m for m in membership.members() if m.inviter == inviter and m.certified_weight]
     if len(voters) >= most:

@@ -54,7 +54,9 @@ class LightClient(Reader):
         return cbor.encode_struct(_Saved(self.genesis.raw, self.epoch, snapshot.encode(self.state, whole=False)))
 
     def after(self, record: HistoryRecord, verify: keys.Verify = keys.verify) -> LightClient:
-        """Return the client after the block that ends its epoch. A block of an earlier epoch changes nothing.
+        """Apply the block that ends the current epoch, and return the updated client.
+
+        A block from an earlier epoch is ignored.
 
         Raises:
             RemoteError: the block is not certified, breaks a rule, or does not end this epoch.

@@ -59,7 +59,10 @@ SUSPENDED_COUNTS = 4  # with up to this many members, a suspended member's weigh
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Term:
-    """One term of a swarm and its queen. Once the term has ended, `close` is its last valid batch's (seq, hash)."""
+    """One term of a swarm, which is the period during which one queen represents it.
+
+    Once the term has ended, `close` is the (seq, hash) of the last valid batch in its log.
+    """
 
     queen_key: PublicKey
     peer: PeerId
@@ -243,7 +246,7 @@ class Membership:
         return self._with(_certified(changed, cert))
 
     def renew(self, cert: MemberCert) -> Membership:
-        """Replace a swarm's certificate with one for the same term that expires later."""
+        """Replace a swarm's certificate with `cert`, which must be for the same term and must expire later."""
         member = self._require(cert.swarm)
         if cert.body.root_key != member.root_key or cert.name != member.name:
             raise ProtocolViolation("a renewed certificate cannot change the swarm's root key or name")
@@ -361,7 +364,10 @@ class Membership:
         return replace(self, everyone=everyone).peaked()
 
     def peaked(self) -> Membership:
-        """Return a copy whose `peak` is at least `electorate`. `peak` is hashed only if it exceeds `electorate`."""
+        """Return a copy with `peak` raised to `electorate`, if it is lower.
+
+        `peak` is part of the state hash only if it exceeds `electorate`.
+        """
         return replace(self, peak=max(self.peak, self.electorate))
 
 

@@ -34,7 +34,10 @@ class Replays:
         return Replays(dict(self._until_ms))
 
     def note(self, before: GovernanceState, after: GovernanceState, time_ms: int) -> None:
-        """Record the proposals that are in the state `before` a block at `time_ms`, but were evicted from `after`."""
+        """Record the proposals that a block evicted from the state.
+
+        `before` and `after` are the states before and after the block, and `time_ms` is the block's time.
+        """
         if before.forgotten == after.forgotten:
             return
         gone = (outcome for key, outcome in before.outcomes.items() if key not in after.outcomes)

@@ -1,9 +1,9 @@
-"""The secret of a fleet: its text, and the proofs that are derived from it. The secret itself is never sent.
+"""A fleet's shared secret: its text format, and the proofs derived from it. The secret itself is never sent.
 
     text = "zms1" + base58(32 random bytes ‖ first 4 bytes of their SHA-256)
 
-A proof is an HMAC, so only the secret's 256 random bits keep it from being guessed. The checksum refuses any text
-that a person made up.
+A proof is an HMAC, so an attacker who sees one could guess a weak secret offline. The secret therefore has 256 random
+bits, and the checksum ensures that a hand-written password is rejected.
 """
 
 from __future__ import annotations

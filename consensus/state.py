@@ -72,11 +72,11 @@ class State:
         return self.membership.validators(self.epoch)
 
     def after(self, block: Block, context: Context) -> State:
-        """Return the state after `block`.
+        """Apply `block`, and return the resulting state.
 
         Raises:
-            RemoteError: a transaction is invalid, the block changes too many voters or nothing at all, or this code
-                does not know the current rules version.
+            RemoteError: a transaction is invalid, the block is empty or changes too many voters, or this release
+                does not support the current rules version.
         """
         if beyond := self.standing.unsupported_rules_reason:
             raise ProtocolViolation(beyond)
@@ -222,7 +222,7 @@ class BlockApplication:
             )
 
     def _fits_one_block(self, membership: Membership) -> bool:
-        """Whether the changes to the voters are small enough for one block. New voters and new weights both count."""
+        """Whether the changes to the voter set are small enough for one block. Weight changes count as well."""
         if membership is self.membership or not self.before.standing.governed:
             return True
         old, new = _voters(self.before.membership), _voters(membership)

@@ -35,7 +35,7 @@ CLOCKS_APART_MS = 10_000  # how far a statement's time may be ahead of the block
 
 
 def suspend(view: View, tx: SuspendTx) -> Membership:
-    """Suspend a swarm by an accusation certificate of this epoch. Accusations of earlier epochs do not count."""
+    """Suspend a swarm that enough voters have accused of failing. The accusations must be from this epoch."""
     view.governed()
     accused = _failed(view, tx.accusations, ACCUSED_FOR_MS)
     member = view.membership.member(accused)

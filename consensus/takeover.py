@@ -88,7 +88,7 @@ def roots(chain: Reader) -> ValidatorSet:
 
 
 def is_signed(core: Core, root: PublicKey, signature: bytes, verify: keys.Verify) -> bool:
-    """Whether `root` signed the takeover block of `core`."""
+    """Whether `signature` is a valid TAKEOVER signature on `core` by the root key `root`."""
     with suppress(BadSignature):
         raw = cbor.encode_struct(core)
         cose.check_signature(ContentType.TAKEOVER, raw, root, signature, core.federation, verify)

@@ -128,7 +128,10 @@ def withholds_vote(membership: Membership, grant: bytes | None) -> bool:
 
 
 def _voucher(view: View, tx: JoinTx) -> tuple[SwarmId | None, bytes | None]:
-    """Return a join's (inviter, ticket ID). Raises unless a ticket, the policy or the creator admits the swarm."""
+    """Check that a swarm is allowed to join, and return its (inviter, ticket ID).
+
+    The swarm needs a valid ticket, an open admission policy, or the creator's approval.
+    """
     if tx.grant is None or tx.join is None:
         approved = tx.approved and not view.standing.governed
         if not approved and view.standing.params.admission != "open":
@@ -235,10 +238,10 @@ def _restore(view: View, tx: RestoreTx) -> tuple[Membership, GovernanceState]:
 
 
 def restorer(voters: ValidatorSet, tx: RestoreTx, federation: bytes, verify: keys.Verify) -> Validator:
-    """Return the single signer of a RESTORE.
+    """Return the validator whose signature alone certifies a RESTORE transaction.
 
-    With two voters, the other voter's queen signs, unless it is a quorum by itself. With one voter, the member's own
-    root key signs. Raises RemoteError in all other cases.
+    If there are two voters, this is the queen of the voter that is not being restored, provided that it is not a
+    quorum by itself. If there is one voter, this is that member's root key. Raises RemoteError in all other cases.
     """
     cert, _ = _open_bump(TermBumpTx(tx.statement), federation, verify)
     others = [voter for voter in voters.validators if voter.swarm != cert.swarm]
@@ -341,7 +344,8 @@ def _vote(view: View, tx: BallotTx) -> GovernanceState:
 def _check_voter(view: View, swarm: SwarmId, term: int, signer: bytes, what: str) -> None:
     """Check that `signer` is the key of a voter in this epoch.
 
-    A signature by a voter of another epoch raises Stale, which is not penalized.
+    If the key belongs to a member that is not a voter in this epoch, this raises Stale, so the sender is not
+    penalized.
     """
     voter = view.voters.validator(swarm)
     if voter is not None and (term, signer) == (voter.term, voter.key):

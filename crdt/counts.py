@@ -41,7 +41,7 @@ class _Entry(Struct, frozen=True, array_like=True):
 
 @dataclass(frozen=True, slots=True)
 class Count:
-    """One log's share of a counter. `removed` means that the log's last change removed the counter."""
+    """One log's contribution to a shared counter. `removed` is true if the log's last change deleted the counter."""
 
     added: PNCounter = field(default_factory=PNCounter)
     taken: PNCounter = field(default_factory=PNCounter)
@@ -80,7 +80,7 @@ def id_of(name: str) -> bytes:
 
 
 def taken_of(counts: Iterable[Count]) -> PNCounter:
-    """Return the join of the amounts that all logs removed from the counter."""
+    """Merge the amounts that each log has removed from the counter into one `PNCounter`."""
     taken = PNCounter()
     for count in counts:
         if _actors(count.taken):
@@ -89,7 +89,7 @@ def taken_of(counts: Iterable[Count]) -> PNCounter:
 
 
 def added_of(counts: Iterable[Count]) -> PNCounter:
-    """Return the join of the amounts that all logs added to the counter."""
+    """Merge the amounts that each log has added to the counter into one `PNCounter`."""
     added = PNCounter()
     for count in counts:
         added = added.join(count.added)
@@ -108,7 +108,7 @@ def _left(added: GCounter, taken: GCounter) -> int:
 
 
 def _covers(added: PNCounter, taken: PNCounter, actor: Actor) -> bool:
-    """Return True if the amounts removed from `actor`'s totals do not exceed the amounts that it added."""
+    """Return True if `actor` has added at least as much as the logs claim to have removed from its totals."""
     sides = (added.up, taken.up), (added.down, taken.down)
     return all(took.totals[actor] <= own.totals[actor] for own, took in sides)
 

@@ -77,9 +77,9 @@ class Namespace:
     def observed(
         self, author: Author, collection: str, key: str, element: bytes | None = None
     ) -> tuple[tuple[int, int, int], ...]:
-        """Return the dots that older terms have for this key or element.
+        """Return the dots of the entries that the swarm's earlier terms wrote for this key or element.
 
-        To remove it, `author` must list these dots.
+        To remove the key or element, `author` must list these dots in its op.
         """
         path = key_path(collection, key) if element is None else element_path(collection, key, element)
         older = [log for log in self._terms(author.swarm) if log.author.term < author.term]

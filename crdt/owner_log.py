@@ -95,7 +95,7 @@ class OwnerLog:
     def stranded(self) -> bool:
         """Whether the log extends past its last valid batch (`cut`) and could not be rewound.
 
-        The valid state must then be fetched from a peer.
+        If so, the valid state must be fetched from a peer.
         """
         return self.cut is not None and self.seq > self.cut
 

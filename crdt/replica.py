@@ -304,10 +304,10 @@ class Replica(Namespace):
         self.enforce_cut(author)
 
     def room_for(self, author: Author) -> OwnerLog:
-        """Return a new log for `author`, without adding it to `logs`.
+        """Create an empty log for `author`, without adding it to `logs`.
 
-        Raises ProtocolViolation if this node has reached its limit on logs and the author's swarm has used up its
-        share.
+        Raises ProtocolViolation if both limits on the number of logs are reached: the node's total, and the limit for
+        the author's swarm.
         """
         if author not in self.logs and len(self.logs) >= self.limits.owners:
             terms = sum(1 for known in self.logs if known.swarm == author.swarm)

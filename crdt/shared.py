@@ -213,7 +213,7 @@ class Shared:
                 yield element
 
     def _clears(self, key: str, latest: int) -> list[SlotEntry]:
-        """Return the entries that remove the whole set at `key`."""
+        """Return the entries that record a clearing of the whole set at `key`."""
         return [one for one in self._entries_at(key, (SETS, None)).values() if one.stamp.hlc <= latest]
 
     # writing
@@ -256,7 +256,11 @@ class Shared:
         return tuple((one.stamp.term, one.stamp.seq, one.stamp.place) for one in newest)
 
     def clear(self, key: str) -> bytes:
-        """Return the PUT value that clears the set at `key`: the last position that this node saw of each log."""
+        """Return the PUT value that clears the set at `key`.
+
+        The value records the latest write to the set that this node has seen in each log, so that unseen additions
+        survive.
+        """
         seen: dict[Author, tuple[int, int]] = {}
         for (collection, element), entries in self._slots(key).items():
             if collection == SETS and element is not None:
@@ -281,7 +285,10 @@ class Shared:
         return counts.get(author, Count()).add(author, amount, taken_of(counts.values()), stamp, id_).encode()
 
     def uncount(self, author: Author, key: str, before: bytes | None = None) -> bytes:
-        """Return `author`'s counter entry after it removes the counter. `before` is as in `add`."""
+        """Return `author`'s counter entry after it deletes the counter.
+
+        If the batch being built has already changed the counter, pass that entry as `before`.
+        """
         counts = self._counts_after(author, key, before)
         mine = counts.get(author, Count())
         return Count(mine.added, added_of(counts.values()), True, mine.ids).encode()
@@ -342,14 +349,17 @@ def _by_stamp(one: SlotEntry) -> Stamp:
 
 
 def _is_member(entries: Words, clears: Sequence[SlotEntry], latest: int) -> bool:
-    """Whether an element is in its set. An ADD is ignored if a later clearing of the set observed it."""
+    """Whether an element is in its set.
+
+    An ADD is ignored if the set was later cleared by a swarm that had seen it.
+    """
     standing = {a: w for a, w in entries.items() if w.value is None or not _cleared(w.stamp, clears)}
     newest = _newest(standing, latest)
     return newest is not None and newest.value is not None
 
 
 def _cleared(stamp: Stamp, clears: Iterable[SlotEntry]) -> bool:
-    """Whether one of the `clears` observed the write at `stamp`. A clear cannot observe a write stamped after it."""
+    """Whether any of `clears` removed the write at `stamp`. A clear never removes a write with a later stamp."""
     return any(
         stamp < clear.stamp and (stamp.seq, stamp.place) <= clear.value.get((stamp.swarm, stamp.term), (0, 0))
         for clear in clears

@@ -64,7 +64,10 @@ def encode(value: object) -> bytes:
 
 
 def head(major: int, value: int) -> bytes:
-    """Return the shortest CBOR head for the type `major` and this value or length (up to 32 bits)."""
+    """Encode the head of a CBOR item in its shortest form.
+
+    `major` is the major type, and `value` is the item's value or length, which must fit in 32 bits.
+    """
     lead = major << 5
     if value < 24:
         return bytes((lead | value,))

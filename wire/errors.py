@@ -62,7 +62,7 @@ class ProposalTooLarge(UsageError):
 
 
 class Offence(StrEnum):
-    """The kind of a peer's misbehaviour. It is the key of the offence counters and of the penalty table."""
+    """A kind of misbehaviour by a peer. Offence counters and penalties are both keyed by this value."""
 
     DECODE = "decode"
     OVERSIZE = "oversize"

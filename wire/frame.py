@@ -188,7 +188,10 @@ def _declared(content: bytes, limit: int) -> int:
 
 
 def decompress(content: bytes, limit: int, dictionary: zstandard.ZstdCompressionDict | None = None) -> bytes:
-    """Decompress at most `limit` bytes of zstd. The declared size is checked first, and zstd then enforces it."""
+    """Decompress zstd data. Raises DecodeError if it is invalid, or if the output would exceed `limit` bytes.
+
+    The size declared in the frame header is checked against `limit` first, and zstd then enforces the declared size.
+    """
     _declared(content, limit)
     try:
         # Without a size in the header the library would need max_output_size; with one, it allocates exactly that.

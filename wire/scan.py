@@ -31,9 +31,10 @@ _STRIDES = tuple(map(_stride, range(256)))
 
 
 def scan(data: bytes, items: int, depth: int) -> None:
-    """Raises DecodeError unless `data` is one deterministic CBOR value within the limits `items` and `depth`.
+    """Check that `data` is exactly one deterministic CBOR value. Raises DecodeError if not.
 
-    The allowed types are 64-bit integers, bytes, text, booleans, null, arrays, and maps with text keys.
+    The value may have at most `items` items, nested at most `depth` levels deep. The allowed types are 64-bit
+    integers, bytes, text, booleans, null, arrays, and maps with text keys.
     """
     scanner = _Scanner(data, items, depth)
     try:
@@ -94,7 +95,7 @@ class _Scanner:
         return self.values(at, value, depth + 1) if major == _ARRAY else self._pairs(at, value, depth + 1)
 
     def _argument(self, low: int, at: int) -> tuple[int, int]:
-        """Return the number in the long head at `at`, and the offset after it."""
+        """Decode the argument of the multi-byte CBOR head at offset `at`. Return its value and the next offset."""
         width = _WIDTHS.get(low)
         if width is None:
             raise DecodeError("not CBOR: an item of no definite length, or with a reserved head")

@@ -28,7 +28,7 @@ class Say:
 
 @dataclass(frozen=True, slots=True)
 class Submit:
-    """Forward a pending transaction to a validator, no matter who first submitted it."""
+    """Forward a pending transaction to a validator, even if this replica did not originally submit it."""
 
     tx: bytes
     to: SwarmId

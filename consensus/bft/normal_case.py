@@ -102,9 +102,10 @@ class NormalCase:
     def _acceptable(self, core: Core, block: bytes, now: Instant, wall_ms: int) -> bool:
         """Whether this replica may PREPARE the block. Raises RemoteError if no honest leader would propose it.
 
-        A block that a view change forces the leader to propose again may be decided already. So it skips the checks
-        on which replicas can differ: the block's time, replayed proposals (`Chain.replays`), each member's hourly
-        byte limit (`consensus.growth`), and this replica's own suspension.
+        A block that is proposed again after a view change may already have been decided. For such a block, this
+        method skips the checks whose result can differ between replicas: the block's time, replayed proposals
+        (`Chain.replays`), each member's hourly byte limit (`consensus.growth`), and whether the block suspends this
+        replica.
         """
         state = self._state
         forced = state.forced()
@@ -142,7 +143,10 @@ class NormalCase:
         round_.began = now if round_.began is None else round_.began
 
     def _prepared(self, core: Core, certificate: bytes) -> None:
-        """Lock on a prepared block and send COMMIT, if this replica is still in that view and has the block."""
+        """Lock on a prepared block and send COMMIT.
+
+        Does nothing unless this replica has the block and is still in the view in which the block was prepared.
+        """
         state = self._state
         block = state.round.bodies.get(Digest(core.block_hash))
         known = state.rules.voted(Phase.COMMIT, core.view, core.height)
@@ -224,9 +228,10 @@ class NormalCase:
         return opened.block
 
     def _draft(self, now: Instant, wall_ms: int) -> bytes | None:
-        """Draft the next block if one is due.
+        """Draft the next block, or return None if it is not time to propose one yet.
 
-        A block is due immediately if it closes a governance proposal or needs no ballots.
+        A block is drafted without waiting for more transactions if it closes a governance proposal or needs no
+        ballots.
         """
         state = self._state
         time_ms = state.chain.clock(now, wall_ms)

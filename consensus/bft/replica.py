@@ -127,13 +127,17 @@ class Replica:
         return tx in self._state.pool
 
     def heard_of(self, peer: SwarmId) -> list[bytes]:
-        """Return the view change and the votes that `peer` signed about undecided heights, for a HEARD message."""
+        """Return the view change and votes that `peer` signed at undecided heights.
+
+        They are echoed back to `peer` in a HEARD message, so that it can detect votes missing from its journal.
+        """
         return [*self._views.change_of(peer), *self._state.votes.of(peer)][:MAX_HEARD]
 
     def remembers(self, statement: bytes) -> bool:
-        """Whether `statement`, which this replica signed, is in its journal or is obsolete (see `vote_recovery`).
+        """Whether a statement that this replica signed is either in its journal or obsolete.
 
-        Raises RemoteError if the statement is forged or of another kind.
+        A False result means that the journal has lost data (see `vote_recovery`). Raises RemoteError if `statement`
+        is forged, or is neither a vote nor a VIEW_CHANGE.
         """
         return remembered(statement, self._state.rules, self._state.chain, self._state.verify)
 
@@ -144,11 +148,11 @@ class Replica:
         self._state.abstains = abstains
 
     def submit(self, tx: bytes, now: Instant, wall_ms: int) -> list[Effect]:
-        """Submit a transaction for ordering.
+        """Submit a transaction to be included in a block.
 
         Raises:
-            RemoteError: it is not valid for any later block, or suspends this replica.
-            Overloaded: the pool is full, or its member has reached the hourly growth limit.
+            RemoteError: the transaction is not valid for any later block, or would suspend this replica.
+            Overloaded: the pool is full, or the transaction's member has reached the hourly growth limit.
         """
         if suspends(tx, self._state.me):
             raise Stale("cannot suspend this swarm: it is online again")
@@ -251,7 +255,7 @@ class Replica:
         return state.take()
 
     def _follow(self, now: Instant, wall_ms: int) -> None:
-        """Drop the state of decided heights if the chain has grown. Follow the chain into a new epoch."""
+        """If the chain has grown, discard the state for decided heights, and switch to any new epoch."""
         state = self._state
         if self._height == state.chain.height:
             return

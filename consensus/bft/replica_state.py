@@ -168,7 +168,10 @@ class ReplicaState:
             self._out.append(Convict(contradiction.swarm, contradiction.first, contradiction.second))
 
     def agreed(self, phase: Phase, view: int) -> tuple[Core, bytes, Mapping[SwarmId, bytes]] | None:
-        """Return (core, certificate, signatures) if a quorum agrees at the open height in `phase` of `view`."""
+        """Return (core, certificate, signatures) if a quorum voted for the same block at the open height.
+
+        Only votes of the given `phase` and `view` are considered. Return None if there is no quorum.
+        """
         agreed = self.votes.agreed(phase, view, self.height)
         if agreed is None:
             return None

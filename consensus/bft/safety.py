@@ -121,7 +121,7 @@ class SafetyRules:
         return None if vote is None else vote[0]
 
     def said(self, height: int) -> list[Signed]:
-        """Return this replica's messages of the current view and `height`, for retransmission."""
+        """Return the messages that this replica signed in the current view at `height`, for retransmission."""
         changes = [signed for view, signed in self._changes.items() if view == self.view]
         leads = [signed for view, signed in self._new_views.items() if view == self.view]
         votes = [vote[1] for slot, vote in self._votes.items() if slot[1:] == (self.view, height)]

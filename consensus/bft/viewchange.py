@@ -47,7 +47,11 @@ class Change:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NewViewPlan:
-    """The plan for starting a view: the base height, and the view change that contains the forced block, if any."""
+    """The plan for starting a new view.
+
+    `base` is the highest decided height that the view changes report. `forced` is the view change whose block the new
+    leader must propose again, if any.
+    """
 
     base: int
     forced: Change | None
@@ -148,7 +152,7 @@ class ViewChangeRules:
         return Change(swarm=self._voter(key).swarm, raw=raw, header=header)
 
     def _check_prepared(self, header: ViewChangeHeader, certificate: bytes, block: bytes) -> None:
-        """Check that a quorum prepared this block at the height after the header's last decided one."""
+        """Check that a quorum prepared `block` at the height after the last decided height in `header`."""
         core = self._validators.open(certificate, ContentType.PREPARE, self._federation, self._verify)
         claimed = (header.prepared_view, header.committed_height + 1, header.prepared_hash)
         if (core.view, core.height, core.block_hash) != claimed or core.view >= header.new_view:
@@ -164,7 +168,10 @@ class ViewChangeRules:
 
 
 def lowest_requested_view(changes: Sequence[Change], view: int, validators: ValidatorSet) -> int | None:
-    """Return the lowest requested view above `view`; None unless a weak quorum (f + 1) requests such views."""
+    """Return the lowest view above `view` that any of `changes` requests.
+
+    Return None unless the validators that request a higher view form a weak quorum (f + 1).
+    """
     higher = [change for change in changes if change.header.new_view > view]
     if not higher or not validators.is_weak(change.swarm for change in higher):
         return None

@@ -45,7 +45,7 @@ class VoteBook:
         self._slots: dict[Slot, _SlotVotes] = {}
 
     def wanted(self, core: Core, view: int, height: int) -> bool:
-        """Whether a vote on `core` is worth keeping for a replica in `view` that has decided `height`."""
+        """Whether to store a vote on `core`, given this replica's current `view` and last decided `height`."""
         far = core.height > height + AHEAD_HEIGHTS or core.view > view + AHEAD_VIEWS
         return core.epoch == self.validators.epoch and core.height > height and not far
 

@@ -105,7 +105,7 @@ class Admit:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Expel:
-    """Expel a member. `with_invited` also expels everyone that it invited, directly or indirectly."""
+    """Expel a member. If `with_invited` is true, also expel everyone that it invited, directly or indirectly."""
 
     swarm: SwarmHex
     reason: Reason
@@ -122,7 +122,7 @@ class Reinstate:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SetWeight:
-    """Set a member's voting weight, before the cap applies. With 0 it remains a member but cannot vote."""
+    """Set a member's uncapped voting weight. A swarm with weight 0 remains a member but cannot vote."""
 
     swarm: SwarmHex
     weight: Annotated[int, Meta(ge=0, le=1_000_000)]
@@ -236,7 +236,7 @@ def _expel(context: ActionContext, details: Expel) -> Changed:
 
 
 def _expelled_with(context: ActionContext, details: Expel) -> list[Member]:
-    """Return the remaining members of the group to expel, starting with the named swarm."""
+    """Return the target of an expulsion, then its direct and indirect invitees. Only current members are listed."""
     first = SwarmId(bytes.fromhex(details.swarm))
     group = with_invitees(context.membership, first, context.creator)
     found = [member for member in context.membership.members() if member.swarm in group]
@@ -244,7 +244,10 @@ def _expelled_with(context: ActionContext, details: Expel) -> list[Member]:
 
 
 def continues_next_block(context: ActionContext, details: Details) -> bool:
-    """Whether an approved action continues in the next block. A group is expelled one voter per block."""
+    """Whether an approved action has more work to do in the next block.
+
+    This happens when a member is expelled together with its invitees, because each block removes only one voter.
+    """
     return isinstance(details, Expel) and details.with_invited and bool(_expelled_with(context, details))
 
 

@@ -42,7 +42,7 @@ MAX_PRIORITIES = 4096
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class OpenProposal:
-    """An undecided proposal on the chain. `height` is that of the block that ordered it."""
+    """An undecided proposal on the chain. `height` is the height of the block that contains the proposal."""
 
     proposal: Proposal
     height: int
@@ -143,7 +143,7 @@ class GovernanceState:
 
     @property
     def bounds_invitations(self) -> bool:
-        """Whether a joiner starts with weight 0, whatever its certificate says."""
+        """Whether invitation limits apply: a new member starts with weight 0, regardless of its certificate."""
         return self.protocol_version >= BOUND_INVITATIONS
 
     def open_of(self, proposer: SwarmId) -> int:
@@ -158,7 +158,7 @@ class GovernanceState:
         return self.policies.get(swarm) or self.policies.get(None) or _NO_LIMITS
 
     def write_limit(self, swarm: SwarmId) -> tuple[int, int] | None:
-        """Return the last (term, batch) of a swarm's log whose shared writes are accepted, or None for no limit.
+        """Return the last (term, batch) in a swarm's log whose shared writes are accepted, or None for no limit.
 
         A policy without `positions` predates write limits and restricts nobody. A swarm that is missing from
         `positions` joined after the policy was set, so none of its writes are accepted.
@@ -252,7 +252,7 @@ def check_version(what: str, since: int, version: int) -> None:
 
 
 def _after(history: Digest, outcome: Outcome) -> Digest:
-    """Extend the hash chain of outcomes by one."""
+    """Return the digest of the outcome hash chain `history` after appending `outcome`."""
     tally = outcome.tally
     row = [
         outcome.proposal.hash, outcome.status.value, tally.approve, tally.reject, tally.abstain, tally.total,

@@ -61,7 +61,7 @@ def count(ballots: Mapping[SwarmId, Choice], voters: ValidatorSet, without: Swar
 
 
 def judge(tally: Tally, subject: Subject, voters: ValidatorSet) -> Status:
-    """Return the status that `tally` gives a proposal of `subject` before its deadline."""
+    """Return whether a proposal is approved, rejected or still open, given its `tally`. The deadline is ignored."""
     reached = voters.rule.reached if subject is Subject.FEDERATION_POLICY else reaches_majority
     if reached(tally.approve, tally.total):
         return Status.APPROVED

@@ -46,7 +46,7 @@ class VectorRow(Struct, frozen=True, array_like=True):
 
 
 class Hello(Struct, frozen=True, array_like=True):
-    """SYNC_HELLO: the sender's version vector. `answers` is the nonce of the HELLO that it answers, or 0."""
+    """SYNC_HELLO: the sender's version vector. In a reply, `answers` is the peer's nonce. Otherwise it is 0."""
 
     nonce: Natural
     answers: Natural
@@ -57,10 +57,10 @@ class Hello(Struct, frozen=True, array_like=True):
 
 
 class Want(Struct, frozen=True, array_like=True):
-    """A request for the batches of one log after batch `seq`, whose hash is `hash`.
+    """A request for the batches in one log that follow batch `seq`. `hash` is the hash of batch `seq`.
 
-    If those batches are not retained, or `seq` is 0 and `anew` is set, the peer answers with the log's signed head.
-    If `stream` is set, it then sends the entries after the path `after`.
+    The peer replies with the log's signed head in place of batches if it no longer retains them, or if `seq` is 0 and
+    `anew` is true. If `stream` is true, the head is followed by the entries whose path sorts after `after`.
     """
 
     swarm: Bytes16
@@ -83,7 +83,7 @@ class Wants(Struct, frozen=True, array_like=True):
 
 
 class Batches(Struct, frozen=True, array_like=True):
-    """SYNC_BATCHES: batches in log order. `answered` is the number of wants that this message completes."""
+    """SYNC_BATCHES: batches in log order. `answered` is the number of `Want` requests that this message completes."""
 
     batches: Annotated[tuple[bytes, ...], Meta(max_length=1024)]
     answered: Natural
@@ -212,7 +212,7 @@ def pack(message: Struct) -> bytes:
 
 
 def pack_hello(beginning: Hello, rows: Iterable[Row]) -> bytes:
-    """Encode a HELLO from `beginning`, which has no rows, and `rows`."""
+    """Encode a SYNC_HELLO message. `rows` is the version vector, and `beginning` provides all other fields."""
     encoded = [_encoded_row(row) for row in rows]
     start = cbor.encode_struct(beginning)[:-1]  # without its empty array
     return pack_message(MessageType.SYNC_HELLO, start + cbor.head(4, len(encoded)) + b"".join(encoded))

@@ -94,7 +94,10 @@ class _Stream:
     size: int = 0
 
     def take(self, entries: Sequence[bytes], limits: Limits) -> dict[bytes, bytes]:
-        """Return the next entries by path. Raises ProtocolViolation if they do not ascend or exceed the quota."""
+        """Validate the next entries in the stream, and return them keyed by path.
+
+        Raises ProtocolViolation if they are out of order, or if the stream exceeds the owner's quota.
+        """
         taken: dict[bytes, bytes] = {}
         for entry in entries:
             path = place_of(entry)
@@ -161,7 +164,7 @@ class Puller:
     def compare(self, rows: Sequence[VectorRow]) -> None:
         """Compare the peer's version vector with ours.
 
-        Record the logs that we lack, and queue fork proofs that it lacks.
+        Record which logs we need to fetch, and queue any fork proofs that the peer is missing.
         """
         theirs = {(row.swarm, row.term): row for row in rows}
         for author, proof in self._replica.proofs.items():
@@ -175,7 +178,10 @@ class Puller:
                 self._shares.miss(row.author, log.seq if log is not None else 0, row.seq)
 
     def _ask(self) -> None:
-        """Request missing logs that no other session is fetching. If there are none, stop requesting."""
+        """Request the missing logs that no other session is fetching.
+
+        If there are none, this session stops pulling.
+        """
         wants: list[Want] = []
         whole: list[Want] = []
         for author, row in list(self._ahead.items()):
@@ -198,7 +204,10 @@ class Puller:
         self._outgoing.append(pack(Wants(wants=tuple(wants))))
 
     def _want(self, row: VectorRow, log: OwnerLog | None) -> Want | None:
-        """Return the want for a log, given the peer's `row` and our `log`; None if nothing is needed."""
+        """Build the `Want` request for a log, given the peer's `row` and our `log`.
+
+        Return None if nothing is needed.
+        """
         if log is not None and log.cut is None and (row.seq, row.hash) == (log.seq, log.head_hash):
             return None  # the common case
         author = row.author
@@ -243,7 +252,10 @@ class Puller:
         return events
 
     def on_snapshot(self, message: Snapshot) -> list[SyncEvent]:
-        """Handle a signed head, sent instead of batches or because the log grew during a repair."""
+        """Handle a log's signed head.
+
+        The peer sends a head when it does not answer with batches, or when the log has grown during a repair.
+        """
         signed = self._replica.verify_head(message.head)
         if signed is None or signed.author not in self._wanted:
             raise ProtocolViolation("received the head of a log that was not requested")
@@ -322,7 +334,7 @@ class Puller:
     # finishing
 
     def _answered(self, wants: int) -> None:
-        """Count answered wants. Late answers to an earlier session are not penalized."""
+        """Record that the peer answered `wants` requests. Extra answers, as from an earlier session, are ignored."""
         self._unanswered -= min(wants, self._unanswered)
 
     def _finish_stream(self, stream: _Stream) -> list[SyncEvent]:

@@ -50,7 +50,7 @@ class Repair:
         self._start()
 
     def next_request(self) -> TreeRequest:
-        """Return the next request. The repair must be neither waiting nor complete."""
+        """Return the next request. Call this only while `waiting` and `complete` are both false."""
         assert not self.waiting, "only one request may be in flight"
         assert not self.complete, "the repair is already complete"
         prefixes = list(islice(self._unseen, MAX_PREFIXES))

@@ -84,9 +84,9 @@ class Server:
         self._credit = CREDIT
 
     def want(self, wants: Sequence[Want]) -> None:
-        """Queue wants.
+        """Queue the peer's `Want` requests. Raises ProtocolViolation if there are too many.
 
-        A repeated want gets an empty response. Raises ProtocolViolation if there are too many wants.
+        A repeated request gets an empty response.
         """
         self._heard += len(wants)
         if self._heard > MAX_WANTS:
@@ -138,9 +138,9 @@ class Server:
     # wants
 
     def _answer_wants(self) -> None:
-        """Answer as many wants as fit into one SYNC_BATCHES message.
+        """Answer as many `Want` requests as fit into one SYNC_BATCHES message.
 
-        A want that requires a header or a snapshot is answered in a separate message.
+        A request that requires a header or a snapshot is answered in a separate message.
         """
         batches: list[bytes] = []
         size, answered, self._again = 0, self._again, 0
@@ -176,7 +176,7 @@ class Server:
         return sum(map(len, log.batches_from(want.seq + 1))) <= max(2 * log.size, SMALL_STATE)
 
     def _answer_otherwise(self, want: Want) -> None:
-        """Answer a want with a conflicting header, or with the state."""
+        """Answer `want` without batches: send our header if it conflicts with the peer's, or else the log's state."""
         log = self._replica.logs[want.author]
         held = log.head_at(want.seq)
         if held is not None and held.hash != want.hash and not want.anew:
@@ -267,7 +267,7 @@ def _take(log: OwnerLog, first: int, room: int) -> tuple[list[bytes], bool]:
 
 
 def _from(want: Want, seq: int, log: OwnerLog | None) -> Want:
-    """Return the rest of `want` after the batches up to `seq`."""
+    """Return a copy of `want` that requests only the batches after `seq`."""
     held = log.head_at(seq) if log is not None else None
     assert held is not None, "the batch that was just sent must still be retained"
     return Want(

@@ -104,7 +104,10 @@ class SyncSession:
 
     @property
     def failure(self) -> RemoteError | None:
-        """The error that ended this session, if it was deferred because its message also had valid data."""
+        """The error that ended this session, if it was stored rather than raised.
+
+        An error is stored if the offending message also contained valid data, which the caller must still persist.
+        """
         return self._puller.failure
 
     @property
@@ -146,7 +149,7 @@ class SyncSession:
         return []
 
     def _hello(self) -> bytes:
-        """Build our HELLO. A reply to the peer's HELLO omits the live logs that are identical on both sides."""
+        """Build our HELLO. When replying to the peer's HELLO, omit live logs that are identical on both sides."""
         rows = self._replica.rows()
         if self._told:
             rows = [row for row in rows if row.flag is not Flag.LIVE or row[:5] not in self._told]

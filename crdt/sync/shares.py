@@ -23,13 +23,16 @@ T = TypeVar("T")
 
 
 def portion(logs: Sequence[T]) -> Sequence[T]:
-    """Return the portion of the entirely missing, unclaimed `logs` that one session requests at a time."""
+    """Return the fraction of `logs` that one session should request at a time.
+
+    `logs` are the logs that this node lacks entirely and that no other session has claimed.
+    """
     return logs[: -(-len(logs) // PARTS)]
 
 
 @dataclass(slots=True)
 class _Goal:
-    """The range of batches that a log is missing: after `begun`, up to `seq`.
+    """The range of batches that this node needs for one log: those after batch `begun`, up to batch `seq`.
 
     If the log arrives as a snapshot, `staged` estimates the progress in batches from the fraction of entries
     received.
@@ -65,11 +68,11 @@ class Shares:
     # progress
 
     def miss(self, author: Author, held: int, seq: int) -> None:
-        """Record that a peer has a log up to `seq`, while this node has it up to `held`."""
+        """Record that this node's copy of a log ends at batch `held`, while a peer's copy ends at `seq`."""
         self._goals.setdefault(author, _Goal(held, max(held, seq)))
 
     def staged(self, author: Author, entries: int, expected: int) -> None:
-        """Record that `entries` of the `expected` entries of a state have arrived."""
+        """Record a snapshot's progress: `entries` entries have arrived, out of a total of `expected`."""
         goal = self._goals.get(author)
         if goal is not None and entries < expected:
             goal.staged = max(goal.staged, (goal.seq - goal.begun) * entries // expected)

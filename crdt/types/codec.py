@@ -63,7 +63,7 @@ def unseal(kind: Kind, raw: bytes, parts: int) -> list[Any]:
 
 
 def shape(value: object, form: type[T]) -> T:
-    """Convert a decoded CBOR value to the type `form`. Raises DecodeError if it does not fit."""
+    """Convert a decoded CBOR value to the type `form`. Raises DecodeError if it does not match the type."""
     try:
         return msgspec.convert(value, form, builtin_types=(bytes,))
     except msgspec.ValidationError as error:
@@ -71,7 +71,7 @@ def shape(value: object, form: type[T]) -> T:
 
 
 def fit(value: object, form: Any) -> None:
-    """Raises UsageError unless `value`, which comes from a local caller, fits `form`."""
+    """Validate a local caller's `value` against the type `form`. Raises UsageError if it does not match."""
     plain = msgspec.to_builtins(value, builtin_types=(bytes,))  # `convert` would not validate a NamedTuple
     try:
         msgspec.convert(plain, form, builtin_types=(bytes,))

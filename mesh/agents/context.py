@@ -113,10 +113,10 @@ class Host:
         return Workspace(self.directory / name, side, self.chunks, self.trash, keeps)
 
     def clean_up(self, recovering: Container[str] = ()) -> None:
-        """Remove the files that tasks left before the node restarted, including those of removed pools. This blocks.
+        """Remove the files that tasks left behind before the node restarted, even for removed pools. This blocks.
 
-        Agents listed in `recovering` are skipped if they have an interrupted run, because they save that run's work
-        themselves.
+        An agent in `recovering` is skipped if it has an interrupted run, because the agent saves that run's work
+        itself.
         """
         self.workspaces.load()
         self.images.load()
@@ -245,7 +245,7 @@ class AgentContext:
         return None
 
     def _consent(self, project: Project, sent: bytes | None) -> consent.Consent | None:
-        """Return the user's consent to the hosts and tools that the sent repository requests, if given.
+        """Return the user's stored consent to the hosts and tools that `project` requests, or None if there is none.
 
         If the project uses an image, its tools need no consent, because the image provides them.
         """

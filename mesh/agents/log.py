@@ -83,7 +83,7 @@ class AgentLog:
             self.write(b"\n")
 
     def begin(self) -> None:
-        """Start a new `tail` for the next task."""
+        """Reset `tail` at the start of a task, so that it contains only that task's output."""
         self.flush()
         self._tail = self.last = ""
 
@@ -95,8 +95,8 @@ class AgentLog:
     def without_quotes(self, failure: str) -> str:
         """Return a failure message that is safe to write to the node's log.
 
-        Deleting a borrower's data does not touch the node's log. A message that may quote a task is therefore written
-        to this agent's log, and a pointer to that log is returned.
+        `failure` may quote a borrower's task, and deleting a borrower's data does not affect the node's log. If this
+        log has an owner, `failure` is therefore written here, and the returned message only refers to this file.
         """
         if not self.owner:
             return failure

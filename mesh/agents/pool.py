@@ -195,17 +195,20 @@ class Agents:
                 self._nursery.start_soon(agent.retire_if_outdated)
 
     def upstream_errors(self) -> dict[str, UpstreamError]:
-        """Return the latest upstream error of each agent type whose model has not responded successfully since."""
+        """Return the latest model server error for each agent type. A later successful response clears the error."""
         gateways = {type_: generation.shared.gateway for type_, generation in self._current.items()}
         return {type_: one.trouble for type_, one in gateways.items() if one and one.trouble}
 
     def refused_packages(self) -> dict[str, UpstreamError]:
-        """Return the latest package index refusal of each agent type. A later successful download clears it."""
+        """Return the latest "access denied" error from a package index, for each agent type.
+
+        A later successful download clears the error.
+        """
         gateways = {type_: generation.shared.gateway for type_, generation in self._current.items()}
         return {type_: one.refused_package for type_, one in gateways.items() if one and one.refused_package}
 
     def project_problems(self) -> list[str]:
-        """Return the current errors of the pools' own projects: failures to get a task's files or to fetch."""
+        """Return current errors in the lender's own projects, from reading a task's files or fetching a branch."""
         projects = (one for pool in self._current.values() for one in (pool.shared.own, pool.shared.watch))
         return [project.problem for project in projects if project and project.problem]
 
@@ -567,7 +570,7 @@ class Agents:
 
 
 def _has_files(agent: OnceAgent | LinesAgent | RayAgent, order: DeleteKept) -> bool:
-    """Return True if an agent's directories contain work that `order` deletes, or its run may create more."""
+    """Return True if the agent holds files that `order` deletes, or is running a task that may create such files."""
     context = agent.context
     if agent.run is not None and order.covers(agent.run.order.owner):
         return True
@@ -596,7 +599,10 @@ def _free_disk(directory: Path) -> int:
 
 
 def _without_terms(pool: Pool) -> Pool:
-    """Return the pool with its node-only settings cleared, so that changing them does not restart any agent."""
+    """Return a copy of `pool` without the settings that only the node uses, such as prices and quotas.
+
+    Pools are compared in this form, so that changing those settings does not restart any agent.
+    """
     count = min(pool.count, 2) if pool.standby else 0  # the paths of standbys differ if count is 1
     longest_s = pool.max_duration_s if pool.preset else 0  # a preset uses this as its agent's command timeout
     pool = replace(pool, count=count, cost_milli=0, tags=(), max_duration_s=longest_s, keep_mib=0)

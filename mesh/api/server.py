@@ -325,9 +325,9 @@ class _Client:
 class _Listener:
     """Accepts and serves a limited number of clients.
 
-    If the listener is full and `crowd` is set, the client that has been idle longest is disconnected to make room.
-    The control socket does not set `crowd`, because all its clients belong to the same user, so it refuses the new
-    client.
+    If the listener is full and `crowd` is true, the client that has been idle longest is disconnected to make room.
+    If `crowd` is false, the new client is refused. The control socket works that way, because all its clients belong
+    to the same user.
     """
 
     def __init__(

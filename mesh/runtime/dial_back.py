@@ -39,7 +39,10 @@ BURST, PER_SECOND = 6, 0.1  # rate limit per requester
 
 
 class DialBack:
-    """The dial-back protocol: asks other peers to dial this node, and dials back peers for which `near` is True."""
+    """The dial-back protocol, which tests whether a node accepts inbound connections.
+
+    It asks other peers to dial this node, and serves such requests from peers for which `near(peer)` returns True.
+    """
 
     def __init__(self, host: Any, near: Callable[[PeerId], bool], stats: Counter[str]) -> None:
         self._host = host

@@ -57,7 +57,7 @@ def _extend(step_s: float) -> None:
 
 
 class DialQueue:
-    """Runs dials in order of arrival. `links` returns the node's current number of links."""
+    """Runs dials in order of arrival, with limited concurrency. `links()` returns the node's number of links."""
 
     def __init__(self, links: Callable[[], int]) -> None:
         self._links = links

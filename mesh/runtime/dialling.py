@@ -73,7 +73,10 @@ async def overlapping(attempts: Iterable[Callable[[], Awaitable[bool]]], pause: 
 
 
 async def own_turn() -> None:
-    """Wait until no other attempt of this dial is in its handshake, or until `TURN_S` has passed."""
+    """Wait until this connection attempt may start its handshake.
+
+    Overlapping attempts to reach one peer perform their handshakes one at a time, but wait at most `TURN_S` seconds.
+    """
     turn = _turn.get()
     if turn is not None:
         with trio.move_on_after(TURN_S):
@@ -112,7 +115,7 @@ async def resolved(address: str, hosts: Hosts, most: int = MAX_PLACES) -> list[s
 
 
 async def translated(places: Iterable[str], hosts: Hosts) -> list[str]:
-    """Return NAT64 addresses for the IPv4 addresses in `places` that this machine has no route to."""
+    """Return a NAT64 address for each IPv4 address in `places` that this machine cannot route to directly."""
     far = [
         parts
         for parts in (place.split("/") for place in places)

@@ -88,7 +88,10 @@ class Hook:
             self._asked[str(proposal["proposal"])] = trio.CancelScope()
 
     def conclude(self, proposal: str) -> None:
-        """Kill or skip the hook's run for the decided `proposal` (a hex ID)."""
+        """Stop the hook for a proposal that has been decided, or skip it if it has not started.
+
+        `proposal` is a hex ID.
+        """
         if proposal in self._asked:
             self._asked[proposal].cancel()
 

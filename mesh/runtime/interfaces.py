@@ -67,7 +67,7 @@ def scope_of(ip: IPv4Address | IPv6Address) -> Scope:
 def interface_addresses() -> tuple[InterfaceAddress, ...]:
     """Return the current addresses of all network interfaces, in a fixed order.
 
-    The result is empty if the kernel refuses, for example in a sandbox or with no network at all.
+    The result is empty if the interfaces cannot be listed, for example in a sandbox or with no network at all.
     """
     try:
         adapters = list(ifaddr.get_adapters())

@@ -59,7 +59,7 @@ BLOCKS = LanePolicy(messages=16, size=8 * MIB, lossy=True, compress=False)
 
 
 def has_block(channel: Channel, message: bytes) -> bool:
-    """Return True if `message` is a large PRIORITY message, which uses that channel's separate block stream."""
+    """Return True if `message` is a PRIORITY message that is large enough to be sent on the separate block stream."""
     return channel is Channel.PRIORITY and len(message) > BLOCK_ABOVE
 
 

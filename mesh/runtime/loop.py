@@ -111,7 +111,10 @@ Worker = Callable[[Any], None]  # accepts an order of one type; never blocks or 
 
 
 class NodeLoop:
-    """Runs one state machine for the life of the process. After a join, the node replaces the joiner machine."""
+    """Runs the node's state machine for the life of the process.
+
+    A joining node starts with the joiner state machine, which is replaced by the full node once the join succeeds.
+    """
 
     def __init__(
         self,
@@ -226,7 +229,10 @@ class NodeLoop:
                 await self._drained.wait()
 
     async def _pump_clock(self) -> None:
-        """Post the wall-clock time once per second. A longer gap between rounds thus means the process was paused."""
+        """Post the wall-clock time to the inbox once per second.
+
+        This guarantees one round per second, so a longer gap between rounds means that the process was paused.
+        """
         while True:
             self.post(WallClock(ms=clock.wall_ms()))
             await trio.sleep(clock.until_next_second())

@@ -342,7 +342,7 @@ class Libp2pNetwork:
                 self._nursery.start_soon(_close_quietly, connection)
 
     def _limit_non_members(self) -> None:
-        """Disconnect the longest-connected non-member if there are too many non-members.
+        """If too many non-members are connected, disconnect the non-member that has been connected longest.
 
         The oldest is chosen because a real member would have identified itself soon after connecting.
         """

@@ -37,6 +37,6 @@ def _missing(names: Mapping[str, str]) -> Iterator[str]:
 
 
 def _has(owner: object, name: str) -> bool:
-    """Return True if `owner` has the attribute `name`, or is a class whose constructor refers to it."""
+    """Return True if `owner` has the attribute `name`, or is a class whose `__init__` uses that attribute."""
     constructors = (getattr(vars(base).get("__init__"), "__code__", None) for base in getattr(owner, "__mro__", ()))
     return hasattr(owner, name) or any(code and name in code.co_names for code in constructors)

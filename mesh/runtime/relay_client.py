@@ -148,7 +148,10 @@ class RelayClient:
                     away_since = trio.current_time()
 
     async def _visit(self, peer: PeerId, relay: _Relay, used: RelayAddress) -> bool:
-        """Connect to a relay, and stay connected while it admits this node. Return True if it ever did."""
+        """Connect to a relay, and stay connected for as long as the relay accepts this node.
+
+        Return True if the relay accepted this node at any point.
+        """
         admitted = False
         try:
             with trio.fail_after(CONNECT_S):

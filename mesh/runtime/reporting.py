@@ -168,7 +168,10 @@ def configure_logging(log_format: str, level: int = logging.INFO) -> None:
 
 
 def _repeats_a_task(record: TraceRecord) -> bool:
-    """Return True if `record` is a borrowed lease switching between IDLE and BUSY, which task records duplicate."""
+    """Return True if `record` only reports a borrowed lease switching between IDLE and BUSY.
+
+    Such a record is redundant, because the task's own records contain the same information.
+    """
     fields = record.fields
     borrowed = record.kind is TraceKind.LEASE and fields.get("side") == "borrower"
     return borrowed and {fields["was"], fields["state"]} == {"IDLE", "BUSY"}
@@ -201,7 +204,8 @@ class Reporting:
     def write_line(self, now: int, kind: str, fields: Mapping[str, object]) -> None:
         """Write a line to the trace file, if there is one.
 
-        The wall-clock time is derived from the event's time `now`, which may be slightly in the past.
+        The line's wall-clock time is derived from `now`, the event's monotonic time, which may be slightly in the
+        past.
         """
         if self._trace_file is not None:
             wall_ms = clock.wall_ms() - (clock.now() - now) // 1_000

@@ -73,9 +73,9 @@ class SeedHosts:
                 await trio.sleep(min(FIRST_PAUSE_S + SLOWER * waited, LONGEST_PAUSE_S))
 
     async def _try(self, host: str, peers: dict[str, PeerId]) -> str:
-        """Probe `host`, update `peers` with the IDs found, and post each peer.
+        """Probe `host`, add the peer IDs found there to `peers`, and post a `PeerFound` event for each.
 
-        Return the last failure's cause, or "".
+        Return the cause of the last failed connection, or "".
         """
         causes = [""]
 

@@ -27,7 +27,7 @@ class _Visitor:
 
 
 class Trust:
-    """The set of trusted peers. `forget(peer)` is called when a peer loses that trust."""
+    """The set of trusted peers. `forget(peer)` is called when a peer is no longer trusted."""
 
     def __init__(self, forget: Callable[[PeerId], None]) -> None:
         self._forget = forget

@@ -28,7 +28,7 @@ async def begin(host: Any, peer: PeerId, protocol: TProtocol, text: str) -> Any:
 
 
 async def write_prefixed_text(stream: Any, text: str) -> None:
-    """Write `text` with its length prefix, truncated to `MAX_WORD` bytes."""
+    """Write `text` with a one-byte length prefix. Text longer than `MAX_WORD` bytes is truncated."""
     data = text.encode()[:MAX_WORD]
     await stream.write(bytes((len(data),)) + data)
 

@@ -98,7 +98,10 @@ class ChunkStore:
             self._used = dict.fromkeys(filter(None, map(_name_of, fs.names(directory))), self._opened)
 
     def __reduce__(self) -> tuple[object, ...]:
-        """Pickle the store as a read-only copy that supports only `get`. Only one store may own a directory."""
+        """Pickle the store as a read-only copy, because only one writable store may use a directory.
+
+        The copy supports only `get`.
+        """
         return partial(ChunkStore, read_only=True), (self._directory,)
 
     def __contains__(self, name: bytes) -> bool:
@@ -109,7 +112,10 @@ class ChunkStore:
         return len(self._used)
 
     def has(self, name: bytes, *, fetched: bool = False) -> bool:
-        """Return True if the store has the chunk, and mark it as used. Set `fetched` if the caller is a transfer."""
+        """Return True if the store has the chunk, and mark it as used.
+
+        Pass `fetched=True` when checking on behalf of a transfer from a peer, rather than for a local writer.
+        """
         with self._lock:
             return self._touch(name, fetched)
 
@@ -215,9 +221,11 @@ class ChunkStore:
     def delete(self, names: Container[bytes], keep: Container[bytes]) -> bool:
         """Durably remove the chunks in `names`, and all chunks with no known owner. Raises StoreError.
 
-        Chunks in `keep` are never removed. A chunk outside `names` is also kept if a local writer used it within
-        `OWN_GRACE_S`. Return False if a writer may be about to reference one of the chunks to remove. In that case,
-        call this again with an updated `keep`.
+        Chunks in `keep` are never removed. A chunk outside `names` is also kept if a local writer used it within the
+        last `OWN_GRACE_S` seconds.
+
+        Return False if any chunk to be removed was used very recently, because a writer may be about to reference it.
+        The caller must then try again with an updated `keep`.
         """
         self.settle()
         with self._lock:

@@ -41,9 +41,9 @@ _UNSORTED_PAGES = 2  # pages of git data to search in each base
 
 
 def pack_delta(root: bytes, bases: Sequence[bytes], store: ChunkStore) -> Delta | None:
-    """Encode the directory `root` as a delta against `bases`, which are listed newest first.
+    """Encode the directory `root` as a delta against the directories in `bases`, which are listed newest first.
 
-    Return None if the bases do not help. Raises StoreError.
+    Return None if no useful delta can be built. Raises StoreError.
     """
     get, parts = lru_cache(maxsize=2)(store.get), list[DeltaPart]()
     size = plain = slices = left_out = 0
@@ -129,10 +129,10 @@ class _Earlier:
         self._hashes = cache(hashes_of)
 
     def new_chunks(self, root: bytes, bases: Sequence[bytes]) -> Iterator[tuple[bytes, tuple[Slice, ...], bool]]:
-        """Yield each chunk of `root` that the bases appear to lack.
+        """Yield (name, slices, is_list) for each chunk in `root` that the bases appear to lack.
 
-        Each item is the chunk's name, the slices of earlier chunks that it replaces, and whether it is a root or
-        manifest page, which later chunks depend on.
+        `slices` are the parts of earlier chunks that this chunk replaces. `is_list` is true for a root or manifest
+        page, which later chunks depend on.
         """
         top = read_root(self._store.get(root))
         self._choose(top.origin, [base for base in bases if base != root])
@@ -153,9 +153,10 @@ class _Earlier:
                         yield name, _joined(slices), False
 
     def _choose(self, origin: bytes, bases: Sequence[bytes]) -> None:
-        """Select the bases to search: all bases without an origin, plus the newest base with this `origin`.
+        """Select the base directories in which to look for earlier versions of files.
 
-        If no base has this origin, the newest base of each of the most recent origins is used.
+        Bases without an origin are always selected. In addition, the newest base with the given `origin` is selected.
+        If there is none, the newest base from each of the `ORIGINS` most recent origins is selected instead.
         """
         roots, newest = {}, dict[bytes, bytes]()
         for name in bases:
@@ -168,7 +169,10 @@ class _Earlier:
         self._bases = {name: root for name, root in roots.items() if name in chosen or not root.origin}
 
     def _compare(self, entries: Sequence[Entry], *, is_git: bool) -> tuple[list[bytes], dict[bytes, list[Slice]]]:
-        """Return the earlier pages that `entries` replace, and the earlier slices that each chunk replaces."""
+        """Match a manifest page's `entries` with their earlier versions in the bases.
+
+        Return the earlier pages that list those files, and a map from each new chunk to the slices that it replaces.
+        """
         found = {entry.path: place for entry in entries if (place := self._find(entry.path, is_git=is_git))}
         pages = [page for page, _ in Counter(page for page, _ in found.values()).most_common(2)]
         others = [old for page in pages for old in self._page(page).values() if old.path not in found]
@@ -211,7 +215,7 @@ def _whole(names: Iterable[bytes]) -> tuple[Slice, ...]:
 
 
 def _joined(slices: Iterable[Slice]) -> tuple[Slice, ...]:
-    """Merge adjacent slices, and return as many as fit in one part."""
+    """Merge adjacent slices, and return as many as fit in one `DeltaPart`."""
     joined, room = list[Slice](), MAX_DICTIONARY
     for one in dict.fromkeys(slices):
         if (room := room - (one.end - one.start)) < 0:

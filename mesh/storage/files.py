@@ -126,7 +126,7 @@ class PosixFileSystem:
         self._slow = SlowSyncs()
 
     def slow_sync_s(self) -> float | None:
-        """Return the duration of the longest recent sync in seconds if the disk is slow, or None if it is not."""
+        """If the disk is slow, return the duration in seconds of the longest recent sync. Otherwise return None."""
         return self._slow.longest(self._clock())
 
     def salt(self, size: int) -> bytes:
@@ -235,7 +235,7 @@ def disk_errors(path: Path) -> Iterator[None]:
 def replace_file(path: Path, parts: Iterable[bytes], fs: FileSystem = POSIX, *, settle: bool = True) -> None:
     """Atomically replace the file at `path` with the concatenation of `parts`.
 
-    With `settle`, the replacement is durable on return. Without it, the caller must sync the directory, and until
+    If `settle` is true, the replacement is durable on return. Otherwise the caller must sync the directory, and until
     then a power failure may bring back the complete old file. If this raises OSError, the old file is still there.
     """
     handle, temporary = fs.open_neighbour(path)
@@ -277,7 +277,7 @@ def file_name(name: str, suffix: str) -> str:
 
 
 def name_of(file: str, suffix: str) -> str:
-    """Return the name that `file_name` encoded as `file`."""
+    """Decode a file name back into the original name. This is the inverse of `file_name()`."""
     return unquote(file.removesuffix(suffix))
 
 

@@ -110,7 +110,7 @@ def scan(raw: bytes, path: str) -> Scan:
 
 
 def _lost(path: str, offset: int, start: int, expected: int, found: int) -> Damage:
-    """Describe the damage between `offset` and the next valid record at `start`, including how many are lost."""
+    """Describe the damage between `offset` and the next valid record at `start`, and count the lost records."""
     count = found - expected
     what = f"{count} record{'' if count == 1 else 's'} lost" if count >= 0 else "records out of order"
     return Damage(path, offset, f"{start - offset} corrupt bytes: {what}, starting at number {expected}")
@@ -143,9 +143,9 @@ class _Reader:
         self._seed = seed
 
     def next_good(self, offset: int) -> tuple[Record | None, int, int]:
-        """Return the first valid record at or after `offset` with its start and end offsets.
+        """Return (record, start offset, end offset) for the first valid record at or after `offset`.
 
-        The record may be None.
+        If there is none, the record is None and both offsets are at the end of the data.
         """
         while offset >= 0:
             body_start = self._body_start(offset)
@@ -187,7 +187,10 @@ class Segment:
     """A journal segment that one writer has open for appending. Records are durable when `append` returns."""
 
     def __init__(self, path: Path, fs: FileSystem, image: bytes, salt: bytes, sequence: int) -> None:
-        """Open the file `path`. `image` is its current content, which must be exactly `sequence` valid records."""
+        """Open the segment at `path`. `image` is its current content, and `sequence` is the number of records in it.
+
+        All of the records must be valid.
+        """
         self.path = path
         self.extent = (len(image), zlib.crc32(image))  # bytes that are durable, and their checksum
         self._fs = fs

@@ -22,7 +22,7 @@ class SlowSyncs:
         self._latest.append((now, duration_s))
 
     def longest(self, now: float) -> float | None:
-        """Return the duration of the longest recent sync in seconds if the disk is slow, or None if it is not."""
+        """If the disk is slow, return the duration in seconds of the longest recent sync. Otherwise return None."""
         recent = [duration for ended, duration in self._latest.copy() if now - ended < WINDOW_S]
         return round(max(recent), 1) if sum(recent) >= NOTICED_S else None
 

@@ -101,7 +101,7 @@ class Recovered:
 
     @property
     def damaged(self) -> bool:
-        """Whether more than the last write may be missing."""
+        """Whether corruption may have destroyed more data than just the last write."""
         return self.doubt is Doubt.DAMAGE
 
 
@@ -168,7 +168,7 @@ class Store:
 
     @property
     def doubt(self) -> Doubt:
-        """How much signed data may be lost; NONE after `settle`."""
+        """How much of this node's signed data may have been lost. `settle()` resets this to NONE."""
         return self._doubt
 
     def append(self, records: Sequence[Record]) -> None:
@@ -221,10 +221,10 @@ class Store:
                 self._doubt = Doubt.NONE
 
     def close(self, clean_body: bytes | None) -> None:
-        """Close the files. Write the clean-shutdown marker first, unless `clean_body` is None.
+        """Write the clean-shutdown marker, unless `clean_body` is None, and close the files.
 
         Raises:
-            StoreError: the store is poisoned, and there is no marker.
+            StoreError: the store is poisoned, so the marker was not written.
         """
         try:
             if clean_body is not None:

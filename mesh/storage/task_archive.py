@@ -348,13 +348,16 @@ def _expire(database: sqlite3.Connection, order: WriteArchive) -> None:
 
 
 def _forget_effects(database: sqlite3.Connection, keys: set[str]) -> None:
-    """Remove the recorded effects of each task key in `keys` that no archived task still uses."""
+    """Delete the recorded effects for each task key in `keys`, unless an archived task still has that key."""
     query = "DELETE FROM effects WHERE task_key = :key AND NOT EXISTS (SELECT 1 FROM tasks WHERE key = :key)"
     database.executemany(query, ({"key": key} for key in sorted(keys)))
 
 
 def _evict(database: sqlite3.Connection, order: WriteArchive) -> int:
-    """Evict the oldest tasks until the archive fits its size limit. Return how many were never fetched."""
+    """Evict the oldest tasks until the archive fits its size limit.
+
+    Return the number of evicted tasks that no client had fetched.
+    """
     excess = sum(_totals(database).sizes) - order.max_bytes
     new = {task.id for task in order.tasks}  # spare these: no client could fetch them yet
     victims: dict[str, int] = {}

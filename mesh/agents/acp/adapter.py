@@ -31,7 +31,7 @@ NO_SERVICES = "The project's services are not running in this turn. Treat their 
 
 
 def main(preloaded: Spawned | None = None) -> None:
-    """Serve the node on standard input and output."""
+    """Run the adapter, communicating with the node over standard input and output."""
     parser = argparse.ArgumentParser()
     for option in ("--name", "--preset", "--mode", "--knows"):
         parser.add_argument(option, default="")
@@ -132,8 +132,8 @@ async def _work(session: Session, borrower: Borrower, order: dict[str, Any]) -> 
 async def _services(order: dict[str, Any]) -> AsyncIterator[list[str]]:
     """Run the project's services for the duration of the block, and yield notes for the agent.
 
-    If a service fails to start on a new task, this raises TurnFailed. In later turns the agent is only told about the
-    failure, because it may have broken the service itself and can fix it.
+    If a service fails to start on a new task, this raises TurnFailed. In later turns, the failure is only reported in
+    a note, because the agent may have broken the service itself and may be able to fix it.
     """
     if "services" not in order:
         yield []

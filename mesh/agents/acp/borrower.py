@@ -24,7 +24,8 @@ class Message(msgspec.Struct, frozen=True):
 class Borrower:
     """The borrower's settings and messages for one task.
 
-    `on_planning` tells the node whether the agent is in plan mode, in which changes require an approved plan.
+    `on_planning` is a callback that reports to the node whether the agent is in plan mode. In plan mode, the agent
+    may change files only after a plan is approved.
     """
 
     def __init__(self, order: Mapping[str, Any], on_planning: Callable[[bool], None] = lambda _: None) -> None:
@@ -50,10 +51,10 @@ class Borrower:
             self.tell({"words": words})
 
     def tell(self, order: Mapping[str, Any]) -> None:
-        """Handle a `tell` line from the node.
+        """Handle a `tell` line from the node, which carries an update from the borrower.
 
-        A reply to a question also arrives as a plain message. That copy is used only if the question is no longer
-        open.
+        When the borrower replies to the agent's question, the reply also arrives as a plain message. The plain
+        message is used only if the question is no longer open.
         """
         if "reply" in order:
             self.approval = ""

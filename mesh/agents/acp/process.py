@@ -47,11 +47,14 @@ class Agent:
 
     @property
     def rewinds(self) -> bool:
-        """Whether cancelling a turn would erase it from the agent's history. Such an agent is killed instead."""
+        """Whether this agent erases a cancelled turn from its history. If so, it is killed rather than cancelled."""
         return self.dialect.rewinds
 
     def may(self, ability: Ability) -> bool:
-        """Return True if the agent's preset declares this ability. What the agent itself advertises is ignored."""
+        """Return True if the agent's preset declares `ability`.
+
+        Capabilities that the agent advertises are ignored.
+        """
         return ability in declared_by(self.preset)
 
     def variables(self, model: str) -> dict[str, str]:

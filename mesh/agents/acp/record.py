@@ -12,7 +12,7 @@ RECORD = ".zenmesh-conversation.json"
 
 
 class Record(msgspec.Struct):
-    """The state of a conversation between turns. Older adapters preserve only the first four fields."""
+    """The state of a conversation between turns. Older adapter versions preserve only the first four fields."""
 
     session: str = ""
     turns: int = 0  # the number of turns that have ended

@@ -79,7 +79,7 @@ class Session:
 
     @asynccontextmanager
     async def turn(self, record: Record, work: str, home: str, model: str) -> AsyncIterator[None]:
-        """Keep the session of `record` open during this block.
+        """Open or reuse the session described by `record` for the duration of this block.
 
         An exception in the block stops the agent's process. Errors from the agent are raised as TurnFailed.
         """

@@ -76,7 +76,10 @@ class ToolCall:
             self._report()
 
     def refuse(self, why: str) -> None:
-        """End a call that was denied, or that a different event represents. If `why` is set, report it as failed."""
+        """End a tool call that was denied, or that is shown as another kind of event.
+
+        If `why` is not empty, the call is reported as failed with that reason.
+        """
         if self._ended:
             return
         if why and self._start is None:

@@ -67,7 +67,10 @@ class Transcript:
         self._emit(event)
 
     def skip(self, call: str, why: str = "") -> None:
-        """End a call that was denied, or that a different event represents. If `why` is set, report it as failed."""
+        """End a tool call that was denied, or that is shown as another kind of event.
+
+        If `why` is not empty, the call is reported as failed with that reason.
+        """
         self._call(call).refuse(why)
 
     async def session_update(self, update: object, **_: Any) -> None:

@@ -72,10 +72,11 @@ async def take_turn(
     borrower: Borrower | None = None,
     session: Session | None = None,
 ) -> str:
-    """Run one turn and return the agent's answer. Raises TurnFailed. A cancelled turn can be retried on any node.
+    """Run one turn and return the agent's answer. Raises TurnFailed.
 
-    `notes` are the node's instructions to the agent. `repeats` means that every attempt at `task` has the same
-    prompt. If the caller passes a `session`, it may be left open for the next turn.
+    A cancelled turn can be retried on any node. `notes` are the node's instructions to the agent. Set `repeats` if
+    every attempt at `task` has the same prompt. If the caller passes a `session`, it may be left open for the next
+    turn.
     """
     used, borrower, record = session or Session(agent), borrower or Borrower({}), Record.load(home)
     if not (record.last or record.start_in) and borrower.options.start_in:
@@ -170,7 +171,7 @@ def _memory_note(prefix: str) -> str:
 
 
 class _Turn:
-    """The session's listener while its agent works on one task."""
+    """The state of one turn. It acts as the session's `Listener` while the agent works on a task."""
 
     def __init__(
         self, session: Session, transcript: Transcript, borrower: Borrower, record: Record, home: str
@@ -253,7 +254,10 @@ class _Turn:
     # the borrower's messages
 
     def _due(self) -> list[Message]:
-        """Return the queued messages, after acknowledging and dropping any that an earlier attempt delivered."""
+        """Return the queued messages that still need to be sent to the agent.
+
+        Messages that an earlier attempt already delivered are acknowledged and removed from the queue.
+        """
         for words in [words for words in self._borrower.waiting if words.id in self._record.heard]:
             self._report(words)
         return list(self._borrower.waiting)
@@ -420,9 +424,9 @@ class _Turn:
         self._borrower.notify()
 
     def _add_reply(self, reply: Reply | None, text: str) -> None:
-        """Queue `text` as the message that delivers `reply` to the agent.
+        """Queue a message with `text` that delivers the borrower's `reply` to the agent.
 
-        If it is empty, mark `reply` as delivered.
+        If `text` is empty, nothing needs to be sent, so `reply` is immediately marked as delivered.
         """
         words = Message(reply.id if reply else "", text, is_reply=True)
         self._borrower.waiting.insert(0, words)

@@ -49,13 +49,13 @@ def joined(host: str, port: int) -> str:
 
 
 def names_for(port: int, allowed: Iterable[str]) -> set[str | None]:
-    """Return the hosts that the `allow_hosts` entries in `allowed` permit on this port."""
+    """Return the hosts that may be reached on `port`, according to the `allow_hosts` entries in `allowed`."""
     entries = [urlsplit(f"//{entry}") for entry in allowed]
     return {entry.hostname for entry in entries if port in ((entry.port,) if entry.port else WEB_PORTS)}
 
 
 def allows_url(url: str, allowed: Iterable[str]) -> bool:
-    """Return True if the `allow_hosts` entries in `allowed` permit the host and port of `url`."""
+    """Return True if the host and port of `url` match one of the `allow_hosts` entries in `allowed`."""
     with suppress(ValueError):
         place = urlsplit(url)
         return place.hostname in names_for(place.port or (80 if place.scheme == "http" else 443), allowed)

@@ -24,7 +24,7 @@ class OutputRate:
 
 
 class Billing:
-    """The costs of one run's requests."""
+    """Computes the cost of each model request in one run."""
 
     def __init__(self, prices: Prices, pace: OutputRate) -> None:
         self._prices = prices
@@ -32,7 +32,7 @@ class Billing:
         self._cached_share = 0.0
 
     def most(self, upstream: Upstream) -> Usage:
-        """Return the worst-case usage to reserve for a request: maximum input and output, at the top price."""
+        """Return the worst-case usage to reserve for a request: maximum input and output, at the highest price."""
         if not upstream.most_tokens:
             return NO_USAGE
         prompt, price = upstream.size.prompt, self._prices.of(upstream.model, upstream.tier)

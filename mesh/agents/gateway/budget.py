@@ -43,7 +43,10 @@ class Account:
         self.notify()
 
     def committed(self, asker: Budget) -> Usage:
-        """Return the total spent and reserved, excluding the largest reservation of each run other than `asker`."""
+        """Return the total amount spent and reserved today, as counted for the requesting run, `asker`.
+
+        The largest reservation of each other run is excluded, so that runs seldom have to wait for each other.
+        """
         total = self.spent
         for budget, reserved in self.reserved.items():
             total += sum(reserved, NO_USAGE) - (NO_USAGE if budget is asker else _largest(reserved))
@@ -72,7 +75,10 @@ class Budget:
         self._allowed = NO_LIMITS
 
     def allow(self, allowed: Limits) -> None:
-        """Set how much of the limit the borrower has released so far."""
+        """Set how much of the run's budget the borrower has released so far.
+
+        The borrower releases it in increments.
+        """
         self._allowed = allowed
         self.account.notify()
 

@@ -41,7 +41,7 @@ class Connection:
 
     @property
     def unread(self) -> bytes:
-        """The bytes that arrived after the request."""
+        """The bytes that were received after the end of the request and have not been processed."""
         return self._http.trailing_data[0]
 
     async def request(self) -> h11.Request:

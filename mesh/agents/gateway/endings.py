@@ -56,7 +56,10 @@ class Ending:
 
     @property
     def flaw(self) -> str:
-        """Return why this answer cannot end a turn, or "" if it can."""
+        """Return why the model's response is unusable as a final answer, for example because it was truncated.
+
+        Return "" if the response is usable.
+        """
         reason = self.reason.lower()
         if reason in _CUT:
             return "the model's answer reached its length limit"

@@ -51,7 +51,7 @@ def safe_body(proxy: httpx.Proxy | None, content_type: str, body: bytes) -> byte
 
 
 async def safe_error(proxy: httpx.Proxy, answer: h11.Response, http: h11.Connection, far: trio.abc.Stream) -> bytes:
-    """Read the rest of an error response from `far`, and return a sanitized HTTP response for the agent."""
+    """Read the rest of an error response from the upstream stream `far`, and sanitize it for the agent."""
     named, body = dict(answer.headers), b""
     if b"content-encoding" not in named:
         body = safe_body(proxy, named.get(b"content-type", b"").decode("latin-1"), await _body(http, far))

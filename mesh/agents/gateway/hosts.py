@@ -71,7 +71,7 @@ class NotAllowed(Refused):
 
 
 class Far(NamedTuple):
-    """A connection to a host. If `is_proved`, the gateway set up TLS itself and verified the server's certificate."""
+    """A connection to a remote host. `is_proved` is true if the gateway set up TLS and verified the certificate."""
 
     stream: trio.abc.Stream
     is_proved: bool = False
@@ -249,8 +249,8 @@ async def allowed_addresses(
 ) -> list[str]:
     """Return the IP addresses at which the agent may reach `host`. Raises Refused.
 
-    With `each`, the host is refused unless all of its addresses are allowed. A name that is not allowed is never
-    resolved, because a DNS query can exfiltrate data.
+    If `each` is true, the host is refused unless all of its addresses are allowed. A name that is not allowed is
+    never resolved, because a DNS query can exfiltrate data.
     """
     if host not in (names := names_for(port, allowed)):
         raise _not_listed(host, port)
@@ -295,5 +295,5 @@ async def serve_host(
     allowed: Iterable[str],
     on_reached: Callable[[str], None] | None = None,
 ) -> None:
-    """Serve one request outside of a run, without reporting blocked hosts. Raises Refused."""
+    """Serve one proxy request that does not belong to a run. Blocked hosts are not reported. Raises Refused."""
     await Proxy(allowed, lambda host: None, on_reached).serve(request, connection)

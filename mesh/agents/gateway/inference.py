@@ -99,7 +99,7 @@ class Inference:
     def _refusal(self, upstream: Upstream, failure: UpstreamError) -> Refused:
         """Record an error that no retry can fix, and return the exception to raise.
 
-        The error ends the run, unless the request is only a helper request (see `progress.py`).
+        The error ends the run, unless it came from a helper request, such as one for a title (see `progress.py`).
         """
         asked = self.progress.begin(offers_tools=upstream.offers_tools, model=upstream.model)
         self.progress.failed(asked, failure)

@@ -143,7 +143,7 @@ class HostRefused(msgspec.Struct, frozen=True, kw_only=True, tag=True):
 
 
 class PackageRefused(msgspec.Struct, frozen=True, kw_only=True, tag=True):
-    """One of the lender's indexes has denied the run access to a package."""
+    """Reports that one of the lender's package indexes denied the run access to a package."""
 
     run: str
     failure: UpstreamError
@@ -158,7 +158,7 @@ class Omitted(msgspec.Struct, frozen=True, kw_only=True, tag=True):
 
 
 class Closed(msgspec.Struct, frozen=True, kw_only=True, tag=True):
-    """The last report about a run. `trouble` is a failure that no later request recovered from."""
+    """The final report about a run. `trouble` is set if a request failed and no later request recovered from it."""
 
     run: str
     trouble: UpstreamError | None = None

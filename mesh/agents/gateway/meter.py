@@ -80,7 +80,10 @@ class Meter:
         return bytes(passed)
 
     def finish(self) -> bytes:
-        """Process the rest of an answer that has ended. Return the bytes that the agent has not received yet."""
+        """Process the remaining data at the end of a response.
+
+        Return the bytes still to be forwarded to the agent.
+        """
         rest, self._unread = bytes(self._unread), bytearray()
         if self.streamed:
             return self._read_event(rest)
@@ -89,7 +92,7 @@ class Meter:
 
     @property
     def has_counts(self) -> bool:
-        """True if the server has reported the tokens of the prompt."""
+        """Whether the server has reported an input token count."""
         return self._sum(_INPUT) > 0
 
     @property

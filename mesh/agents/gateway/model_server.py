@@ -26,7 +26,10 @@ _UNKNOWN_BETAS = re.compile(r"Unexpected value\(s\) (.+) for the .?anthropic-bet
 
 @dataclass(slots=True)
 class KeyHeader:
-    """Records whether a pool's model server expects the API key in `Upstream.other_headers`. Runs share it."""
+    """Records which header a pool's model server expects the API key in. All of the pool's runs share this object.
+
+    `is_other` is true if the server requires `Upstream.other_headers`.
+    """
 
     is_other: bool = False
 

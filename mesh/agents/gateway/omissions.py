@@ -54,6 +54,6 @@ class Omissions:
         return name
 
     def tell(self, type_: str, kind: Omission, name: str) -> None:
-        """Record an omission of the pool `type_`, and log it if it is new."""
+        """Record an omission for the pool `type_`, and log a warning the first time it occurs."""
         if name := self.add(kind, name):
             LOGGER.warning("agents of type %s: %s", type_, kind.value.format(name))

@@ -36,7 +36,7 @@ class RefusedHosts:
 
 
 def with_refused(warning: str, hosts: Sequence[str]) -> str:
-    """Append the hosts that a task was blocked from to a warning for its borrower."""
+    """Return `warning` extended with a list of the hosts that the task was not allowed to access."""
     refusal = (
         f"the task is not allowed to access {', '.join(hosts)} (`zenmesh agents` shows the allowed hosts)"
         if hosts

@@ -22,7 +22,7 @@ _LINKS = ("url", "imageurl")
 
 
 class Size(NamedTuple):
-    """The size of a request for inference."""
+    """The size of a model request, used to estimate its maximum cost."""
 
     text_bytes: int = 0
     images: int = 0

@@ -19,7 +19,10 @@ SLOW = Wait(
 
 
 class Waits:
-    """Tracks what one run is waiting for. There is at most one wait at a time, and `tell` receives each change."""
+    """Tracks whether one run is waiting for its model, and why.
+
+    The run waits for at most one thing at a time. `tell` is called whenever that changes.
+    """
 
     def __init__(self, tell: Callable[[Wait], None]) -> None:
         self._tell = tell

@@ -126,7 +126,7 @@ def refusal(status: int, address: str) -> Refused:
 
 @asynccontextmanager
 async def answering(address: str) -> AsyncIterator[None]:
-    """Convert a proxy's protocol errors, timeouts and dropped connections in this block to Refused."""
+    """Within this block, convert the proxy's protocol errors, timeouts and dropped connections to Refused."""
     try:
         yield
     except (trio.BrokenResourceError, trio.TooSlowError, h11.ProtocolError, socksio.ProtocolError):

@@ -117,7 +117,7 @@ class RayAgent:
     async def delete(self, order: DeleteKept) -> bool:
         """Ask the worker to delete its copies of a borrower's files. Return False if any remain.
 
-        A worker that has exited has already removed all its files.
+        If the worker has exited, there is nothing to do, because it removes all its files on exit.
         """
         if not self.started:
             return True
@@ -269,9 +269,9 @@ class RayAgent:
                 self._reports.send_nowait(message)
 
     def _is_its_own(self, report: msgspec.Struct) -> bool:
-        """Return True if a worker's report is about this agent or its run.
+        """Return True if a report from the worker concerns this agent or one of its runs.
 
-        Reports of usage and calls are never accepted from a worker.
+        Token usage reports and task socket calls are never accepted from a worker.
         """
         match report:
             case AgentReady() | AgentGone():

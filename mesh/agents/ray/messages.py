@@ -67,7 +67,7 @@ class Hello(Message, frozen=True):
 
 
 class StartAgent(Message, frozen=True):
-    """A request to run this agent. The reply explains why no sandbox is available, or is empty if one is."""
+    """Asks the worker to run this agent. The reply is empty if a sandbox is available, or else explains why not."""
 
     name: str
     pool: agent_io.Pool
@@ -90,11 +90,11 @@ class GetChunks(Message, frozen=True):
 
 
 class GetKnows(Message, frozen=True):
-    """A request for the root of a current snapshot of the lender's project."""
+    """Asks the node for a current snapshot of the lender's project. The reply is the snapshot's root chunk ID."""
 
 
 class OpenGateway(Message, frozen=True):
-    """A request to open the gateway until `Close` is sent. The node sets the limit and counts the tokens."""
+    """Asks the node to open the gateway until `Close` is sent. The node sets the limit and counts the tokens."""
 
     run: str
 

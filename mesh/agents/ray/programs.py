@@ -12,7 +12,10 @@ from zenmesh import files
 
 
 def programs_of(place: AgentContext) -> dict[str, Path]:
-    """Return the agent's programs by name. Raises RemoteError if one contains a secret, which must not be sent."""
+    """Return the files under the home's `agents/` directory that the agent's command uses, by name.
+
+    Raises RemoteError if any of them contains one of the node's secrets, which must not be sent to a Ray worker.
+    """
     paths = [path for path in map(Path, place.pool.readable) if path.parent == place.host.directory]
     found = {path.name: path.resolve() for path in paths if path.exists()}
     for name, path in found.items():

@@ -192,7 +192,7 @@ class Dialogue:
         run.notes, run.feedback = [], ""
 
     async def _forward(self, run: Run, members: object) -> None:
-        """Forward the borrower's messages until the agent answers the task, or the task is sent to it again."""
+        """Forward the borrower's messages to the agent, until the agent finishes the task or the task is resent."""
 
         def is_over() -> object:
             return self._run is not run or self.leaving or run.talk.members is not members
@@ -203,7 +203,7 @@ class Dialogue:
             run.stop(f"cannot use an attached file: {self._context.workspace.without_paths(str(error))}")
 
     def take_back(self) -> None:
-        """Ignore further messages about the task that the agent has answered.
+        """Ignore any further messages from the agent about the task that it has just finished.
 
         A failed check may reopen the run, and late messages must not affect the reopened run.
         """

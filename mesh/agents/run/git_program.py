@@ -38,7 +38,10 @@ class GitFailed(Exception):
 
 
 def _git(*arguments: str, stdin: str = "", check: bool = True, **variables: str) -> str:
-    """Run git and return its output without the final newline. Without `check`, a failure returns an empty string."""
+    """Run git and return its output without the final newline.
+
+    If `check` is false, a failure returns an empty string rather than raising an exception.
+    """
     command = ["git", *(word for setting in _SETTINGS for word in ("-c", setting)), *arguments]
     done = subprocess.run(
         [word.encode("latin-1") for word in command],
@@ -198,9 +201,9 @@ def _quoted(path: str) -> str:
 
 
 def _update() -> None:
-    """Apply `update.json` to the repository.
+    """Apply `update.json` to the repository. The working tree already contains the new files.
 
-    The working tree already contains the new files. In `update.json`, `changes` is their diff from `commit`.
+    The `changes` field of `update.json` is the diff from the commit in its `commit` field to the new files.
     """
     orders, top, packs = _read("update.json"), Path(".git"), Path(".git/objects/pack")
     used = [path for path in top.iterdir() if path.name not in ("objects", "index", DATA.name)]

@@ -188,9 +188,10 @@ class LinesAgent:
         return self.run is not None or not context.retired
 
     async def _needs_process(self) -> bool:
-        """Return True if a new process should be started, after switching a coding agent to its run's image.
+        """Return True if a new process should be started now.
 
-        Return False if the run's files must be restored first, or if the run has already failed.
+        Return False if the run's files must be restored first, or if the run has already failed. For a coding agent,
+        this also switches to the run's image.
         """
         if self.run is None or self._proof is None:
             return True
@@ -310,14 +311,21 @@ class LinesAgent:
             await self._drain(dialogue)
 
     async def _serve_behind_services(self, dialogue: Dialogue, run: Run, value: bytes) -> None:
-        """Send the process its only run before it is ready, so that limits apply while the services start."""
+        """Serve a run that has services, using a process started for that run alone.
+
+        The task is sent before the process reports that it is ready, so that the run's limits apply while the
+        services start.
+        """
         dialogue.say("start", resume=run.resumed, agent=self.context.name)
         await self._give(run, dialogue, value)
         if dialogue.ready is None and dialogue.ended and dialogue.ended.status == script.FAILED:
             run.fail(self.context.log.last.removeprefix("[zenmesh] "))
 
     async def _settle_paused(self, run: Run, dialogue: Dialogue) -> None:
-        """Finish the run, but keep its paused process. If the agent must fix a failed check, the run stays open."""
+        """Finish the run, but keep its paused process for the next turn.
+
+        If the project's check fails and the agent must fix the problem, the run stays open.
+        """
         dialogue.take_back()
         await run.close()
         await run.check()
@@ -328,7 +336,7 @@ class LinesAgent:
                 self._standbys.ask(image)  # so that another task does not wait for a process to start
 
     async def _load_beside_files(self, dialogue: Dialogue) -> None:
-        """Like `_load`, but write the run's repository while the process is loading.
+        """Wait for the process to load, as `_load` does, and write the run's repository in the meantime.
 
         If the process does not become ready, it is paused.
         """
@@ -481,7 +489,7 @@ class LinesAgent:
     # while no process runs
 
     async def _settle(self, run: Run, failure: str) -> None:
-        """End the run, transfer it to another node, or leave it for the next process."""
+        """After a process exits, end its run, move the run to another node, or leave it for the next process."""
         await run.close()
         if not failure:
             await run.check()

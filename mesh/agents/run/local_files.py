@@ -34,14 +34,17 @@ Fingerprints = dict[bytes, bytes]  # by the outermost path
 
 
 class LocalFiles:
-    """The local files of one run. It uses the ignored paths that `files` found when it last packed the changes."""
+    """Tracks one run's local files, which are the workspace files that are not returned to the borrower.
+
+    The list of git-ignored paths comes from the last time that `files` packed the changes.
+    """
 
     def __init__(self, context: AgentContext, files: RunFiles) -> None:
         self._space, self._trash, self._files = context.workspace, context.host.trash, files
         self._hides_history = bool(context.pool.preset) and PRESETS[context.pool.preset].hides_history
 
     def now(self) -> Fingerprints:
-        """Return the fingerprints of all local files, without caches."""
+        """Return the fingerprints of all local files, excluding cache directories."""
         space = self._space
         home = fingerprints(space.state, [*installs_in(space.state), *self._others_in_home()])
         installed = {HOME + path: one for path, one in home.items() if one != NO_FILES}
@@ -79,9 +82,10 @@ class LocalFiles:
         return found
 
     def put_back(self, paths: Collection[bytes], *, replace: bool) -> list[bytes]:
-        """Restore `paths` from the files that were set aside, and discard the other set-aside files.
+        """Restore `paths` from the files that `set_aside` moved, and discard the rest of those files.
 
-        Return the paths that were recreated in the meantime. These are overwritten only if `replace` is True.
+        Return the paths that were recreated in the meantime. A recreated path is overwritten only if `replace` is
+        True.
         """
         space = self._space
         taken = {path for path in paths if os.path.lexists(self._place(path))}
@@ -95,10 +99,13 @@ class LocalFiles:
     # before and after a check
 
     def clear_for_check(self) -> tuple[Fingerprints, set[bytes], list[bytes]]:
-        """Remove disposable files that a fresh checkout lacks: bytecode, the last check's files, empty directories.
+        """Remove what a fresh checkout would lack: bytecode, the last check's output, and empty directories.
 
-        Return the fingerprints of the remaining local files, the remaining non-ignored paths, and the removed empty
-        directories that the agent had created.
+        Return a tuple of:
+
+        - the fingerprints of the remaining local files
+        - the remaining paths that git does not ignore
+        - the removed empty directories that the agent had created
         """
         space, about, found = self._space, self._files.about, self.now()
         stale = [path for path, one in about.of_check.items() if found.get(path) == one]
@@ -119,7 +126,10 @@ class LocalFiles:
                 (about.result if path in before else about.of_check)[path] = one
 
     def _remove_empty(self, paths: Mapping[bytes, bool]) -> set[bytes]:
-        """Remove and return empty directories, unless they were sent empty or the setup created them."""
+        """Remove empty directories, and return their paths.
+
+        A directory is kept if it was already empty when the borrower sent it, or if the setup created it.
+        """
         sent = self._space.baseline.stamps
         emptied = {parent for path in sent.keys() - paths.keys() for parent in parents(path)}
         chosen = {path for path, is_file in paths.items() if not is_file and (path not in sent or path in emptied)}

@@ -100,7 +100,7 @@ class ProjectSteps:
         return bool(self._files.about.setup) or not self.commands.setup
 
     def with_services(self, *, is_setup: bool = False) -> tuple[str, ...]:
-        """Return the prefix that runs a command with the project's services. Empty if it has none."""
+        """Return a command prefix that starts the project's services around a command, or () if there are none."""
         if not (services := self.commands.services):
             return ()
         directory, view = self._services_directory, self._context.view
@@ -109,7 +109,7 @@ class ProjectSteps:
         )
 
     def about_services(self) -> str:
-        """Return the note that tells a coding agent about the services."""
+        """Return a note that describes the project's services to a coding agent."""
         return script.described(self.commands.services, self._services_directory)
 
     @property
@@ -127,7 +127,10 @@ class ProjectSteps:
             await in_thread(write_settings, space.sockets, space.task, space.baseline.stamps, pool)
 
     async def set_up(self) -> Check | None:
-        """Run the setup unless its result is already present or cached. Return its outcome if it fails, or None."""
+        """Run the setup command, unless its result is already in the workspace or in the cache.
+
+        Return the command's outcome if it fails, and None otherwise.
+        """
         if self._files.about.is_doubtful:
             self._files.about.setup = ""
         failed = await self._provide_result()
@@ -227,9 +230,9 @@ class ProjectSteps:
         return {path for path, _ in now.items() - about.reads.items()}
 
     def _source(self) -> list[object]:
-        """Return the part of the cache key that identifies the files' origin and the rules that selected them.
+        """Return the part of the cache key that identifies the borrower's directory and its ignore rules.
 
-        The result is empty for a run that moved to this node, whose origin is unknown.
+        The result is empty for a run that moved to this node, because its source directory is unknown.
         """
         if (sent := self._order.files) is None:
             return []
@@ -250,7 +253,7 @@ class ProjectSteps:
         return parts
 
     async def _new_inputs(self, changes: bytes | None) -> _Inputs | None:
-        """Return the setup's inputs, or None if the workspace already has the result for them."""
+        """Return the setup's current inputs, or None if the setup result in the workspace is already up to date."""
         about = self._files.about
         if not self.commands.setup:
             # A fresh checkout does not have what an earlier setup created.
@@ -320,7 +323,7 @@ class ProjectSteps:
     async def _run_observed(self, inputs: _Inputs) -> tuple[Check, set[bytes]]:
         """Run the setup, and record the git settings that it changes.
 
-        Return its outcome, and one set with the paths that it read and the refs that it changed.
+        Return (outcome, paths). `paths` contains both the files that the setup read and the git refs that it changed.
         """
         task, about = self._context.workspace.task, self._files.about
         refs, settings = await in_thread(lambda: (setup_git.hashed_refs(task), setup_git.settings_in(task)))
@@ -448,7 +451,7 @@ def _kinds(paths: Collection[bytes]) -> str:
 
 
 def _named(paths: Sequence[bytes]) -> tuple[str, ...]:
-    """Format the first few paths for a `CheckedTree`. If there are more, the last entry is their count."""
+    """Format the first few paths for a `CheckedTree`. If some are omitted, the last entry says how many."""
     names = [shown(path)[:128] for path in paths[:MAX_NAMED]]
     if len(paths) > MAX_NAMED:
         names[-1] = f"{len(paths) - MAX_NAMED + 1:,} more"
@@ -456,7 +459,10 @@ def _named(paths: Sequence[bytes]) -> tuple[str, ...]:
 
 
 def _made(found: Mapping[bytes, bool], before: set[bytes]) -> dict[bytes, bool]:
-    """Map each outermost new path to whether it is, or contains, a file that git does not ignore."""
+    """Find the paths in `found` that are not in `before`, omitting those inside a new directory.
+
+    Map each path to True if it is, or contains, a file that git does not ignore.
+    """
     new = {path: is_file for path, is_file in found.items() if path not in before}
     with_files = {one for path, is_file in new.items() if is_file for one in (path, *parents(path))}
     return {path: path in with_files for path in new if path.rpartition(b"/")[0] not in new}

@@ -117,7 +117,7 @@ class Run:
 
     @property
     def returns_changes(self) -> bool:
-        """Whether the result is the changes in `task`, rather than the files in `out`."""
+        """Whether the run's result is the changes made in the `task` directory, rather than the files in `out`."""
         return self.order.repo or self._context.pool.mode is not Mode.LINES
 
     @property
@@ -127,7 +127,7 @@ class Run:
 
     @property
     def services(self) -> tuple[str, ...]:
-        """The prefix that runs a command with the project's services. Empty if it has none."""
+        """A command prefix that starts the project's services around a command, or () if there are none."""
         return self._project.with_services()
 
     @property
@@ -180,7 +180,7 @@ class Run:
         self.fail(f"failed to start the run: {why}", lost=not isinstance(error, UnusableChange | BadImage))
 
     def limit(self, max_tokens: int | None, quota: Quota | None = None, allowed: Limits = NO_LIMITS) -> None:
-        """Replace the run's token limit, its allowance and its borrower's quota."""
+        """Update the run's token limit, the budget released so far (`allowed`), and the borrower's daily quota."""
         self._limits = max_tokens, quota, allowed
         if self._context.shared.gateway is not None:
             self._context.shared.gateway.limit(self.order.run, max_tokens, quota, allowed)
@@ -232,9 +232,9 @@ class Run:
             self.cannot_begin(error)
 
     async def enter_image(self) -> bool:
-        """Apply the project's requirements and image to new processes.
+        """Apply the project's requirements and container image to processes started from now on.
 
-        Return False if the run has already ended or fails.
+        Return False if the run has already ended, or if it fails in this step.
         """
         context = self._context
         if self.outcome is None and context.setup is context.shared.setup:
@@ -272,9 +272,9 @@ class Run:
         self.live.flush()
 
     async def take_over(self, last: Run) -> bool:
-        """Reuse the files of the warm run `last`, if this run is the next turn of its conversation.
+        """If this run is the next turn after the warm run `last`, reuse the files that `last` left in place.
 
-        If this returns False, the caller must call `last.put_away`.
+        Return True on success. If this returns False, the caller must call `last.put_away`.
         """
         try:
             await self._complete_order()
@@ -298,7 +298,7 @@ class Run:
             await self._files.put_away()
 
     def release(self) -> None:
-        """Release the run's hold on its workspace, so that no other agent waits for it."""
+        """Release the workspace that this warm run is holding, so that other agents do not wait for it."""
         self._files.release()
 
     async def fill_early(self) -> None:
@@ -410,7 +410,7 @@ class Run:
     async def finish(self, *, in_place: bool = False) -> None:
         """Report the run's outcome with its files and state.
 
-        With `in_place`, the files remain in the agent's directories for its paused process.
+        If `in_place` is true, the files remain in the agent's directories for its paused process.
         """
         await self.close()
         assert self.outcome is not None, "the mode sets the outcome before finishing"
@@ -481,7 +481,10 @@ class Run:
         return Start.INTERRUPTED if self.attempt and await self._resume_attempt() else Start.FRESH
 
     async def _resume_attempt(self) -> bool:
-        """Populate `state` and `out` with an earlier attempt's latest save. Return False if there is none."""
+        """Restore the `state` and `out` directories from an earlier attempt's saved progress.
+
+        Return False if there is no usable saved progress.
+        """
         order, context = self.order, self._context
         is_here = context.host.interrupted.take(self.attempt, context.workspace.kept)
         if is_here and (order.was_here or order.progress is None):
@@ -571,10 +574,10 @@ class Run:
     # the project's commands
 
     async def _set_up(self) -> None:
-        """Run the project's setup.
+        """Run the project's setup command. If it fails on a new task, the task fails.
 
-        A failed setup fails a new task. In a coding agent's later turns, the agent is only told about the failure,
-        because it may have caused the problem and can fix it.
+        In a coding agent's later turns, the failure is only reported to the agent, because the agent may have caused
+        the problem and may be able to fix it.
         """
         commands, was_warm = self._project.commands, self._files.is_warm
         if self.order.repo and (news := self._files.workspace_note):
@@ -603,9 +606,10 @@ class Run:
             self.tell_agent(f"{when}, the project's check will run and must pass: `{commands.check}`.")
 
     async def check(self) -> None:
-        """Run the project's check after the agent has answered.
+        """Run the project's check command after the agent has answered.
 
-        If the check fails and the agent gets another round to fix it, the outcome is cleared.
+        If the check fails and the agent gets another round to fix it, the run's outcome is cleared so that the run
+        continues.
         """
         commands, ended = self._project.commands, self.outcome
         plans = (self.talk.planning or self.talk.rejected) and self.order.chat.checks != "only"
@@ -648,7 +652,7 @@ class Run:
             self.outcome = replace(ended, check=check, error=why)
 
     async def _needs_check(self, ended: RunEnded) -> bool:
-        """Return True if a chat turn's changes still need to be checked.
+        """Return True if the project's check still needs to run on a chat turn's changes.
 
         If so, the changes are first sent as a checkpoint, so that the user can read them while the check runs.
         """
@@ -723,10 +727,10 @@ class Run:
         self._context.report(report)
 
     def _failed_upstream(self, ended: RunEnded, failure: UpstreamError) -> RunEnded:
-        """Return the run's outcome after an upstream error.
+        """Return the run's outcome after an error from the model server.
 
-        If the model is permanently unavailable but the task may have chosen it, only the task fails. The error does
-        not count against the lender, so the pool is not paused.
+        If the model is permanently unavailable and the task may have selected that model, the task is considered at
+        fault. The task fails, but the error does not count against the lender, so the pool is not paused.
         """
         ended = replace(ended, value=None, error=failure.reason)
         if failure.never_passes and self._may_have_chosen_model():
@@ -735,7 +739,7 @@ class Run:
         return replace(ended, lost=not failure.limit, trouble=not failure.limit, out_of_tokens=failure.limit)
 
     def _may_have_chosen_model(self) -> bool:
-        """Return True if the task, its program, an earlier turn or the project may have chosen the model."""
+        """Whether the model may have been selected by the task, its program, an earlier turn or the project."""
         order, pool = self.order, self._context.pool
         if order.model or pool.models:
             return bool(order.model)

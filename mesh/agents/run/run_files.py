@@ -182,7 +182,7 @@ class RunFiles:
         await in_thread(partial(self._space.receive, sent, order.state, repo=order.repo))
 
     async def _tree_key(self) -> TreeKey | None:
-        """Return the key of the kept trees whose files this run may reuse."""
+        """Return the cache key under which this run may reuse a repository tree, or None if it may not reuse one."""
         order = self._order
         # Never reuse files if the process outlives the task: it could keep a file open and modify it after
         # verification.
@@ -210,13 +210,16 @@ class RunFiles:
                     self._context.host.trash.take(self._space.state / os.fsdecode(found.path))
 
     def add_result(self, about: EntryInfo) -> None:
-        """Move a setup's cached result from `kept` into place. This blocks."""
+        """Move a cached setup result from the `kept` directory into the workspace. This blocks."""
         self.about = about
         self._date_sources()
         self.add_kept()
 
     def add_kept(self) -> None:
-        """Move the contents of `kept` into place, without overwriting what the borrower sent. This blocks."""
+        """Move the contents of the `kept` directory into the workspace. This blocks.
+
+        Files that the borrower sent are not overwritten.
+        """
         space = self._space
         for name, directory in (("task", space.task), ("home", space.state)):
             if (space.kept / name).exists():
@@ -248,7 +251,7 @@ class RunFiles:
     # during and after the agent's work
 
     def pack_changes(self, tell: Tell, untouched: Untouched | None = None) -> bytes:
-        """Return the root of the changes in `task`. This blocks."""
+        """Pack the changes in the `task` directory, and return their root chunk ID. This blocks."""
         space, ignored = self._space, list[bytes]()
         root = files.pack_changes(
             space.task, self._store, space.baseline, tell, self.caps, ignored.append, self.about.result, untouched
@@ -258,11 +261,14 @@ class RunFiles:
         return root
 
     def changes(self) -> bytes:
-        """Return the root of the changes in `task`, without reporting omitted files. This blocks."""
+        """Pack the changes like `pack_changes`, but without reporting omitted files. This blocks."""
         return self.pack_changes(lambda _: None)
 
     def edits(self, changes: bytes) -> dict[bytes, Edit] | None:
-        """Return the edits in `changes`, or None if this node lacks the sent files, as after a move. This blocks."""
+        """Return the per-file edits in `changes`. This blocks.
+
+        Return None if this node lacks the borrower's original files, for example because the run moved here.
+        """
         if self._order.files is not None:
             with suppress(ZenmeshError, ManifestError):
                 return edits_of(SentTree(self._order.files, self._store), changes, self._store)
@@ -286,7 +292,10 @@ class RunFiles:
         ]
 
     def with_changed_paths(self, ended: RunEnded) -> RunEnded:
-        """Return `ended` with the paths that this run changed, excluding earlier turns' changes. This blocks."""
+        """Return a copy of `ended` that lists the paths changed by this run, but not by earlier turns.
+
+        This blocks.
+        """
         before, after = self._versions(self._order.changes), self._versions(ended.files)
         paths = sorted({*before, *after})
         if paths and self._order.files is not None:
@@ -307,15 +316,15 @@ class RunFiles:
         return versions
 
     def describe(self) -> EntryInfo:
-        """Bring `about` up to date with this run's files. This blocks."""
+        """Update the workspace's cache metadata (`about`) from this run's files, and return it. This blocks."""
         self._note_times()
         self.about.made, self.about.owner = sorted(self._space.baseline.made), self._order.owner
         return self.about
 
     def pack_state(self, tell: Tell) -> bytes | None:
-        """Pack `state` without its installed packages.
+        """Pack the `state` directory, excluding installed packages. This blocks.
 
-        Return its root, or None if nothing else is there. This blocks.
+        Return the root chunk ID, or None if it holds only installed packages and the agent is not a coding agent.
         """
         installed: list[bytes] = []
 
@@ -333,9 +342,9 @@ class RunFiles:
         return None if only_installed else root
 
     async def keep(self, ended: RunEnded, *, workspace: bool, in_place: bool = False) -> None:
-        """Cache the workspace for the next turn, and the unchanged files for any task. Call this after packing.
+        """Cache the workspace for the next turn, and the unchanged files for later tasks. Call this after packing.
 
-        With `in_place`, the agent's process is still alive, so the files stay where they are until `take_over` or
+        Set `in_place` if the agent's process is still alive. The files then stay where they are until `take_over` or
         `put_away` is called.
         """
         if (

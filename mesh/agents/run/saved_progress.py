@@ -51,7 +51,7 @@ async def save_progress(pack: Pack, context: AgentContext, process: Process) -> 
 
 
 def pack_progress(context: AgentContext, run_files: RunFiles) -> bytes:
-    """Pack `state` and `out`, and return their root. This blocks."""
+    """Pack the `state` and `out` directories, and return their root chunk ID. This blocks."""
     directories = {path.name: path for path in (context.workspace.state, context.workspace.out)}
     root = files.snapshot(directories, context.host.chunks, LOGGER.debug, run_files.caps)
     run_files.packed.append(root)

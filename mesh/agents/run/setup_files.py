@@ -90,9 +90,9 @@ def _by_name(paths: Iterable[bytes]) -> dict[bytes, list[bytes]]:
 
 
 def _named(words: Iterable[str], by_name: Mapping[bytes, list[bytes]]) -> set[bytes]:
-    """Return the paths that end with one of `words`.
+    """Return the paths that end with one of `words`, which come from a command.
 
-    A suffix match is enough, because the command may have changed to any directory before it uses the word.
+    A suffix match is enough, because the command may change to any directory before it uses a relative path.
     """
     names = {os.fsencode(name) for word in words for name in (word, _START.sub("", word), *_RECIPES.get(word, ()))}
     paths = (path for name in {os.path.basename(name) for name in names} for path in by_name.get(name, ()))

@@ -64,14 +64,20 @@ class Standbys:
         self._changes = Notifier()
 
     def ask(self, image: Root | None = None) -> None:
-        """Keep one standby on `image` ready until it is taken, or for the pool's `warm_s`."""
+        """Request a standby process for `image`.
+
+        It is kept until an agent takes it, or for at most `warm_s` seconds.
+        """
         self._is_asked, self._image = True, image
         self._asked_until = trio.current_time() + self._shared.setup.pool.warm_s
         self._drop_others(image)
         self._changes.notify()
 
     def ask_early(self) -> None:
-        """Like `ask`, but for a task that may never arrive. A standby in an image is not replaced."""
+        """Request a standby for a task that may never arrive.
+
+        This does nothing while a request for a standby in an image is still in effect.
+        """
         if self._image is None or trio.current_time() >= self._asked_until:
             self.ask()
 

@@ -17,7 +17,10 @@ from pathlib import Path
 
 @cache  # a directory service can be slow
 def account_files(etc: Path = Path("/etc")) -> dict[str, bytes]:
-    """Return patched copies of `passwd` and `group`, for each file that lacks this process's user or group."""
+    """Return patched contents for `passwd` and `group` that include this process's user and group, by file name.
+
+    A file that already has the entry is omitted.
+    """
     files = {}
     for name in ("passwd", "group"):
         content = b""

@@ -22,7 +22,7 @@ from zenmesh.project.needs import lend_options
 
 
 class Consent(msgspec.Struct, frozen=True):
-    """The programs that a project may use, and the non-system files and directories that they expose."""
+    """The programs that a project may use, and the paths outside the system directories that they need mounted."""
 
     programs: tuple[str, ...]
     places: tuple[str, ...]
@@ -41,9 +41,9 @@ def consent_file(agents: Path, origin: bytes, hosts: Sequence[str], tools: Seque
 
 
 def proposed(tools: Sequence[str]) -> Consent:
-    """Return the consent that `tools` would require, as found on this process's PATH. This blocks.
+    """Return the `Consent` that the user must approve for `tools`. This blocks.
 
-    Tools that are not found are skipped.
+    The tools are looked up on this process's PATH, and any that are not found are skipped.
     """
     programs: list[str] = []
     for name in tools:

@@ -50,8 +50,8 @@ class Launch:
 def launch_of(pool: Pool, *, on_image: bool = False) -> Launch:
     """Return the command that starts an agent of `pool`.
 
-    With `on_image`, a coding agent still runs from the lender's files, but any other program must come from the
-    image.
+    Set `on_image` if the agent runs in a container image. A coding agent then still runs from the lender's files, but
+    any other program must come from the image.
     """
     command, environment = pool.command, _environment(pool)
     python, seen = ((*lender.python(), *_PYTHON[1:]), lender.inside) if on_image else (_PYTHON, str)
@@ -106,7 +106,10 @@ def _options(pool: Pool) -> list[str]:
 
 
 def _python_files() -> list[str]:
-    """Return the paths of the Python interpreter and its libraries. Its whole prefix could be ~/.local."""
+    """Return the paths of the Python interpreter and its libraries.
+
+    The installation prefix is not returned as a whole, because it could be a shared directory such as ~/.local.
+    """
     base = os.path.realpath(sys.base_prefix)
     copied = [f"{sys.prefix}/pyvenv.cfg"] if Path(_PYTHON[0]).is_relative_to(sys.prefix) else []
     return [path for path in (_PYTHON[0], f"{base}/lib", f"{base}/{sys.platlibdir}", *copied) if os.path.exists(path)]

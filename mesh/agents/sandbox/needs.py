@@ -1,4 +1,7 @@
-"""Compares a project's requirements with what a pool provides, and grants them to local checks after consent."""
+"""Checks whether a pool provides the hosts and tools that a project requires.
+
+For local checks, this module also adds those hosts and tools to the pool once the user has consented.
+"""
 
 from __future__ import annotations
 
@@ -55,11 +58,11 @@ def explained(type_: str, lack: Lack, awaits_consent: bool = False) -> str:
 
 
 def equipped(pool: Pool, project: Project, programs: Sequence[str] = ()) -> Pool:
-    """Return the checker's pool with `programs`, the project's hosts, and the user's mirrors added. This blocks.
+    """Return a copy of the local check `pool` with `programs`, the project's hosts and the user's mirrors added.
 
-    A cloned project must not be able to reach the user's machine or local network. Hosts given as IP addresses are
-    therefore dropped, and the gateway rejects names that resolve to private addresses. If the gateway serves a mirror
-    transparently, direct access to the mirror's host stays blocked.
+    This blocks. A cloned project must not be able to reach the user's machine or local network. Hosts given as IP
+    addresses are therefore dropped, and the gateway rejects names that resolve to private addresses. If the gateway
+    serves a mirror transparently, direct access to the mirror's host stays blocked.
     """
     tools = [*pool.tools, *programs]
     wanted = set(_closed_hosts(pool, project))

@@ -59,9 +59,10 @@ _SHARED = {"uv", "pipx", "pnpm", "mise", "rustup", "virtualenv", "man", "doc"} |
 
 
 def is_installed(path: bytes) -> bool:
-    """Return True if `path`, relative to an agent's home, is a top-level location of packages or caches.
+    """Return True if `path`, relative to an agent's home, is a top-level location for packages or caches.
 
-    Agents also keep their sessions in `.local/share` and `.local/state`, so only known names in `.local/share` count.
+    Agents also store their sessions in `.local/share` and `.local/state`. Only known package directories in
+    `.local/share` therefore match.
     """
     match os.fsdecode(path).split("/"):
         case [".cache"]:

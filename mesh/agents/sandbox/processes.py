@@ -79,7 +79,10 @@ class Ended:
 
 
 def script_of(command: Sequence[str]) -> int | None:
-    """Return the index of the argument that names the file to run: an interpreter's script, or a program's path."""
+    """Return the index in `command` of the file to run, or None if no argument is a path to such a file.
+
+    For an interpreter, this is the script argument. Otherwise it is the program itself, if given as a path.
+    """
     if _INTERPRETER.fullmatch(os.path.basename(command[0])):
         for index, word in enumerate(command[1:], 1):
             if word in _CODE:

@@ -111,7 +111,7 @@ class Setup:
 
     @property
     def of_project(self) -> object | None:
-        """The project's image and environment variables, or None if it sets neither.
+        """The project's image and environment variables, or None if the project sets neither.
 
         If either is set, the borrower's code may run as soon as a process starts.
         """
@@ -214,7 +214,10 @@ class Setup:
 
     @cached_property
     def _links(self) -> dict[Path, Path]:
-        """Map each symlink outside the system directories that starts a tool or the pool's program to its target."""
+        """Return the symlinks to recreate in the sandbox, mapped to their targets.
+
+        These are the symlinks outside the system directories through which a tool or the pool's program is started.
+        """
         program = Path(self.pool.command[0])
         is_link = program.is_absolute() and os.path.islink(program) and not is_below(program, SYSTEM)
         return self._tools.links | ({program: Path(os.path.realpath(program))} if is_link else {})
@@ -267,7 +270,7 @@ class Setup:
         return {name: value for name, value in os.environ.items() if name in wanted or name.startswith("LC_")}
 
     def _environment(self, space: Workspace, view: View) -> dict[str, str]:
-        """Return a process's full environment. Variables that the lender passes through override the defaults."""
+        """Return a process's full environment. The lender's pass-through variables override the defaults."""
         installs = self._closed and not keeps_process(self.pool)
         search = [*(installed_programs(view.state) if installs else ()), *self._search_path]
         environment = install_variables(view.state) if installs else {}

@@ -46,7 +46,10 @@ def how_to_install(package: str) -> str:
 
 
 def sandbox_remedy(problem: str, root: Path = Path("/"), *, is_installed: bool = True, reloads: bool = True) -> str:
-    """Return advice for fixing the bubblewrap error `problem`. With `reloads`, it ends with `zenmesh reload`."""
+    """Return advice for fixing the bubblewrap error `problem`.
+
+    If `reloads` is true, the advice may end with an instruction to run `zenmesh reload`.
+    """
     if sys.platform != "linux":
         return (
             "sandboxing is not supported on this system: run the node in a Linux virtual machine, or as a dedicated"

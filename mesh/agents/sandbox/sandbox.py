@@ -136,7 +136,7 @@ def is_below(path: Path, tops: Iterable[str | Path]) -> bool:
 
 
 def _covers(mounts: Iterable[Mount], hidden: Sequence[Path]) -> Iterator[tuple[Path, bool]]:
-    """Yield the sandbox path of each hidden path that a mount would expose, and whether it is a directory."""
+    """Find the `hidden` paths that `mounts` would expose. Yield (path in the sandbox, is a directory) for each."""
     for mount in mounts:
         if not mount.writable and not mount.link:
             source = os.path.realpath(mount.source)
@@ -147,7 +147,10 @@ def _covers(mounts: Iterable[Mount], hidden: Sequence[Path]) -> Iterator[tuple[P
 
 
 def _open() -> list[str]:
-    """Return the options for an open sandbox. They prevent the agent from unmounting what hides secret paths."""
+    """Return the bubblewrap options for an open sandbox.
+
+    They drop the capabilities with which an agent could remove the mounts that hide secret paths.
+    """
     drops = ["--cap-drop", "CAP_SYS_ADMIN", "--cap-drop", "CAP_SYS_PTRACE"]
     return ["--dev-bind", "/", "/", "--unshare-pid", "--proc", "/proc", *drops]
 

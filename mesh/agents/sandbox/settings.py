@@ -60,9 +60,9 @@ def settings_variables(beside: str) -> dict[str, str]:
 
 
 def write_settings(sockets: Path, task: Path, paths: Collection[bytes], pool: Pool) -> None:
-    """Write the settings files for a task of `pool`, whose repository contains `paths`.
+    """Write the package manager and git settings files for a task. This blocks, and raises OSError.
 
-    This blocks, and raises OSError.
+    `paths` lists the files in the task's repository.
     """
     paths = [path for path in paths if path.endswith(_ENDINGS)]  # one pass over a large repository
     texts = {

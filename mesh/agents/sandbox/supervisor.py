@@ -149,7 +149,7 @@ class _Tree:
         return _descendants(os.getpid())
 
     def wait(self, control: int, activity: _Activity) -> tuple[list[int], bool]:
-        """Wait for `wake`, `control` or the next resource check.
+        """Wait until `wake` or `control` is readable, or until the next resource check is due.
 
         Return the readable file descriptors, and whether a resource check is due.
         """
@@ -166,7 +166,7 @@ class _Tree:
     def end(self) -> int:
         """Kill all of the agent's processes, and wait for them to exit.
 
-        Return the agent's exit status, which is accurate only if `status` has not already reaped the agent.
+        Return the agent's exit status. The value is accurate only if `status()` has not already reaped the agent.
         """
         return _end_all(self.agent).get(self.agent, -signal.SIGKILL)
 
@@ -256,7 +256,7 @@ class _Activity:
         return self._is_unchanged(self._read_clocks())
 
     def may_have_run(self) -> bool:
-        """Return True, and refresh `processes`, if any process may have run since the last call."""
+        """Return True if any process may have run since the last call. If so, also refresh `processes`."""
         if self._is_unchanged(clocks := self._read_clocks()):
             return False
         known, self.processes = self.processes, self._tree.processes()  # after the clocks, so that no fork is missed
@@ -345,7 +345,7 @@ def _supervise_in_fork(handles: list[int]) -> int:
 
 
 def _supervise_in_thread(handles: list[int]) -> list[threading.Thread]:
-    """Start a supervisor thread that owns `handles`. Return it in a list, which is empty on failure."""
+    """Start a supervisor thread that takes ownership of `handles`. Return [thread], or [] on failure."""
     own: list[int] = []
 
     def supervise() -> None:
@@ -399,7 +399,8 @@ def _supervise(tree: _Tree, handles: list[int]) -> None:
 def _watch(tree: _Tree, control: socket.socket, quota: dict[str, int]) -> tuple[int | None, str]:
     """Execute the node's orders and enforce the limits until the agent exits or must be killed.
 
-    Return the agent's exit status if it exited, and the reason if it must be killed.
+    Return (exit status, reason to kill). The status is None if the agent has not exited, and the reason is empty if
+    it need not be killed.
     """
     activity, is_limited = _Activity(tree), any(quota.values())
     status, failure, is_asked, has_run = None, "", False, False

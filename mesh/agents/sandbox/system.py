@@ -57,7 +57,7 @@ def closed_path() -> list[str]:
 
 
 def shown_and_hidden() -> tuple[tuple[str, ...], tuple[Path, ...]]:
-    """Return the system settings that a closed sandbox shows, and the secrets among them that it must hide."""
+    """Return the system settings paths that a closed sandbox exposes, and the secret paths within them to hide."""
     return _look(int(time.monotonic() // FRESH_S))
 
 
@@ -68,16 +68,16 @@ def _look(period: int) -> tuple[tuple[str, ...], tuple[Path, ...]]:
 
 
 def settings(root: str = "") -> list[str]:
-    """Return the paths of this machine's settings that a closed sandbox shows in addition to `SYSTEM`."""
+    """Return the paths of this machine's settings that a closed sandbox exposes in addition to `SYSTEM`."""
     patterns = [f"/etc/{pattern}" for patterns in _SETTINGS.values() for pattern in patterns.split()]
     patterns += [f"/var/lib/{name}" for name in _DATA]
     return [path for pattern in patterns for path in sorted(glob.glob(root + pattern))]
 
 
 def secrets(shown: Iterable[str], root: str = "") -> Iterator[Path]:
-    """Yield the paths to hide: private key directories, and anything in `shown` under /etc that is private.
+    """Yield the paths that the sandbox must hide.
 
-    A path is private if it is not world-readable.
+    These are the private key directories, and anything in `shown` that is under /etc and is not world-readable.
     """
     yield from (Path(root + path) for path in _KEYS if os.path.exists(root + path))
     for path in shown:

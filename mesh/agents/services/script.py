@@ -124,7 +124,7 @@ def around(
 
 
 def described(services: Sequence[Service], directory: Path) -> str:
-    """Return the note that tells a coding agent about the services."""
+    """Return a note that describes `services` to a coding agent."""
     listed = "\n".join(f"- {one.name}: `{one.command.strip()}`" for one in services)
     return (
         "The project's services are already running, so do not start them. They are restarted for each turn and for"

@@ -60,7 +60,7 @@ def _split(text: str) -> tuple[set[tuple[str, ...]], list[str]]:
 
 
 def _imported(statement: str) -> Iterator[tuple[str, ...]]:
-    """Yield a tuple for each item in an import statement, starting with its source and ending with its bound name."""
+    """Yield a tuple of words for each item in an import statement: the source module first, the bound name last."""
     source = " ".join(_SOURCE.findall(statement))
     for item in re.split(r"[,\n]", _SOURCE.sub("", statement)):
         if words := [word for word in re.findall(r"\w+|\*", item) if word != "import"]:
@@ -68,9 +68,10 @@ def _imported(statement: str) -> Iterator[tuple[str, ...]]:
 
 
 def _without_new_tests(lines: list[str], known: set[str]) -> list[str]:
-    """Return `lines` without the new tests and their annotations.
+    """Return `lines` with the newly added tests and their annotations removed.
 
-    A test whose name is in `known` is kept, because it would replace the existing test of that name.
+    `known` contains the names of the existing tests. A new test with one of these names is not removed, because it
+    would replace the existing test and so counts as a change.
     """
     kept: list[str] = []
     annotated: dict[int, int] = {}  # by indentation: where in `kept` the annotations of the next statement begin

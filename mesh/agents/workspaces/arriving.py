@@ -41,7 +41,10 @@ class ArrivingChunks:
         self.store.settle()
 
     def lacks_most(self, root: Root) -> bool:
-        """Return True if most of the content has not arrived yet, based on a sample of pages. Raises ZenmeshError."""
+        """Return True if most of the directory's chunks have not arrived yet. Raises ZenmeshError.
+
+        This is estimated from a sample of the directory's manifest pages.
+        """
         pages, names = hashes_of(root.pages), list[bytes]()
         for page in pages[:: max(1, len(pages) // SAMPLE)]:
             self.get(page)

@@ -205,7 +205,7 @@ class Cache:
                 self.drop(entry)
 
     async def remove(self, is_meant: Callable[[Entry], bool]) -> None:
-        """Remove all entries for which `is_meant` returns True, including matching entries added meanwhile."""
+        """Remove all entries that match the predicate `is_meant`, including any added while this method runs."""
         while found := list(filter(is_meant, self._all())):
             for entry in found:
                 async with self.using(entry):

@@ -27,7 +27,10 @@ class FollowedFiles:
         self._commit = ""  # the commit that is checked out in `directory`
 
     def update_copy(self, copy: Path) -> str:
-        """Update `copy` with the files that the owner's rules allow sharing, and return their commit. This blocks."""
+        """Update the directory `copy` from the followed commit, and return that commit's ID. This blocks.
+
+        Files that the owner's ignore rules exclude are left out.
+        """
         repository, source = OwnRepository(self._top), self._directory
         tip = repository.tip(self._pool.start_ref(self._pool.base or repository.default_branch()))
         if tip != self._commit:
@@ -44,7 +47,7 @@ class FollowedFiles:
 
 
 def _own_exclusion(top: Path) -> Callable[[bytes], bool]:
-    """Return a predicate for the paths that the owner's settings or working tree rules exclude from sharing."""
+    """Return a predicate that is true for paths excluded by the owner's settings or working tree ignore rules."""
     rules = Rules(own_excludes())
     if os.path.lexists(top / ".git"):  # else it is a bare repository
         rules = DirectoryScan(top.resolve(), repo=True, note=False).rules.joined(rules)

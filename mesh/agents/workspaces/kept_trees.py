@@ -100,9 +100,9 @@ class KeptTrees:
         self._cache.later(partial(self._check_ahead, tree))
 
     def expect(self, order: ExpectRun, store: ChunkStore) -> None:
-        """Start writing an expected run's repository while its chunks arrive, or stop if the run is withdrawn.
+        """Start writing a repository to disk while it is still downloading, ahead of an expected run.
 
-        Only one run's repository is written this way at a time.
+        If `order` withdraws the run, stop writing. Only one repository is written this way at a time.
         """
         with suppress(OSError):
             if not order.comes and self._expected == order.run:
@@ -115,7 +115,7 @@ class KeptTrees:
 
     @asynccontextmanager
     async def take(self, key: Key, root: bytes | None = None) -> AsyncIterator[Path | None]:
-        """Yield the most recent tree for `key`, or None. Whatever remains of the tree is removed after the block.
+        """Yield the most recently cached tree for `key`, or None. The tree is removed when the block exits.
 
         A tree that is still being downloaded is used only if it is for `root`. The tree may not have been checked for
         modifications yet, so only `trees.write` may take files from it.

@@ -45,7 +45,7 @@ class Key(NamedTuple):
 
     @staticmethod
     def of(borrower: str, type_: str, *name: object) -> Key:
-        """Return the key for an entry of this borrower and pool. `name` distinguishes their entries."""
+        """Return a cache key. `name` distinguishes entries that belong to the same borrower and pool."""
         return Key(f"{type_}.{borrower}", sha256(msgspec.msgpack.encode(name)).hexdigest()[:32])
 
     @property

@@ -91,7 +91,7 @@ def take_left(side: Path) -> KeptPaths | None:
 
 
 def noted(side: Path) -> Running | RunEnded | None:
-    """Return the note about the run that this agent had before the restart, if any. This blocks."""
+    """Return the recovery note for the agent's last run before the node restarted, if any. This blocks."""
     with suppress(OSError, msgspec.DecodeError):
         return msgspec.msgpack.decode((side / RUNNING).read_bytes(), type=Running)
     with suppress(OSError, msgspec.DecodeError):
@@ -100,7 +100,7 @@ def noted(side: Path) -> Running | RunEnded | None:
 
 
 def forget_ended(side: Path, unless: Container[str]) -> None:
-    """Delete the note about an ended run, unless the run's ID is in `unless`. This blocks."""
+    """Delete the recovery note for a finished run, unless the run's ID is in `unless`. This blocks."""
     with suppress(FileNotFoundError, msgspec.DecodeError):
         if msgspec.msgpack.decode((side / ENDED).read_bytes(), type=RunEnded).run not in unless:
             (side / ENDED).unlink()

@@ -56,9 +56,9 @@ def write(
 
 
 def still_to_come(root: bytes, chunks: ArrivingChunks) -> tuple[bytes, int] | None:
-    """Return the origin and size of a large repository that is mostly still to be downloaded, or None.
+    """Return a repository's (origin, size) if it is large and most of it has not been downloaded yet.
 
-    Raises ZenmeshError.
+    Otherwise return None. Raises ZenmeshError.
     """
     with as_directory_error():
         top = read_root(chunks.get(root))

@@ -19,7 +19,7 @@ from mesh.agents.workspaces.kept_workspaces import Key
 
 @dataclass(eq=False)
 class Hold:
-    """A workspace that a warm agent keeps in its directories. `wake` tells the agent to release it."""
+    """Records that a warm agent is keeping a workspace in its directories. Calling `wake` asks it to release it."""
 
     key: Key
     wake: Callable[[], None]

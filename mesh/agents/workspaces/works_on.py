@@ -89,7 +89,7 @@ class OwnProject:
         return replace(order, files=base, repo=True, project=replace(project, image=image))
 
     def _pack(self, order: RunTask) -> BasePacked:
-        """Pack the base branch's current tip, merged with any accepted changes that it still lacks. This blocks."""
+        """Pack the tip of the base branch, after merging in accepted changes that the branch lacks. This blocks."""
         repository = OwnRepository(self._top)
         tip = repository.tip(self._pool.start_ref(branch := self._pool.base or repository.default_branch()))
         changes = lacking(repository, tip, [AcceptedChange(*astuple(one)) for one in order.builds_on])

@@ -158,7 +158,10 @@ class Workspace:
         move_out(self.state, installed, self.kept / "home")
 
     def save_baseline(self) -> None:
-        """Record which files are unchanged since the borrower sent them, for the process that resumes the run."""
+        """Save the baseline, which records the files that are unchanged since the borrower sent them.
+
+        The process that resumes the run loads it with `load_baseline`.
+        """
         if not self._baseline_file.exists():  # if it exists, no process has run since it was saved
             self._baseline_file.write_bytes(self.baseline.dump(self.task))
 
@@ -202,7 +205,7 @@ class Workspace:
                 interrupted.keep(self.top.name, attempt, (self.state, self.out), self.owner or "")
 
     def resume_attempt(self, kept: Path) -> None:
-        """Fill `state` and `out` with what `keep_attempt` set aside."""
+        """Restore the `state` and `out` directories that `keep_attempt` saved."""
         self._trash.take(self._arriving)
         kept.rename(self._arriving)
         for directory in (self.state, self.out):
@@ -210,7 +213,7 @@ class Workspace:
             move_contents(self._arriving / directory.name, directory)
 
     def keep_guest(self) -> None:
-        """Keep the `work` directory that came with a moved run, if this agent's own `work` was empty."""
+        """Keep the `work` directory of a run that moved to this node, if this agent's own `work` was empty."""
         with suppress(OSError):
             self._host.rmdir()
             self.has_guest = False
@@ -222,14 +225,17 @@ class Workspace:
 
     @property
     def is_small(self) -> bool:
-        """Whether the agent received no files, and created too few to exceed any disk limit. This is fast."""
+        """Whether the workspace is too small to exceed any disk limit. This is fast.
+
+        It is always False if the agent received files from the borrower.
+        """
         if self.baseline.stamps or os.path.lexists(self._other_tmp):
             return False
         return is_small((self.top, self.tmp, self.shm))
 
     @property
     def has_state(self) -> bool:
-        """Whether the task may have left something in `state`. This is fast."""
+        """Whether the task may have left anything in the `state` directory. This is fast."""
         return not _is_untouched(self.state) and _is(stat.S_ISDIR, self.state)
 
     def clear(self) -> None:
@@ -245,7 +251,7 @@ class Workspace:
                 self._trash.take_contents(directory)
 
     def receive(self, sent: bytes | None, state: bytes | None, *, repo: bool) -> None:
-        """Populate `task` with the borrower's files, and `state` with the state saved by the last turn."""
+        """Populate the `task` directory with the borrower's files, and `state` with the last turn's saved state."""
         if sent is not None and repo:
             self.baseline, _ = trees.write(sent, self._store, self.task)
         elif sent is not None:
@@ -255,9 +261,9 @@ class Workspace:
             files.restore(state, self._store, self.state)
 
     def receive_to_keep(self, sent: bytes, used: Path | None, was_filtered: bool = False) -> int | None:
-        """Write a repository to `task`, and its `inventory` for caching.
+        """Write a repository to the `task` directory, along with the inventory needed to cache it afterwards.
 
-        Return its size, or None if not cacheable.
+        Return the repository's size, or None if it cannot be cached.
         """
         self.baseline, size = trees.write(sent, self._store, self.task, used, self.inventory, was_filtered)
         return size
@@ -276,9 +282,9 @@ class Workspace:
                 stamps[path] = stamp(file.lstat())
 
     def apply(self, changes: bytes, as_new: bool = False) -> None:
-        """Apply an earlier attempt's changes to `task`. They also count as changes of this attempt.
+        """Apply an earlier attempt's changes to the `task` directory. They count as this attempt's changes too.
 
-        With `as_new`, the changed files' mtimes are set to the current time.
+        If `as_new` is true, the changed files' mtimes are set to the current time.
         """
         self._trash.take(self._arriving)
         files.restore(changes, self._store, self._arriving)
@@ -314,7 +320,7 @@ class Workspace:
         return files.snapshot(directory, self._store, tell, caps)
 
     def untouched(self) -> Untouched:
-        """Return an empty record of the untouched paths in `task`, for `disk_usage` to fill in."""
+        """Return an empty `Untouched` record, which `disk_usage` fills with the task's unmodified paths."""
         return Untouched(self.baseline.stamps, os.fsencode(self.task.name) + b"/")
 
     def disk_usage(self, untouched: Untouched | None = None) -> int:

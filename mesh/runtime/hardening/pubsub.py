@@ -69,9 +69,10 @@ class MeshPubsub(Pubsub):
             await stream.reset()
 
     def _forget_all_subscriptions(self, peer_id: ID) -> None:
-        """Forget a peer's subscriptions only if it has disconnected.
+        """Forget a peer's subscriptions, but only if the peer has disconnected.
 
-        A peer does not resubscribe when only one of its streams breaks.
+        If just one of its streams has broken, the subscriptions must be kept, because the peer will not send them
+        again.
         """
         if not self._peer_is_connected(peer_id):
             super()._forget_all_subscriptions(peer_id)
@@ -136,7 +137,7 @@ class MeshPubsub(Pubsub):
 
 
 def _control_cost(rpc: RPC) -> int:
-    """Return the rate limit cost of an RPC's subscriptions and control entries, in messages."""
+    """Return how many messages an RPC's subscriptions and control entries count as for rate limiting."""
     control = rpc.control
     with_ids: tuple[Any, ...] = control.ihave, control.iwant, control.idontwant
     entries = sum(map(len, (rpc.subscriptions, control.graft, control.prune, *with_ids)))

@@ -82,7 +82,7 @@ class _Stream(TrioTCPStream):
     async def peek(self) -> memoryview:
         """Wait for data, and return it without consuming it.
 
-        On EOF or an error it is empty, and `read` reports why.
+        On EOF or an error, the result is empty, and the next `read` reports the cause.
         """
         if not self._ahead and self.allowance == math.inf:
             with contextlib.suppress(OSError, ValueError, trio.ClosedResourceError):

@@ -133,11 +133,11 @@ def build_query(own: str | None = None, known: Iterable[str] = ()) -> bytes:
 
 
 def build_response(label: str, advertisement: Advertisement, ttl_s: int = TTL_S, query: Query | None = None) -> bytes:
-    """Build the response that describes this node. With a `ttl_s` of 0 it is a goodbye (RFC 6762 §10.1).
+    """Build the mDNS response that describes this node.
 
-    With `query` it is a legacy unicast response (§6.7): it repeats the ID and question, and has a short TTL and no
-    cache-flush bit. Attribute values are truncated to fit a TXT string, and addresses that do not fit the frame are
-    omitted.
+    If `ttl_s` is 0, the response is a goodbye (RFC 6762 §10.1). If `query` is given, it is a legacy unicast response
+    (§6.7): it repeats the ID and question, and has a short TTL and no cache-flush bit. Attribute values are truncated
+    to fit a TXT string, and addresses that do not fit the frame are omitted.
     """
     owner, host = instance_name(label), _host_name(label)
     writer = _response(query, SERVICE_NAME)

@@ -56,9 +56,9 @@ class SourceLimiter:
 
 
 class Strangers:
-    """Tracks hosts that send queries but have never responded to one.
+    """Schedules queries to hosts that send mDNS queries but have never responded to one.
 
-    Each such host triggers a query one second later, at most once per minute.
+    When such a host sends a query, this node sends its own query one second later, at most once per minute per host.
     """
 
     def __init__(self) -> None:

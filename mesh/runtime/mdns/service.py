@@ -185,7 +185,10 @@ class Mdns:
         return problems
 
     def _remind(self, advertisement: Advertisement) -> None:
-        """Report all known peers again if this node's attributes changed, since some peers may now be relevant."""
+        """Report all known peers again if this node's advertised attributes have changed.
+
+        The node may now be interested in peers that it previously ignored.
+        """
         if self._told is not None and advertisement.attributes != self._told.attributes:
             for event in self._table.told():
                 self._found(event)

@@ -124,7 +124,10 @@ class PeerTable:
         return min((entry.worn_at() for entry in self._entries.values() if not entry.asked_after), default=math.inf)
 
     def known(self, now: float) -> list[str]:
-        """Return the fresh instances, newest first, to list as known answers. Mark the stale ones as queried."""
+        """Return the instances to list as known answers in a query, newest first.
+
+        Instances that need refreshing are omitted so that they respond, and are marked as queried.
+        """
         fresh = []
         for instance, entry in reversed(self._entries.items()):
             if entry.worn_at() > now:

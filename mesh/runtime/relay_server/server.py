@@ -131,9 +131,9 @@ class RelayServer:
         }
 
     async def _serve(self, stream: Any) -> None:
-        """Serve one node's admission stream while the node has a slot.
+        """Serve one node's admission stream until the node disconnects or is refused.
 
-        Afterwards its connection is closed, which also closes all its relayed links.
+        The node's connection is then closed, which also closes all its relayed links.
         """
         peer = PeerId(str(stream.muxed_conn.peer_id))
         prioritize_stream(stream)

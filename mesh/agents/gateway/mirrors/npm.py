@@ -18,7 +18,10 @@ _Table = dict[str, msgspec.Raw]  # a page can be 100 MB, so only the parts that 
 
 
 async def answers(source: Source, url: httpx.URL, accept: str) -> Answers:
-    """Yield the candidate responses for `url`. Raises msgspec.DecodeError."""
+    """Yield possible ways to answer a request for `url` from the mirror: a page, or a file URL to try.
+
+    Raises msgspec.DecodeError.
+    """
     path = url.path[1:]
     if asked := NPM_TARBALL.fullmatch(path):
         yield source.url.join(path)

@@ -73,7 +73,10 @@ class _Links(HTMLParser):
 
 
 async def answers(source: Source, url: httpx.URL, accept: str) -> Answers:
-    """Yield the candidate responses for `url`. Raises msgspec.DecodeError."""
+    """Yield possible ways to answer a request for `url` from the mirror: a page, or a file URL to try.
+
+    Raises msgspec.DecodeError.
+    """
     if url.host == pypi_files():
         path = url.path.removesuffix(".metadata")
         for page in KINDS["pypi"].page_of(path):
@@ -137,7 +140,10 @@ def _is_of(file: _File, name: str, version: str) -> bool:
 
 
 async def _release(source: Source, name: str, version: str, files: list[_File]) -> bytes:
-    """Return a release's JSON page. If it lacks `requires_dist`, Poetry reads the dependencies from a file."""
+    """Build PyPI's JSON page for a release.
+
+    `requires_dist` is null if the mirror does not provide it. Poetry then reads the dependencies from a package file.
+    """
     info: dict[str, Any] = {"name": name, "version": version, "summary": "", "requires_dist": None}
     info["requires_python"] = files[0].requires_python
     with suppress(Refused, msgspec.DecodeError):

@@ -31,7 +31,7 @@ Headers = list[tuple[bytes, bytes]]
 
 
 class Index:
-    """One package index, and the files that its pages have linked to during this run.
+    """A client for one package index. It tracks the files that the index's pages have linked to during this run.
 
     If the index has no token, its pages may redirect to any host that `proxy` allows. If it has a token, redirects to
     other hosts are not followed, because those hosts could then control where the token is sent.
@@ -65,7 +65,10 @@ class Index:
         self.secrets |= {basic, index.secret.encode(), quote(index.secret, safe="").encode()}
 
     def closeness(self, url: httpx.URL) -> int:
-        """Return the length of this index's path if it is a prefix of the path of `url`, or 0 if not."""
+        """Measure how closely `url` matches this index.
+
+        Return the length of the index's path if the path of `url` starts with it, or 0 if not.
+        """
         return len(self.url.raw_path) * url.raw_path.startswith(self.url.raw_path)
 
     def is_page(self, url: httpx.URL) -> bool:
@@ -80,10 +83,10 @@ class Index:
         return bool(pattern and (base := self.closeness(url)) and pattern.fullmatch(url.raw_path.decode(), base))
 
     async def allowed(self, url: httpx.URL, indexes: Sequence[Index]) -> httpx.URL | None:
-        """Return the URL to request with the token, or None if `url` is not a package page or file.
+        """Return the URL to request with this index's token, or None if `url` is neither a package page nor a file.
 
-        The pages of the lender's other `indexes` are also searched, because they may link to files stored under this
-        index's URL.
+        A file qualifies if a package page links to it. The pages of the lender's other `indexes` are also searched,
+        because they may link to files stored under this index's URL.
         """
         if self.is_page(url) or self._matches(self._kind.file, url):
             return url
@@ -110,10 +113,10 @@ class Index:
         return self.url.copy_with(raw_path=(path + ".metadata" * (file != target) + mark + query).encode())
 
     def note(self, page: httpx.URL, link: str) -> httpx.URL | None:
-        """Allow the token to be sent to a link that was found on `page`, and return the link's URL.
+        """Record a link found on `page`, so that requests for it may carry the token. Return the link's URL.
 
-        Return None if the link is not on this index's host. If the page itself is on another host, the link must also
-        be under this index's URL.
+        The link is rejected, and None is returned, if it is not on this index's host. If `page` is on another host,
+        the link must also be under this index's URL.
         """
         with suppress(httpx.InvalidURL, ValueError):
             if self.is_here(url := page.join(link)) and (address_of(page) == self.address or self.closeness(url)):

@@ -36,7 +36,7 @@ def hidden(url: str) -> str:
 
 
 def restored(url: str, indexes: Iterable[str]) -> str:
-    """Restore the tokens in a URL that a sandbox requested, using the index that it belongs to."""
+    """Unmask the tokens in a URL that a sandbox requested, by copying them from the matching URL in `indexes`."""
     for index in sorted(indexes, key=lambda one: not url.startswith(hidden(one))):
         last = tokens_in(index)[-1]
         # The index's files may be in a sibling directory of its pages.

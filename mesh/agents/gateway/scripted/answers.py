@@ -59,7 +59,7 @@ class Request:
 
     @property
     def is_work(self) -> bool:
-        """Whether the agent can handle a tool call in response.
+        """Whether this request is part of the agent's main loop, so that the response may be a tool call.
 
         Offering tools is not enough, because some agents also offer them when they ask for a title in a fixed format.
         """

@@ -49,7 +49,10 @@ class Root:
         return _followed(self.directory, path) is not None
 
     def mounts(self, others: Iterable[Mount]) -> list[Mount]:
-        """Return the mounts that expose the image, leaving room for the sandbox's `others`. Raises OSError."""
+        """Return the mounts that expose the image as the sandbox's root. Raises OSError.
+
+        `others` are the sandbox's other mounts. The image is split up as needed to create mount points for them.
+        """
         taken = dict.fromkeys(map(Path, _OF_SANDBOX)) | {mount.target: mount.source for mount in others}
         missing = [target for target, source in taken.items() if not self._has_place(target, source)]
         return list(self._below(Path("/"), {above for target in missing for above in target.parents}, set(missing)))
