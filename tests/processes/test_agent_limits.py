@@ -72,7 +72,7 @@ async def test_the_disk_limit_stops_a_later_task_of_the_same_process(tmp_path: P
         assert (await driver.script("head -c 8M /dev/zero > /tmp/x; sleep 600")).error == DISK
 
 
-async def test_sandboxed_agent_cannot_preallocate_disk_space(tmp_path: Path) -> None:
+async def test_closed_agent_cannot_preallocate_disk_space(tmp_path: Path) -> None:
     """The sandbox blocks fallocate, since one call could fill the disk between two checks of disk usage."""
     async with working(tmp_path, shell(closed=True), sandbox=bubblewrap(tmp_path)) as driver:
         assert await driver.printed("fallocate -l 1M x; fallocate --posix -l 1M y; stat -c %s x y") == "0\n1048576"

@@ -118,7 +118,7 @@ def test_missing_or_broken_bubblewrap_is_reported(tmp_path: Path, monkeypatch: p
     assert find_sandbox() == Sandbox(problem="bubblewrap failed to run: no namespaces")
 
 
-async def test_sandboxed_agent_can_write_only_to_its_own_mounts(tmp_path: Path) -> None:
+async def test_closed_agent_can_write_only_to_its_own_mounts(tmp_path: Path) -> None:
     own = "/task /out /home/agent /agent /tmp /dev/shm"
     others = "/ /dev /etc /etc/hosts /usr /home /run/zenmesh /run/python/zenmesh /proc/sys/kernel/core_pattern"
     async with working(tmp_path, shell(closed=True), sandbox=bubblewrap(tmp_path)) as driver:
@@ -167,13 +167,13 @@ async def test_agents_cannot_see_each_others_files_or_sockets(tmp_path: Path, cl
 
 
 @pytest.mark.parametrize("runs_code", [False, True])
-async def test_unsandboxed_agent_can_rename_between_its_directories(tmp_path: Path, runs_code: bool) -> None:
+async def test_open_agent_can_hard_link_between_its_directories(tmp_path: Path, runs_code: bool) -> None:
     async with working(tmp_path, shell(Mode.LINES, runs_code=runs_code), sandbox=bubblewrap(tmp_path)) as driver:
         assert await driver.printed("touch a; ln a $OUT/a && echo one mount") == "one mount"
 
 
 @pytest.mark.smoke
-async def test_sandboxed_pool_never_runs_without_its_sandbox(tmp_path: Path) -> None:
+async def test_closed_pool_never_runs_without_its_sandbox(tmp_path: Path) -> None:
     sandbox = Sandbox(problem="bubblewrap is not installed", is_installed=False)
     async with working(tmp_path, shell(closed=True), sandbox=sandbox) as driver:
         assert "install bubblewrap" in (await driver.heard(AgentGone)).reason
@@ -209,7 +209,7 @@ async def test_key_changed_during_a_task_stays_hidden(tmp_path: Path, closed: bo
         assert (await driver.ended(run)).value == b'"waits"'
 
 
-async def test_sandboxed_agent_has_no_kernel_keyring(tmp_path: Path) -> None:
+async def test_closed_agent_has_no_kernel_keyring(tmp_path: Path) -> None:
     """Namespaces do not hide the lender's keyring, so keyctl is blocked. The test asks only for a thread keyring."""
     keyctl = {"x86_64": 250, "aarch64": 219}.get(platform.machine()) or pytest.skip("an unknown processor")
     code = f"import ctypes; print(ctypes.CDLL(None).syscall({keyctl}, 0, -1, 1))"

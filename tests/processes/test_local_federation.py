@@ -116,7 +116,7 @@ def test_lend_replaces_an_idle_worker_and_a_broken_one(mesh: zenmesh.LocalFedera
 
 
 @pytest.mark.sandbox
-def test_cli_exposes_only_code_to_a_sandboxed_function(mesh: zenmesh.LocalFederation, project: Path) -> None:
+def test_cli_exposes_only_code_to_a_closed_function(mesh: zenmesh.LocalFederation, project: Path) -> None:
     for name in (".env", "notes.txt", "data/orders.csv", "app/__init__.py", "app/prompt.txt", "app/prod.env"):
         (project / name).parent.mkdir(exist_ok=True)
         (project / name).touch()

@@ -96,13 +96,13 @@ def reader_of(inbox: Inbox, channel: Channel = Channel.MESH, trusted: bool = Tru
     return Reader(PEER, channel, inbox, Counter(), lambda: trusted, lambda: True)
 
 
-async def test_fast_path_handles_at_most_one_burst(mock_clock: trio.testing.MockClock) -> None:
+async def test_short_path_handles_at_most_one_burst(mock_clock: trio.testing.MockClock) -> None:
     inbox, bucket = Inbox(), Bucket()
     inbox.take = lambda event: True
     assert sum(reader_of(inbox).take_now(FRAME, bucket) for _ in range(2 * MEMBER_BURST)) == MEMBER_BURST
 
 
-async def test_fast_path_leaves_unusual_input_to_the_reader() -> None:
+async def test_short_path_leaves_unusual_input_to_the_reader() -> None:
     inbox, bomb = Inbox(), encode_frame([pack_message(MessageType.HELLO, bytes(2 * SMALL))])
     assert not reader_of(inbox, trusted=False).take_now(FRAME, Bucket())
     assert not reader_of(inbox, Channel.JOIN).take_now(FRAME, Bucket())

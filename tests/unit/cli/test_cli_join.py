@@ -145,7 +145,7 @@ def test_a_lone_member_leaves_only_when_told_to(beta: Machine, ticket: str) -> N
 
 
 @pytest.mark.parametrize("count", [1, 2])
-def test_unanswered_prompt_is_declined(count: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unanswered_pairing_offer_is_declined(count: int, monkeypatch: pytest.MonkeyPatch) -> None:
     member = SimpleNamespace(swarm="alice", federation_name="shop", addresses=())
     keyboard, terminal = os.openpty()
     with open(keyboard), open(terminal) as stdin:

@@ -59,7 +59,7 @@ def script(path, text):
 
 
 @pytest.mark.sandbox
-def test_new_pool_is_sandboxed_and_later_commands_change_only_given_options(home):
+def test_new_pool_is_closed_and_later_commands_change_only_given_options(home):
     lend("count", "--to", "bob", "--available", "Mon-Fri 19:00-07:00", "--max-duration", "5m", "--", "wc", "-w")
     lend("count", "--count", "3", "--available", "", "--disk-mib", "10")
     [pool] = home.config().agents
@@ -231,7 +231,7 @@ def test_the_known_copy_follows_the_excludes_of_the_settings(tmp_path, monkeypat
 
 
 @pytest.mark.sandbox
-def test_new_sandboxed_pool_has_limits_and_prints_them(home):
+def test_new_closed_pool_has_limits_and_prints_them(home):
     assert "4,096 MiB of memory, 10,240 MiB of disk, 512 processes" in command("lend", "a", "--", "cat").out
     lend("a", "--memory-mib", "0")
     lend("a", "--count", "2")

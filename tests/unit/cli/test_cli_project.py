@@ -137,7 +137,7 @@ def test_a_container_that_needs_a_build_offers_its_base(tmp_path, container, ima
         '[env]\ncheck = "a"',
     ],
 )
-def test_project_needs_are_plain_tokens(line):
+def test_invalid_project_needs_are_rejected(line):
     with pytest.raises(UsageError, match=r"must be|move it"):
         settings_of(line)
 

@@ -250,7 +250,7 @@ def test_a_restored_home_asks_with_a_certificate_of_its_new_term(tmp_path: Path)
     assert restored.home.certificate() is None
 
 
-def test_recovery_requires_confirmation(alpha: Machine) -> None:
+def test_recovery_requires_the_new_term_option(alpha: Machine) -> None:
     assert "--new-term" in alpha("recover").error(2)
     assert queen_terms(alpha.home.keys) == [1]
 

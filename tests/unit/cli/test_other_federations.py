@@ -63,7 +63,7 @@ def test_first_chat_lists_other_federations(bob: Machine, capsys: pytest.Capture
     assert ALICE in advised(capsys.readouterr().out)
 
 
-def test_a_join_whose_member_is_missing_is_left_to_the_node(bob: Machine, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_join_is_saved_if_the_member_is_unreachable(bob: Machine, monkeypatch: pytest.MonkeyPatch) -> None:
     def silent(*_: object) -> None:
         raise Unavailable("connection refused")
 

@@ -145,7 +145,7 @@ def test_member_cannot_return_with_an_expired_certificate(fed: Queens) -> None:
     fed.harness.check(fed.harness.writer().promote(gone))
 
 
-def test_expired_member_cannot_be_failed_over_suspended_or_reinstated(fed: Queens) -> None:
+def test_expired_member_cannot_be_failed_over_suspended_or_promoted(fed: Queens) -> None:
     gone = fed.names[-1]
     fed.grow(fed.expire(gone))
     with pytest.raises(RemoteError):

@@ -99,7 +99,7 @@ def test_a_backup_that_takes_over_becomes_active_by_a_promotion(fed: Queens) -> 
     assert membership.weighed().validators(0).total == chain.validators().total
 
 
-def test_backup_of_a_suspended_queen_takes_over_as_a_learner(fed: Queens) -> None:
+def test_failover_of_a_suspended_queen_leaves_the_member_suspended(fed: Queens) -> None:
     fed.harness.append(encode_tx(SuspendTx(fed.accused())))
     fed.harness.append(fed.failover(()))
     assert (fed.member.state, fed.member.term) == (MemberState.SUSPENDED, 2)

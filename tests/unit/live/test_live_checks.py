@@ -165,7 +165,7 @@ def test_byzantine_node_is_exempt_from_checks(name: str) -> None:
     assert judge(evidence) == []
 
 
-def test_honest_node_is_not_banned_for_anothers_lies() -> None:
+def test_check_reports_a_ban_of_an_honest_node() -> None:
     evidence = with_liar()
     evidence.traced = {"a": [{"kind": "banned", "peer": "12D3a"}]}
     assert [one.check for one in judge(evidence)] == ["honour"]

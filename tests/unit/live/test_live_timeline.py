@@ -189,7 +189,7 @@ def test_a_view_change_is_listed_although_the_lost_leader_has_proposed_nothing()
     ]
 
 
-def test_page_shows_where_the_run_happened() -> None:
+def test_page_names_the_network_backend() -> None:
     assert data_of(s1=[line(1, "member")])["ground"] == "loopback relays"
 
 

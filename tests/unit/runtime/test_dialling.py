@@ -135,7 +135,7 @@ LINKS = tuple(
     ],
     ids=["on each link", "as it is", "IPv4 has routes"],
 )
-async def test_where_an_address_is_dialled(address: str, dialled: list[str], monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_dial_targets_of_an_address(address: str, dialled: list[str], monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(dialling, "interface_addresses", lambda: LINKS)
     assert await resolved(address, Hosts()) == dialled
 

@@ -242,7 +242,7 @@ def test_nobody_takes_over_without_a_quorum_or_from_a_queen_that_answers() -> No
     assert member_of(sim, gone).term == member_of(sim, gone, spare).term == 1
 
 
-def test_queen_with_a_backup_stops_committing_once_it_may_have_been_replaced() -> None:
+def test_queen_with_a_backup_refuses_writes_once_it_may_have_been_replaced() -> None:
     sim, gone, (spare,) = sim_with_backups(3)
     sim.world.partition([sim[gone]], [sim[name] for name in ("alpha", "beta", spare)])
     assert isinstance(put(sim, gone, "soon"), Success), "nobody can have been so quick"

@@ -251,7 +251,7 @@ def test_large_transfer_does_not_time_out_while_progressing(travels: bool, monke
     assert move["bytes"] == (move["total"] if travels else 7)
 
 
-def test_completed_handoff_is_reported_on_the_next_link() -> None:
+def test_pending_handoff_is_resent_on_the_next_link() -> None:
     sim, _, _ = busy_sim()
     move_until(sim, Step.RELEASE)
     sim.world.unlink(sim["beta"], sim["gamma"])
