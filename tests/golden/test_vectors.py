@@ -434,7 +434,7 @@ def test_vector_file_matches_the_codes_output(name: str) -> None:
     assert text == FILES[name]().text, "run `python -m tests.support.vectors --write`"
 
 
-def test_there_are_no_other_files() -> None:
+def test_no_unexpected_vector_files_exist() -> None:
     assert {path.stem for path in DIRECTORY.glob("*.json")} == set(FILES)
 
 

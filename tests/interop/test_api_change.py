@@ -65,7 +65,7 @@ def waiting_review(alice):
 
 
 @pytest.mark.parametrize("victim", ["each", *in_soak("nobody", "alice", "bob", "carol")])
-def test_a_field_goes_through_a_review_and_two_clients(tmp_path, victim):
+def test_new_api_field_passes_a_review_and_reaches_two_clients(tmp_path, victim):
     api, web, cli = (project(tmp_path / name, name) for name in ("api", "web", "cli"))
     plan = tmp_path / "currency.toml"
     plan.write_text(next(block.text for block in GUIDE.blocks() if block.language == "toml"))

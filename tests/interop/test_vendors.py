@@ -51,7 +51,7 @@ def coder(nodes, model, request):
     ],
     indirect=True,
 )
-def test_a_preset_sends_what_its_server_takes_and_waits_for_no_terminal(nodes, model, coder, request):
+def test_preset_sends_only_what_its_server_accepts_and_needs_no_terminal(nodes, model, coder, request):
     prompt = model.prompt("/health answers 500.", Shell(ASKS), lambda asked: Say(asked.results[-1]))
     task = submit(nodes[1], prompt, "--type", coder, "--wait")
     assert ([why for _, why in model.refused], "EOFError" in str(task["result"])) == ([], True), task

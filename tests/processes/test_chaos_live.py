@@ -57,7 +57,7 @@ def test_three_fully_partitioned_swarms_keep_working_and_converge(tmp_path: Path
     assert told["happened"]["tasks"]["done"] > 0
 
 
-def test_all_recover_from_a_kill_while_every_write_goes_by_gossip(tmp_path: Path) -> None:
+def test_nodes_recover_from_a_kill_with_gossip_only_writes(tmp_path: Path) -> None:
     file, page, homes = tmp_path / "recovery.json", tmp_path / "page.html", tmp_path / "homes"
     homes.mkdir()
     recovery = dump(scenario_of(make_plan("recovery", seed=1, swarms=3, seconds=4)))
@@ -81,7 +81,7 @@ def test_byzantine_node_without_root(tmp_path: Path) -> None:
 
 
 @pytest.mark.smoke
-def test_all_link_faults_without_root(tmp_path: Path) -> None:
+def test_all_link_faults_work_without_root(tmp_path: Path) -> None:
     told = live(tmp_path, "degraded", "--swarms", "2", "--for", "6s", "--no-root")
     assert (told["ground"], told["left_out"]) == ("loopback relays", [])
 

@@ -72,7 +72,7 @@ def test_new_addresses_replace_the_old_ones() -> None:
         assert reaches(lan, 0, lan.ipv6(1))
 
 
-def test_single_address_family() -> None:
+def test_network_can_use_a_single_address_family() -> None:
     with netns.Lan(2, ipv6=False) as lan:
         assert reaches(lan, 0, lan.ipv4(1))
         assert "inet6" not in lan.run(0, ["ip", "addr", "show", "eth0"]).stdout

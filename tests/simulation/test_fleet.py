@@ -248,7 +248,7 @@ def test_the_advice_after_wiped_disks_leads_to_three_voters() -> None:
 
 @pytest.mark.long
 @pytest.mark.parametrize("wrong", ["s1", "s3"])
-def test_a_wrong_clock_stops_no_join_and_gets_its_vote_once_it_is_set(wrong: str) -> None:
+def test_machine_with_a_wrong_clock_joins_and_gets_its_vote_once_corrected(wrong: str) -> None:
     fleet = Fleet(4, expect=3, founders=3)
     clocks = fleet.hosts[wrong].clocks
     clocks.wall_offset_ms = -3_600_000

@@ -44,7 +44,7 @@ def node(tmp_path):
     return Node(tmp_path)
 
 
-def test_a_merge_runs_the_commands_of_all_steps_before_it_each_on_its_own(node):
+def test_merge_runs_each_earlier_steps_commands_separately(node):
     (node.repo / ".zenmesh.toml").write_text('setup = "echo built"\ncheck = "echo project$X; ls a"')
     steps = {
         "top": {"check": "cd web; export X=1; echo top; exit 0", "setup": "echo own"},

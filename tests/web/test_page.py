@@ -152,7 +152,7 @@ def test_move_an_agent_and_see_its_diff(scene: Scene, tmp_path: Path) -> None:
     expect(page.locator(".notice.warn")).to_contain_text("outward")
 
 
-def test_drain_and_resume(scene: Scene) -> None:
+def test_node_can_be_drained_and_resumed(scene: Scene) -> None:
     scene.open("agents")
     for verb, draining in (("Drain", True), ("Resume", False)):
         scene.press(verb)

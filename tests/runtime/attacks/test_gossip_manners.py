@@ -64,7 +64,7 @@ async def test_gossip_flood_is_dropped_throttled_and_penalised(monkeypatch: pyte
 
 
 @pytest.mark.long
-async def test_gossip_within_bounds_all_arrives() -> None:
+async def test_all_gossip_within_the_limits_is_delivered() -> None:
     with within(PATIENCE_S):
         async with open_station(1) as victim, connected_attacker(victim.address, TOPIC) as attacker:
             await join_topic(victim, attacker)

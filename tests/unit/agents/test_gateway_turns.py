@@ -150,7 +150,7 @@ def test_a_loop_of_useless_answers_ends_although_its_summaries_succeed(open_turn
     assert (run.ended_by[0].of_task, len(model.requests)) == (True, 2 * MAX_REFUSALS - 1)
 
 
-def test_a_loop_of_requests_that_the_gateway_refuses_ends(open_turn, model):
+def test_loop_of_refused_requests_is_terminated(open_turn, model):
     run = open_turn()
     for _ in range(MAX_HELPER_FAILURES):
         run.http.post(CHAT, json={**WORK, "background": True})

@@ -182,7 +182,7 @@ def test_the_models_of_bedrock_have_prices(model):
         ({"code": "content_filter"}, "refused the request"),
     ],
 )
-def test_an_error_in_a_stream_is_the_servers_unless_it_blames_the_request(error, blamed):
+def test_stream_error_is_attributed_to_the_server_unless_it_blames_the_request(error, blamed):
     assert blamed in failure_of(200, error, {}, KEY).reason
 
 

@@ -130,7 +130,7 @@ async def test_agent_is_told_of_a_setup_failure_in_a_later_turn(tmp_path):
 
 
 @pytest.mark.long
-async def test_an_agent_is_told_if_its_workspace_is_not_that_of_its_last_turn(tmp_path):
+async def test_agent_is_told_if_its_workspace_changed_since_its_last_turn(tmp_path):
     async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as driver:
         first = await driver.work("test-1", "one", **order(driver, tmp_path))
         second = await driver.work("test-1", "two", **order(driver, tmp_path, state=first.state))

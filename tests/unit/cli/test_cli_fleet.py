@@ -34,7 +34,7 @@ def test_a_secret_is_private_and_is_replaced_only_on_request(tmp_path: Path, cap
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
-def test_a_printed_secret_works_as_a_shell_saves_it(tmp_path: Path, capsys, encoding: str) -> None:
+def test_printed_secret_works_when_saved_by_shell_redirection(tmp_path: Path, capsys, encoding: str) -> None:
     assert main(["federation", "secret", "-"]) == 0
     printed = capsys.readouterr().out
     (tmp_path / "secret").write_text(printed, encoding, newline="\r\n")

@@ -74,12 +74,12 @@ def test_a_script_gives_a_vote_and_a_missing_answer_gives_nothing(tmp_path: Path
         assert (ran.code, "zm1" in ran.out) == (2, False)
 
 
-def test_the_only_voter_says_once_that_it_has_raised_the_rules(tmp_path: Path) -> None:
+def test_only_voter_reports_once_that_it_upgraded_the_rules(tmp_path: Path) -> None:
     with serving_sim(sim_of(1, None), tmp_path, "alpha") as (alpha,):
         assert ["require zenmesh 0.6" in alpha("invite", "--no-vote").err for _ in range(2)] == [True, False]
 
 
-def test_the_only_voter_does_not_raise_the_rules_over_an_old_member(
+def test_only_voter_does_not_upgrade_the_rules_past_an_old_member(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("mesh.protocol.discovery.handshake.SOFTWARE", "zenmesh/0.5")
@@ -90,7 +90,7 @@ def test_the_only_voter_does_not_raise_the_rules_over_an_old_member(
     assert status(sim, "server")["consensus"]["protocol_version"] == 2
 
 
-def test_one_of_two_voters_does_not_raise_the_rules(tmp_path: Path) -> None:
+def test_one_of_two_voters_does_not_upgrade_the_rules(tmp_path: Path) -> None:
     sim = sim_of(2)
     with serving_sim(sim, tmp_path, "alpha") as (alpha,):
         assert "each voter must run `zenmesh federation upgrade`" in alpha("invite", "--no-vote").error(6)

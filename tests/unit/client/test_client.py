@@ -222,7 +222,7 @@ class OldNode:
         return 404, json.dumps({"error": error}).encode()
 
 
-def test_an_operation_that_only_the_node_lacks_asks_for_a_restart() -> None:
+def test_operation_missing_from_the_running_node_prompts_a_restart() -> None:
     session = Session(OldNode(), 0, print, None)
     with pytest.raises(zenmesh.UsageError, match="your node is too old"):
         session.call("federation/agents")

@@ -234,7 +234,7 @@ def test_fork_from_before_the_handover_is_detected(harness: ReplicaHarness) -> N
         harness.chain.append(block, proof)
 
 
-def test_another_block_at_a_decided_height_without_a_quorum_is_no_fork(harness: ReplicaHarness) -> None:
+def test_uncertified_block_at_a_decided_height_is_not_a_fork(harness: ReplicaHarness) -> None:
     first, other = harness.block(1), harness.block(2)
     prepared = harness.certificate(Phase.PREPARE, harness.core(other))
     harness.grow(first)

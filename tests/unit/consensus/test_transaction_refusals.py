@@ -70,7 +70,7 @@ def test_a_later_term_replaces_the_key_and_closes_the_log(builder: ChainBuilder,
     assert builder.chain.close_of(swarm("beta"), term) is None
 
 
-def test_a_member_that_left_is_no_member_but_its_keys_stay_known(builder: ChainBuilder) -> None:
+def test_departed_member_loses_membership_but_its_keys_stay_known(builder: ChainBuilder) -> None:
     assert builder.chain.member(swarm("delta")) is None
     assert builder.chain.member_by_name("delta") is None
     assert builder.chain.queen_key(swarm("delta"), 1) == queen("delta").public

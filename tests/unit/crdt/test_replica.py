@@ -63,7 +63,7 @@ def test_a_batch_older_than_the_retained_ones_counts_as_a_duplicate() -> None:
     assert replica.receive(right.batches[1]).status is ReceiptStatus.DUPLICATE
 
 
-def test_a_batch_of_an_unknown_author_is_held_and_nothing_is_kept_of_it() -> None:
+def test_batch_from_an_unknown_author_gets_held_status_and_is_not_stored() -> None:
     writer = writer_of(1)
     replica = Replica(FEDERATION, Ring())
     assert replica.receive(writer.batches[0]) == Receipt(ReceiptStatus.HELD, writer.author, 1)

@@ -85,7 +85,7 @@ def test_markers_are_never_committed_and_a_resolved_conflict_stays_resolved(step
 
 
 @pytest.mark.long
-def test_the_edits_of_the_user_since_the_earlier_task_stay(steps):
+def test_user_edits_since_the_earlier_task_are_kept(steps):
     first = steps.run("first", "echo end >> a; git commit -qam one")
     write(steps.home, {"a": "mine\n" + LINES})
     steps.sent = steps.send()

@@ -158,7 +158,7 @@ def test_version_that_was_only_in_the_index_stays_recoverable(talk):
 
 
 @pytest.mark.long
-def test_files_that_no_commit_takes_are_named_also_if_an_earlier_turn_has_changed_them(talk, tmp_path):
+def test_uncommittable_files_are_reported_even_if_changed_in_an_earlier_turn(talk, tmp_path):
     repository(tmp_path / "inner", {"s": "s\n"})
     talk.at_home("git submodule -q add ../inner sub; git commit -qm sub; git update-index --skip-worktree b")
     talk.work("echo theirs | tee -a a b sub/s sub/new")

@@ -54,7 +54,7 @@ def send(source, chunks, tell=pytest.fail):
     return b"".join(packed).count(b"text")
 
 
-def test_a_progress_bar_changes_no_root_and_reaches_its_end(source, chunks, monkeypatch):
+def test_progress_bar_does_not_affect_the_root_and_reaches_completion(source, chunks, monkeypatch):
     monkeypatch.setattr(node, "TOGETHER", 2)
     shown = []
     store = files.NodeChunks(partial(carry_out, chunks), lambda done, total: shown.append((done, total)))

@@ -115,7 +115,7 @@ def test_codex_leaves_out_turns_that_were_rolled_back(tmp_path):
 
 
 @pytest.mark.parametrize("name", [OTHER, f"{ID}_{OTHER}"], ids=["fork", "edit"])
-def test_codex_follows_a_file_to_the_one_that_it_continues(tmp_path, name):
+def test_codex_import_follows_a_continued_transcript_to_its_parent(tmp_path, name):
     base = codex_file(tmp_path, item("UserMessage", "one"), item("UserMessage", "wrong"))
     codex_file(
         tmp_path, item("UserMessage", "two"), name=name, history_base={"thread_id": ID, "end_ordinal_exclusive": 2}

@@ -122,7 +122,7 @@ def test_pull_request_from_a_read_only_fork_is_not_duplicated(repo, forge):
         found(repo)
 
 
-def test_git_and_the_users_own_ssh_say_where_a_push_goes(repo, tmp_path):
+def test_push_destination_is_resolved_by_git_and_the_users_ssh(repo, tmp_path):
     ssh = write(
         tmp_path, {"ssh": '[ "$1 $2" = "--work -G" ] && echo "$*" | grep -q "2222 git@work" && echo hostname real'}
     )

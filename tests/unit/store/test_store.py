@@ -226,7 +226,7 @@ def test_a_missing_journal_is_damage(tmp_path: Path, expected: bool) -> None:
     assert recovered.doubt
 
 
-def test_a_journal_without_any_header_loses_all_and_says_so(tmp_path: Path) -> None:
+def test_journal_without_any_header_is_reported_as_fully_lost(tmp_path: Path) -> None:
     write(tmp_path, A, marker=b"")
     flip_file(journal(tmp_path), 3, 1)
     flip_file(journal(tmp_path), 33, 1)

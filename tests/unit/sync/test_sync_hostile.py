@@ -82,7 +82,7 @@ def test_unsolicited_responses_are_refused(message: object) -> None:
         give(opened(Pair()), message)
 
 
-def test_an_answer_to_an_earlier_session_is_no_offence() -> None:
+def test_response_to_an_earlier_session_is_not_an_offence() -> None:
     pair = Pair()
     fill(pair, pair.left, "alpha", 3)
     session = opened(pair)

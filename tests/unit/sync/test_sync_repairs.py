@@ -25,7 +25,7 @@ def behind(changes: int, size: int) -> Pair:
     return pair
 
 
-def test_entries_of_a_repair_come_in_as_many_messages_as_they_need() -> None:
+def test_repair_entries_are_split_across_messages() -> None:
     pair = behind(40, SIZE)
     report = pair.sync()
     assert report.codes.count(MessageType.SYNC_ENTRIES) > 40 * SIZE // DATA_BYTES > 1

@@ -130,7 +130,7 @@ def test_a_query_names_a_limited_number_of_members(sim: SimFederation) -> None:
     assert len(cbor.decode_as(payload, Seek).members) == MAX_SOUGHT
 
 
-def test_a_newcomer_learns_of_all_from_its_first_link() -> None:
+def test_newcomer_learns_all_addresses_from_its_first_link() -> None:
     sim = SimFederation("alpha", "beta", "gamma", "delta")
     sim.form()
     sim.world.run(SECOND)

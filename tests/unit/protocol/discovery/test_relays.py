@@ -71,7 +71,7 @@ def team() -> Team:
     return Team()
 
 
-def test_a_relay_of_one_member_is_used_by_all_and_after_a_crash(team: Team) -> None:
+def test_relay_added_by_one_member_is_shared_and_survives_a_crash(team: Team) -> None:
     assert team.used == dict.fromkeys(("alpha", "beta", "gamma"), (RELAY,))
     team.world.partition([team["beta"]], [team["alpha"], team["gamma"]])
     team.world.crash(team["beta"])
@@ -129,7 +129,7 @@ def test_a_new_token_or_key_replaces_the_old_one(team: Team, peer: PeerId) -> No
     assert team.used == dict.fromkeys(("alpha", "beta", "gamma"), (renewed,))
 
 
-def test_a_relay_is_shown_an_expulsion_once_the_block_has_had_time_to_pass_it(team: Team) -> None:
+def test_relay_is_notified_of_an_expulsion_after_the_block_has_propagated(team: Team) -> None:
     team.world.run_until(lambda: all(map(voting, team.nodes())))
     propose(team, "alpha", "expel", swarm=swarm_hex(team, "gamma"), reason="theft")
     assert len(team.shown["alpha"].chain.members()) == 3
@@ -151,7 +151,7 @@ def test_a_newcomer_shows_its_ticket_and_then_the_chain_that_names_it() -> None:
     assert (isinstance(since_the_ticket[0], bytes), all(since_the_ticket), shown[-1].grant) == (True, True, None)
 
 
-def test_one_member_drops_a_relay_for_itself_and_a_majority_for_all(team: Team) -> None:
+def test_one_member_removes_a_relay_locally_and_a_majority_removes_it_for_all(team: Team) -> None:
     team.world.run_until(lambda: all(map(voting, team.nodes())))
     dropped = team.world.ask(team["alpha"], DropRelay(relay=RELAY.name)).result
     assert (dropped["dropped_by"], dropped["missing"]) == (["alpha"], 1)

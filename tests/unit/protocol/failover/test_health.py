@@ -179,7 +179,7 @@ def _order(sim: SimFederation) -> list[str]:
     return [member.name for member in sim.node("alpha").context.chain.members()]
 
 
-def test_a_member_that_reaches_all_cannot_decide_when_they_do_not_reach_each_other() -> None:
+def test_member_cannot_decide_if_its_peers_cannot_reach_each_other() -> None:
     sim = settled(4)
     sim.world.partition([sim["beta"]], [sim["gamma"]], [sim["delta"]])
     sim.world.run(10 * SECOND)

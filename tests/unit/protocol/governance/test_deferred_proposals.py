@@ -63,7 +63,7 @@ def test_one_vote_each_adopts_the_rules_and_decides_the_action() -> None:
 
 @pytest.mark.matrix
 @pytest.mark.parametrize("outcome", ["REJECTED", "EXPIRED"])
-def test_the_rules_do_not_change_unless_it_is_approved(outcome: str) -> None:
+def test_rules_change_only_if_the_deferred_proposal_is_approved(outcome: str) -> None:
     sim = sim_of(2, None)
     proposal = ask(sim, "alpha", deploy(deadline_s=5))["proposal"]
     ask(sim, "beta", Vote(proposal=proposal, choice="reject" if outcome == "REJECTED" else "approve"))

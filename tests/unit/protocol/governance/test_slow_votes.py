@@ -53,7 +53,7 @@ def test_vote_that_could_never_count_is_not_saved() -> None:
     assert "deadline" in refused(sim.world.ask(sim["beta"], vote)).message
 
 
-def test_only_those_whose_vote_is_due_are_notified_and_only_once(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_only_pending_voters_are_notified_and_only_once(monkeypatch: pytest.MonkeyPatch) -> None:
     sim, told = sim_of(3, None), []
     monkeypatch.setattr(
         Notifications, "_order", lambda self, order, *_: told.append((self._context.me.name, order.message))

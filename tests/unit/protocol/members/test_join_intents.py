@@ -36,6 +36,6 @@ def test_multiline_address_is_refused(text: str) -> None:
             parse_intent(operation)
 
 
-def test_a_request_for_a_ticket_stands_alone() -> None:
+def test_ticket_request_cannot_be_combined_with_other_join_methods() -> None:
     with pytest.raises(UsageError, match="`ask` cannot be used with `ticket`"):
         parse_intent(Join(ticket=TICKET, ask=(PEER,)))

@@ -27,7 +27,7 @@ def sim() -> SimFederation:
     return sim_of({"beta": (pool(count=2),)})[0]
 
 
-def test_a_third_member_follows_a_task_without_seeing_it() -> None:
+def test_third_member_sees_a_tasks_progress_but_not_its_content() -> None:
     sim, agents = sim_of({"beta": (pool(count=2),)})
     agents.takes = 6 * SECOND
     assert rows(sim, "gamma")["beta"]["availability"]["pools"] == [{"type": "indexer", "total": 2, "free": 2}]

@@ -58,7 +58,7 @@ def test_status_shows_the_federation() -> None:
     assert seen["quorum"]["crash_faults_tolerated"] == 1
 
 
-def test_any_member_invites() -> None:
+def test_any_member_can_invite() -> None:
     sim = SimFederation("alpha", "beta", "gamma")
     sim.form(["alpha", "beta"])
     sim.join("gamma", sim.ticket("beta"))
@@ -142,7 +142,7 @@ def test_admitting_a_fourth_member_is_refused_while_one_of_three_is_away() -> No
 
 
 @pytest.mark.long
-def test_a_join_takes_a_few_messages_of_each_member() -> None:
+def test_join_needs_only_a_few_messages_per_member() -> None:
     """A cost per pair of members would leave a growing federation less and less time for other work."""
     sim = SimFederation(*NAMES)
     sim.form(NAMES[:-1])

@@ -19,7 +19,7 @@ def of(me: SwarmId, everyone: list[SwarmId], config: NodeConfig = CONFIG) -> lis
     return neighbours(me, [other for other in everyone if other != me], config)
 
 
-def test_up_to_the_bound_all_others_are_neighbours() -> None:
+def test_small_federation_is_a_full_mesh() -> None:
     some = MANY[: CONFIG.full_mesh + 1]
     assert of(some[0], some) == some[1:]
     assert len(of(some[0], MANY[: CONFIG.full_mesh + 2])) < CONFIG.full_mesh

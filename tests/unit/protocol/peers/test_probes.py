@@ -160,7 +160,7 @@ def test_pong_resets_the_count_of_missed_pings() -> None:
     assert link.missed == 0
 
 
-def test_a_late_pong_is_dated_at_the_ping_that_it_answers() -> None:
+def test_late_pong_is_timestamped_at_its_ping() -> None:
     links = Links(CONFIG)
     link = established(links)
     links.due_pings(7)

@@ -94,7 +94,7 @@ def test_default_policy_keeps_earlier_writes_and_exempts_swarms_with_their_own(s
     assert shown(sim) == ["before", "yes"]
 
 
-def test_position_zero_hides_all_that_a_swarm_ever_shared(sim: SimFederation) -> None:
+def test_write_limit_of_zero_hides_all_of_a_swarms_shared_values(sim: SimFederation) -> None:
     decide(sim, "gamma", write=False, positions=[[swarm_hex(sim, "gamma"), 0, 0]])
     assert shown(sim) == []
 

@@ -78,7 +78,7 @@ def test_malformed_options_make_the_message_malformed(later_version, packed):
         cbor.decode_as(cbor.encode(["", "", False, [], packed]), Choices)
 
 
-def test_a_permit_covers_the_options_and_is_as_before_without_them():
+def test_permit_covers_the_options_and_is_unchanged_without_them():
     plain = replace(ORDER, choices=Choices("opus"))
     permit = permit_for(plain, "coder", None, None, 0)
     assert permit.work == sha256(cbor2.dumps(["task", "key", b"{}", None, None, False, ["opus", "", False, []]]))

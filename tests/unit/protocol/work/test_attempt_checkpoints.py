@@ -341,7 +341,7 @@ def test_a_lender_runs_one_attempt_of_a_conversation_at_a_time() -> None:
     assert (result.error, len(agents.runs)) == ("another turn of the conversation is running", 1)
 
 
-def test_a_plain_program_takes_no_state_from_a_borrower() -> None:
+def test_plain_program_accepts_no_state_from_a_borrower() -> None:
     sim, agents = lenders(beta=pool())
     (lease,) = ask(sim, "alpha", RequestAgents(type="indexer"))["leases"]
     for name in ("", "claude"):
@@ -515,7 +515,7 @@ def test_imported_history_goes_to_an_agent_that_can_read_it() -> None:
     assert done["agent_history"] not in (None, history)
 
 
-def test_only_a_new_conversation_takes_a_history() -> None:
+def test_only_a_new_conversation_accepts_an_imported_history() -> None:
     sim, _ = lenders(beta=coder())
     first = ended(sim, submit(sim, **REPO))["id"]
     history = AgentHistory("claude", "cd" * 32)

@@ -73,7 +73,7 @@ def test_what_a_lost_lender_may_spend_stays_reserved_until_it_reports():
     assert shown(sim, task)["usage"]["input_tokens"] == 450
 
 
-def test_a_lender_that_has_crashed_cannot_say_what_was_spent():
+def test_crashed_lender_cannot_report_its_spending():
     sim, agents = two_lenders()
     start_at(sim, "beta", max_tokens=1000)
     restart(sim, "beta")
@@ -235,7 +235,7 @@ def test_a_plan_that_runs_again_keeps_its_reservations_until_the_lender_reports(
     assert run_plan(sim, agents, "gamma") == 3_000_000
 
 
-def test_what_the_attempts_of_a_best_of_task_may_have_spent_stays_reserved():
+def test_possible_spending_of_best_of_attempts_stays_reserved():
     beta = coder(model_api="anthropic", count=2)
     sim, agents = lenders(beta=beta, gamma=beta)
     agents.takes = 200 * SECOND

@@ -233,7 +233,7 @@ def test_a_comment_is_the_next_turn_and_later_tasks_get_the_accepted_one(world, 
     assert (given.task, given.answer, given.diff) == (second["task"], "answer 2\n", diff)
 
 
-def test_a_rejection_stops_those_that_wait_for_acceptance(sim):
+def test_rejection_stops_the_tasks_that_wait_for_acceptance(sim):
     task = request(sim)
     later, eager = (submit(sim, after=(task["id"],), before_acceptance=eager) for eager in (False, True))
     assert wait(sim, eager)["state"] == "DONE"
@@ -338,7 +338,7 @@ def test_a_task_whose_result_was_lost_gets_the_same_review_again(world):
     assert len(agents.runs) == 1
 
 
-def test_a_removed_task_ends_the_wait_for_it(sim):
+def test_removing_a_task_ends_the_wait_for_its_review(sim):
     task = request(sim)
     later = submit(sim, after=(task["id"],))
     ask(sim, "alpha", TaskRemove(tasks=(task["id"],)))

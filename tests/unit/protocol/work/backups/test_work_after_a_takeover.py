@@ -147,7 +147,7 @@ def test_a_booking_stays_booked(world):
 
 
 @pytest.mark.long
-def test_a_limit_and_the_named_lenders_hold():
+def test_limit_and_named_lenders_still_apply_after_a_takeover():
     metered = (pool(model_api="anthropic"),)
     sim, agents = backed(beta=metered, gamma=metered)
     agents.takes = 200 * SECOND
@@ -313,7 +313,7 @@ def test_a_removal_is_confirmed_once_the_backup_has_no_record_of_it(world):
     assert ([one["copies"] for one in removed["lenders"]], has_decoy(sim, SPARE)) == (["deleted"] * 2, False)
 
 
-def test_only_a_backup_gets_the_work_until_it_is_removed(world):
+def test_tasks_are_replicated_only_to_current_backups(world):
     sim, agents = world
     tap, agents.takes = Tap(sim), 100 * SECOND
     submit(sim, data=b'"%s"' % (b"x" * 700_000))

@@ -268,7 +268,7 @@ def test_an_older_lender_runs_the_turn_without_the_tools():
     assert "cannot submit subtasks" in warnings["settings_note"]
 
 
-def test_the_users_own_client_asks_within_the_names_that_it_gives():
+def test_users_own_client_can_ask_only_the_projects_that_it_specifies():
     sim, agents = sim_of({"gamma": (project(), project("web"))})
     assert [row["name"] for row in ask(sim, "alpha", ListAskable(only=("web",)))["projects"]] == ["gamma/web"]
     assert "does not allow" in refused(sim, "alpha", AskProject(project="api", text="How?", only=("web",))).message

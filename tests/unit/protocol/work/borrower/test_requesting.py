@@ -104,7 +104,7 @@ def test_rejection_needs_no_id():
     assert "the user declined" in turn.denied()
 
 
-def test_the_owner_sees_who_asked_what_also_at_a_pool_without_a_model():
+def test_owner_sees_the_requester_and_prompt_even_in_a_pool_without_a_model():
     turn = Turn(ask=("docs",), request_changes=("api",))
     ask(turn.sim, "alpha", ForTask(run=turn.run, operation=AskProject(project="docs", text="Why?", wait_s=5)))
     turn.request()
