@@ -48,7 +48,7 @@ def agree_where_equal(replicas: Sequence[Replica]) -> None:
 
 @pytest.mark.long
 @given(first=stories, second=stories, other=stories, data=st.data())
-def test_all_converge_whatever_arrived_first(first: Story, second: Story, other: Story, data: st.DataObject) -> None:
+def test_replicas_converge_in_any_order(first: Story, second: Story, other: Story, data: st.DataObject) -> None:
     ring = Ring()
     older, newer, neighbour = LogWriter(ring), LogWriter(ring, term=2), LogWriter(ring, "beta")
     write_all(older, first)

@@ -110,7 +110,7 @@ def test_a_branch_that_is_taken_is_refused_with_the_remedy_for_a_plan(tmp_path):
         _check_branches(file, file.steps)
 
 
-def test_the_order_names_all_types_and_who_waits_for_an_owner(tmp_path, capsys):
+def test_printed_step_order_lists_types_and_steps_that_wait_for_an_owner(tmp_path, capsys):
     steps = {
         "api": {"type": "api", "text": "x"},
         "fix": {"type": ["claude", "codex"], "best_of": 2, "repo": ".", "text": "x", "needs": ["api"]},

@@ -57,7 +57,7 @@ def signed(request: str, key: str, to: str) -> str:
 
 
 @pytest.mark.long
-def test_the_members_take_over_by_files(machines: list[Machine], roots: Mapping[str, str], tmp_path: Path) -> None:
+def test_members_take_over_using_files(machines: list[Machine], roots: Mapping[str, str], tmp_path: Path) -> None:
     beta, gamma, _ = machines
     told = beta("status").out
     assert "if it is permanently lost, run `zenmesh takeover request` (requires 3 of 4 root keys)" in told

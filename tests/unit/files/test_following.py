@@ -128,7 +128,7 @@ def test_git_settings_changed_by_the_agent_are_ignored(tmp_path, history):
 
 
 @pytest.mark.long
-def test_a_later_turn_can_bring_the_history_and_an_amended_commit_leaves_it(tmp_path):
+def test_later_turn_can_add_the_history_and_an_amended_commit_is_dropped(tmp_path):
     talk = Following(tmp_path, history=False)
     talk.work("true")
     talk.at_home(f"git checkout -q topic; echo 1 > b; {COMMIT} mistake")

@@ -197,7 +197,7 @@ def test_copied_commits_are_signed(repo, forge):
     assert "gpgsig made-up signature" in forge.reviewer("git cat-file commit pull")
 
 
-def test_new_work_that_conflicts_with_later_commits_goes_right_after_the_squash(repo, forge):
+def test_new_work_that_conflicts_with_later_commits_is_based_on_the_squash(repo, forge):
     publish([user_pull(repo, f"git switch -qc fix; {FIRST}")])
     forge.merge("squash")
     forge.teammate("sed -i s/^9$/theirs/ a; git commit -qam theirs")

@@ -182,7 +182,7 @@ def test_falsely_accused_member_refutes_the_accusation() -> None:
     assert traced(sim, TraceKind.FAILED) == []
 
 
-def test_a_member_that_has_not_heard_of_a_refutation_is_told_when_it_counts() -> None:
+def test_accusations_add_up_even_if_a_member_missed_a_refutation() -> None:
     """beta refuted and died while gamma was down. The accusations of alpha and gamma must still add up."""
     sim = settled(3)
     victim = swarm(sim, "beta")

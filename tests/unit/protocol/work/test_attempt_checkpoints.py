@@ -439,7 +439,7 @@ def test_project_commands_run_only_in_pools_that_allow_any_command(make: Callabl
     assert ("cannot run project commands" in (task["error"] or "")) != runs
 
 
-def test_a_program_that_runs_no_commands_takes_a_task_without_its_needs() -> None:
+def test_program_that_runs_no_commands_ignores_the_tasks_project_needs() -> None:
     sim, agents = lenders(beta=pool(closed=True))
     agents.takes = SECOND
     task = ended(sim, submit(sim, setup="", check="", tools=["uv"], env=["BASH_ENV=run.sh"], **REPO))

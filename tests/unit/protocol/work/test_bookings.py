@@ -91,7 +91,7 @@ def test_a_busy_lender_offers_a_window_and_says_when_to_try_again() -> None:
     assert starts_in_s(sim, book(sim, None, within_s=2 * HOUR_S)) == pytest.approx(HOUR_S, abs=2)
 
 
-def test_the_lender_reads_the_context_of_a_request_and_keeps_that_of_a_booking() -> None:
+def test_lender_lists_request_and_booking_contexts() -> None:
     sim, _ = sim_of({"beta": (pool(count=2),)})
     longest = "é" * 256
     ask(sim, "alpha", RequestAgents(type="indexer", context=longest))

@@ -89,7 +89,7 @@ def test_a_question_still_waits_long_after_the_chat_was_closed(world, plan, even
     assert events(documents) == [event, "turn"]
 
 
-def test_a_turn_that_never_had_a_client_waits_for_nobody(world):
+def test_unattended_turn_does_not_wait_for_approval(world):
     sim, agents, documents = world
     agents.asks = True
     assert ended(sim, submit(sim, **TURN, plan=True))["state"] == "DONE"

@@ -87,7 +87,7 @@ def test_a_task_in_plan_mode_reads_the_memory_but_does_not_write_it() -> None:
     call(sim, run, SharedPut(key="job/a", value=b"1"))
 
 
-def test_a_task_names_the_lender_whose_coding_agent_gets_no_tools_for_the_memory() -> None:
+def test_task_warns_if_the_lenders_coding_agent_has_no_memory_tools() -> None:
     sim, _ = sim_of({"beta": (pool(), pool("coder", mode=Mode.ACP))})
     assert submit(sim, type="coder", memory_prefix="job/")["warnings"] == []
     link = sim.node("alpha").context.links.get(sim["beta"].peer)
