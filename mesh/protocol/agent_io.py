@@ -138,20 +138,23 @@ class Pool:
     def coding_agent(self) -> str:
         """The name of the pool's coding agent, or "" if it has none.
 
-        Only the same agent can read the pool's histories.
+        A conversation history saved by this pool can be read only by a coding agent with the same name.
         """
         return (self.preset or "acp") if self.mode is Mode.ACP else ""
 
     @property
     def runs_commands(self) -> bool:
-        """Whether borrowers can already run arbitrary commands in this pool, so that setup and checks add no risk."""
+        """Whether borrowers can already run arbitrary commands in this pool.
+
+        If they can, also running their setup and check commands adds no risk.
+        """
         shell = self.mode is Mode.ONCE and len(self.command) == 1 and self.command[0].rpartition("/")[2] in _SHELLS
         return self.mode is Mode.ACP or self.runs_code or (self.closed and shell)
 
     def start_ref(self, branch: str) -> str:
-        """Return the git ref from which agents start for the base `branch`.
+        """Return the git ref from which agents start, given the base `branch`.
 
-        With `follow`, this is a private ref for the fetched commit, rather than the local branch.
+        If the pool has `follow` enabled, this is a private ref for the fetched commit, rather than the local branch.
         """
         return f"refs/zenmesh/follow/{branch}" if self.follow and branch else branch
 
@@ -165,14 +168,18 @@ def abilities_of(pool: Pool) -> tuple[Ability, ...]:
 
 
 def models_of(pool: Pool) -> tuple[str, ...]:
-    """Return the models that a borrower may choose, default first. Empty means any that the agent supports."""
+    """Return the models that a borrower may choose, with the default first.
+
+    An empty list allows any model that the agent supports.
+    """
     return pool.models if pool.coding_agent else ()
 
 
 def efforts_of(pool: Pool) -> tuple[str, ...]:
     """Return the effort levels that a borrower may choose.
 
-    If the list is empty and the agent has `Ability.EFFORT`, any level that the agent supports is allowed.
+    An empty list means that any level supported by the agent is allowed, provided that the agent has
+    `Ability.EFFORT`.
     """
     if not pool.coding_agent:
         return ()
@@ -210,9 +217,10 @@ class Project(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def has_commands(self) -> bool:
-        """Whether the project has anything to run in the sandbox, rather than only a list of requirements.
+        """Whether the project has anything to run in the sandbox.
 
-        A pool that does not run commands ignores the requirements.
+        This is False for a project that only lists requirements, such as hosts and tools. A pool that does not run
+        commands ignores those requirements.
         """
         return bool(self.setup or self.check or self.services or self.image or self.trial)
 
@@ -261,7 +269,7 @@ class After(msgspec.Struct, frozen=True, array_like=True):
 
 
 def changes_of(after: After | None) -> bytes | None:
-    """Return the root of the changes that a task starts from, if it has any."""
+    """Return the root hash of the file changes that a task inherits from its dependencies, or None."""
     return None if after is None else after.changes
 
 
@@ -412,9 +420,10 @@ class ReportAgents(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ExpectRun(msgspec.Struct, frozen=True, kw_only=True):
-    """Pre-start a coding agent's processes while the run's files are being transferred. There is no response.
+    """Pre-start a coding agent's processes while the run's files are being transferred.
 
-    It is followed by `RunTask`, or is cancelled by another `ExpectRun` with `comes` set to False.
+    The runtime sends no response. The node follows this order with `RunTask`, or cancels it by sending another
+    `ExpectRun` with `comes=False`.
     """
 
     agent: str
@@ -502,7 +511,7 @@ class DeleteKept(msgspec.Struct, frozen=True, kw_only=True):
     def covers(self, owner: str) -> bool:
         """Whether this order deletes the data labelled `owner` (see `RunTask.owner`).
 
-        A label that specifies only a borrower matches every order for that borrower.
+        If the label specifies only a borrower, any order for that borrower deletes the data.
         """
         borrower, _, conversation = owner.partition("/")
         named = self.conversations is None or not conversation or conversation in self.conversations
@@ -569,7 +578,7 @@ class DropRun(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Before(StrEnum):
-    """The state of an earlier grant of a once-only effect.
+    """The state of a once-only effect that was already granted to an earlier run.
 
     RUNNING and UNCONFIRMED are reported only to agents that poll (`EffectAsked.polls`).
     """
@@ -637,7 +646,7 @@ class KeptDeleted(msgspec.Struct, frozen=True, kw_only=True):
 class LocalTime(msgspec.Struct, frozen=True, kw_only=True):
     """Reports the machine's time zone.
 
-    It is the first response to `ReportAgents`. It is also sent before each new list of pools, and whenever the UTC
+    The runtime sends this as its first response to `ReportAgents`, before each `PoolsChanged`, and whenever the UTC
     offset changes.
     """
 
@@ -696,7 +705,10 @@ class BasePacked(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class RunSaved(msgspec.Struct, frozen=True, kw_only=True):
-    """Reports a checkpoint of a run in progress: the chunk store roots of its file changes and of its state."""
+    """Reports that a run in progress has saved a checkpoint.
+
+    `files` and `state` are the root hashes, in the chunk store, of the run's file changes and the agent's state.
+    """
 
     run: str
     files: bytes | None
@@ -733,7 +745,10 @@ class RunCall(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class RunCopied(msgspec.Struct, frozen=True, kw_only=True):
-    """Reports the root and size of a run's copy, or an `error`. `final` means that the agent has stopped."""
+    """Reports the root hash and size of a copy of the run's directories, or an `error`.
+
+    `final` is set if the agent had stopped when the copy was made.
+    """
 
     run: str
     root: bytes = b""

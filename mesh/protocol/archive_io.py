@@ -115,9 +115,9 @@ class TaskArchive(Protocol):
     def effects(self, task_key: str) -> list[bytes]: ...
 
     def roots(self, since_ms: int, last_since_ms: int | None = None) -> list[bytes]:
-        """Return the directory roots of tasks that ended since `since_ms`.
+        """Return the root hashes of the directories of tasks that ended since `since_ms`.
 
-        A different cutoff, `last_since_ms`, applies to turns that have no later completed turn in their conversation.
+        For a turn with no later completed turn in its conversation, the cutoff is `last_since_ms` instead.
         """
         ...
 

@@ -114,7 +114,7 @@ class EarlierFiles(msgspec.Struct, frozen=True):
 
 
 class CombineResults(msgspec.Struct, frozen=True, kw_only=True):
-    """Diff each of `results`, and merge those that change the repository `files`.
+    """Compute a diff for each entry in `results`, and merge the results that change the repository snapshot `files`.
 
     The response is `ResultsCombined`.
     """
@@ -140,8 +140,8 @@ class ResultsCombined(msgspec.Struct, frozen=True, kw_only=True):
 class FindUnresolved(msgspec.Struct, frozen=True, kw_only=True):
     """Find the merge conflicts that an agent left unresolved. The response is `UnresolvedFound`.
 
-    `conflicts` lists the conflicts in the changes `start`, which the agent started from. `result` is the agent's
-    result.
+    `start` is the set of changes that the agent started from, and `conflicts` lists the conflicts in it. `result` is
+    what the agent produced.
     """
 
     task: str

@@ -41,7 +41,7 @@ def at_most(characters: int) -> Meta:
 
 
 def seconds(most: int, remark: str = "") -> Meta:
-    """Return the rule for a duration of at least one second."""
+    """Return a field constraint that accepts a duration from 1 to `most` seconds."""
     return rule(f"{{name}} must be between 1 and {most}{remark}, got {{value}}", ge=1, le=most)
 
 
@@ -91,7 +91,7 @@ class ServiceOperation:
     __slots__ = ()
 
     def patience_s(self) -> float:
-        """Return how many seconds this operation may take beyond the usual request timeout."""
+        """Return how many seconds this operation may take in addition to the usual request timeout."""
         return 0.0
 
 

@@ -46,20 +46,24 @@ class Profile:
     rank_delay: int  # a backup waits this long for each backup ranked before it
 
     def period_of(self, links: int) -> int:
-        """Return the ping interval for each link, given the number of links. The two ends take turns pinging."""
+        """Return the ping interval per link for a node that has `links` links.
+
+        The two ends of a link take turns pinging.
+        """
         return max(self.probe, links * SECOND // (2 * self.pings_per_second))
 
     def fence_of(self, members: int) -> int:
-        """Return how long a queen with backups may go without a quorum before it stops (fences itself).
+        """Return the fence timeout for a federation with this many members.
 
+        A queen that has backups stops acknowledging writes (fences itself) if it cannot reach a quorum for this long.
         The timeout grows with the number of members, because pinging them all takes longer.
         """
         return max(self.fence, 3 * self.period_of(members))
 
     def guard_of(self, members: int) -> int:
-        """Return how long a backup that took over waits for the old queen to fence itself.
+        """Return how long a backup that took over waits for the old queen to stop writing.
 
-        This is 5% longer than the fence timeout, in case the old queen's clock runs slow.
+        This is 5% longer than the fence timeout (`fence_of`), in case the old queen's clock runs slow.
         """
         return self.fence_of(members) * 21 // 20
 
@@ -112,7 +116,7 @@ class VotingPolicy:
     """The rules by which a queen votes automatically.
 
     `rules` maps actions to votes, and `default` applies to all other actions. A vote of None leaves the decision to
-    the operator. With `routine`, proposals about agents and priorities are approved if they comply with the
+    the operator. If `routine` is true, proposals about agents and priorities are approved if they comply with the
     federation's policies.
     """
 
@@ -121,7 +125,10 @@ class VotingPolicy:
     routine: bool = False
 
     def choice(self, action: str) -> Choice | None:
-        """Return the configured vote on `action`. With None, the operator votes, unless `is_routine` applies."""
+        """Return the configured vote for `action`, or None if no vote is configured.
+
+        None leaves the vote to the operator, unless the action can be approved automatically (see `is_routine`).
+        """
         return self.rules.get(action, self.default)
 
     def is_routine(self, action: str) -> bool:

@@ -78,7 +78,7 @@ class Persist(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class SaveFile(msgspec.Struct, frozen=True, kw_only=True):
-    """Atomically replace the file `name` in the home. With `durable`, also fsync it."""
+    """Atomically replace the file `name` in the node's home. If `durable` is true, also fsync it."""
 
     name: str
     data: bytes
@@ -207,7 +207,7 @@ class Instruct(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Settle(msgspec.Struct, frozen=True, kw_only=True):
-    """Mark the store as trusted again: other members have confirmed that it has everything this node signed."""
+    """Mark the store as trusted again, once other members confirm that it lacks nothing that this node signed."""
 
 
 class Halt(msgspec.Struct, frozen=True, kw_only=True):

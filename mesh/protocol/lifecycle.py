@@ -1,18 +1,17 @@
 """The lifecycle that users see: INIT → DISCOVERING → CONNECTING → SYNCING → OPERATIONAL ⇄ RECOVERING.
 
-The node computes its state after every event. The first row that describes the node gives the state.
+The node recomputes its state after every event. The first of these rules that applies determines the state:
 
-| state | the node |
-|---|---|
-| INIT | its swarm belongs to no federation any more |
-| RECOVERING | was its swarm's queen, and another one took over |
-| OPERATIONAL | in sync with the federation, and connected to more than half of the voters (or there is nobody else) |
-| OPERATIONAL | is the only voter, and either was operational or has no link to a member |
-| RECOVERING | was operational, and is not now |
-| SYNCING | connected to a member, but not in sync yet |
-| CONNECTING | has an address for a member, but is not connected |
-| DISCOVERING | knows no address of any member |
-| INIT | belongs to no federation |
+1. INIT: the node's swarm is no longer a member of a federation.
+2. RECOVERING: the node was its swarm's queen, and another node has taken over.
+3. OPERATIONAL: the node is in sync with the federation, and is either connected to more than half of the voters or
+   has no other member to connect to.
+4. OPERATIONAL: the node is the only voter, and either was operational before or has no link to a member.
+5. RECOVERING: the node was operational before.
+6. SYNCING: the node is connected to a member, but is not in sync yet.
+7. CONNECTING: the node has an address for a member, but is not connected.
+8. DISCOVERING: the node has no address for any member.
+9. INIT: the node does not belong to a federation.
 """
 
 from __future__ import annotations

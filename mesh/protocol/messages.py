@@ -123,7 +123,10 @@ class Discovery(Struct, frozen=True, array_like=True):
 
 
 class Sought(Struct, frozen=True, array_like=True):
-    """A member that the sender cannot reach, with the timestamp of its latest known DISCOVERY, or 0."""
+    """A member that the sender cannot reach.
+
+    It includes the timestamp of the latest DISCOVERY that the sender has from that member, or 0 if it has none.
+    """
 
     swarm: Bytes16
     timestamp_ms: Natural

@@ -73,7 +73,10 @@ class Limits(Struct, frozen=True, array_like=True):
 
     @property
     def need_a_price(self) -> bool:
-        """Whether to reject models without a known price, because there is a dollar limit but no quota for them."""
+        """Whether models without a known price must be rejected.
+
+        This is the case if there is a dollar limit, but no separate token quota for unpriced models.
+        """
         return self.micro_usd is not None and self.unpriced_tokens is None
 
     def reached_by(self, usage: Usage) -> str:
@@ -108,7 +111,7 @@ class Allowance(Struct, frozen=True, array_like=True):
 
 
 class Quota(Struct, frozen=True, array_like=True):
-    """One borrower's daily limits for one pool, and the total that its tasks have spent on that day."""
+    """One borrower's daily limits for one pool, and how much the borrower's tasks have spent on `day`."""
 
     account: str
     day: int

@@ -52,7 +52,7 @@ class Identity:
         return Author(self.swarm, self.term)
 
     def on(self, chain: Chain) -> Identity:
-        """Return this identity with its term updated from the chain, if the chain has a later term for it."""
+        """Return this identity, updated to the chain's term if the chain lists this node as queen in a later term."""
         member = chain.member(self.swarm)
         if member is None or (member.queen_key, member.peer) != (self.queen_key.public, self.peer):
             return self
@@ -61,7 +61,7 @@ class Identity:
 
 @dataclass(slots=True)
 class WallReading:
-    """The last wall clock reading, advanced by the monotonic clock."""
+    """The last wall clock reading and the monotonic time at which it was taken, used to estimate the current time."""
 
     ms: int
     at: Instant
@@ -71,16 +71,16 @@ class WallReading:
         return self.ms + (now - self.at) // 1_000
 
     def near(self, ms: int, now: Instant) -> bool:
-        """Whether a new reading `ms`, taken at `now`, is within a second of the time that this one predicts."""
+        """Whether the wall clock reading `ms`, taken at `now`, is within a second of the predicted time."""
         return abs(self.now(now) - ms) <= FUTURE_MS // 5
 
     def holds(self, ms: int, now: Instant) -> bool:
-        """Whether a new reading `ms`, taken at `now`, matches the time that this one predicts, up to rounding."""
+        """Whether the wall clock reading `ms`, taken at `now`, equals the predicted time after rounding."""
         return abs(self.now(now) - ms) <= _ROUNDING_MS
 
 
 def _until(wall_ms: int) -> int:
-    """Return the last timestamp that is valid at `wall_ms`."""
+    """Return the largest HLC timestamp that is accepted when the wall clock reads `wall_ms`."""
     return hlc_of(wall_ms + FUTURE_MS + 1) - 1
 
 
@@ -239,7 +239,10 @@ class Context:
         return self._neighbours
 
     def voters_near(self) -> list[SwarmId]:
-        """Return the neighbours that have or had a vote. The node never waits for non-voting members."""
+        """Return the neighbouring members that have a vote or used to have one.
+
+        Non-voting members are left out because the node never waits for their responses.
+        """
         self._refresh()
         return self._voters_near
 

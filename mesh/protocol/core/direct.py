@@ -1,6 +1,7 @@
-"""Direct messages to any node, including this one, so that a swarm lends to itself as it does to other swarms.
+"""Sends direct messages to any node, including this node itself.
 
-A message to this node is delivered through a timer, so that no service is re-entered.
+This lets a swarm borrow its own agents with the same protocol that it uses for other swarms' agents. A message to
+this node is delivered through a timer, so that no service is re-entered.
 """
 
 from __future__ import annotations
@@ -51,7 +52,10 @@ class Direct:
         self.unaware: dict[PeerId, int] = {}  # peers that may be unaware of a takeover until they report this height
 
     def table(self, heard: Mapping[MessageType, Heard]) -> dict[MessageType, Inbound]:
-        """Return a service's message table, and register it for local messages."""
+        """Convert a service's `heard` handlers to its table of inbound messages.
+
+        The handlers are also registered for the messages that this node sends to itself.
+        """
         self._local |= {kind: row.handle for kind, row in heard.items()}
         return {kind: Inbound(row.body, _by_peer(row.handle, kind)) for kind, row in heard.items()}
 

@@ -81,7 +81,7 @@ class AgentsChanged(Struct, frozen=True):
 
 
 class OwnEntryWanted(Struct, frozen=True):
-    """Requests that an entry in this swarm's log be set to `value`, or removed if it is None."""
+    """Requests that an entry in this swarm's log be set to `value`. If `value` is None, the entry is removed."""
 
     collection: str
     key: str

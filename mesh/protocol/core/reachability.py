@@ -50,7 +50,7 @@ class QuorumState(StrEnum):
 
     @property
     def powers(self) -> tuple[Power, ...]:
-        """The actions that this state allows, starting with the one that requires the most weight."""
+        """The actions allowed in this state, in descending order of the voting weight that they require."""
         return _POWERS[self]
 
 
@@ -71,7 +71,7 @@ _POWERS = {
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Reach:
-    """The voting weight that this node reaches now, and the voters that are missing."""
+    """The voting weight that this node can currently reach, and the voters that are unreachable."""
 
     state: QuorumState
     weight: int
@@ -153,7 +153,10 @@ def reach(context: Context, now: Instant) -> Reach:
 
 
 def common_reach(context: Context, now: Instant) -> Reach:
-    """Like `reach`, but report no quorum if too few of the reachable members can reach a quorum themselves."""
+    """Like `reach`, but also requires that the reachable members can reach a quorum themselves.
+
+    If too few of them can, the result reports no quorum.
+    """
     voters, seen = context.chain.validators(), reach(context, now)
     heard = [v.swarm for v in voters.validators if in_reach(context, v.swarm, now)]
     links = ((swarm, context.links.of_swarm(swarm)) for swarm in heard)
@@ -220,10 +223,10 @@ def quorum_loss(context: Context, now: Instant) -> str:
 
 
 def remain_a_quorum(context: Context, changes: Mapping[SwarmId, MemberState], now: Instant) -> bool:
-    """Whether the running voters would still form a quorum after the member state `changes`.
+    """Whether the online voters would still form a quorum after applying `changes` to the member states.
 
-    The chain's own check counts all voters, because the chain cannot tell which of them are running. A member that is
-    not a neighbour is presumed to be running.
+    The chain's own check counts all voters, because the chain cannot tell which of them are online. A member that is
+    not a neighbour of this node is presumed to be online.
     """
     membership, able = context.chain.state.membership, reach(context, now).able
     for swarm, state in changes.items():

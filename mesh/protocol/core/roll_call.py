@@ -22,9 +22,9 @@ _RECHECK = seconds(0.02)
 
 
 def after_roll_call(context: Context, handle: OnCommand, *, anew: bool = False) -> OnCommand:
-    """Wrap the command handler `handle` so that it first confirms a quorum that is only presumed to be reachable.
+    """Wrap the command handler `handle` so that it runs only after pings have confirmed that a quorum is reachable.
 
-    With `anew`, only responses to pings that were sent after the command arrived count as confirmation.
+    If `anew` is true, only responses to pings that were sent after the command arrived count as confirmation.
     """
 
     def answered(swarm: SwarmId, asked: Instant, now: Instant) -> bool:

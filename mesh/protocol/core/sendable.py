@@ -51,7 +51,10 @@ def for_earlier_versions(body: msgspec.Struct) -> bytes:
 
 
 def clipped(text: str, size: int, *, keep_end: bool = False) -> str:
-    """Truncate `text` to at most `size` bytes of valid UTF-8. With `keep_end`, keep the end instead of the start."""
+    """Truncate `text` to at most `size` bytes of valid UTF-8.
+
+    If `keep_end` is true, keep the end of the text instead of the start.
+    """
     data = text.encode(errors="replace")
     return (data[-size:] if keep_end else data[:size]).decode(errors="ignore")
 

@@ -31,7 +31,7 @@ from wire.types import MessageType
 
 
 class Inbound(NamedTuple):
-    """The body type and handler for a message on a link. With `bytes`, the body is not decoded.
+    """The body type and handler for a message on a link. If the body type is `bytes`, the body is not decoded.
 
     The sender is a member, unless the message's `REGISTRY` entry allows non-members. The handler may raise
     RemoteError to penalize the peer, in which case it must not have changed any state.

@@ -29,7 +29,10 @@ class Timers:
         self._numbers = count()
 
     def set(self, key: Hashable, at: Instant | None, call: Call) -> None:
-        """Schedule `call` for `at`, replacing the timer with the same key. None cancels it."""
+        """Schedule `call` for the time `at`, replacing any timer with the same key.
+
+        If `at` is None, cancel the timer.
+        """
         if at is None:
             self.cancel(key)
             return

@@ -37,9 +37,10 @@ def unsupported_version_reason(context: Context, body: ProposalBody) -> str:
 
 
 def too_old_for(context: Context, rules: int, *, unknown_too: bool = True) -> list[str]:
-    """List the other nodes that are not known to support rules version `rules`, with their zenmesh versions.
+    """List the other nodes that may be too old for rules version `rules`, each with its zenmesh version.
 
-    Few members connect to a backup, so a backup is listed only if this node has seen its version.
+    A queen whose version is unknown is listed only if `unknown_too` is true. A backup whose version is unknown is
+    never listed, because few members connect to a backup and learn its version.
     """
     versions: dict[str, str | None] = {}
     for member in context.chain.members():
@@ -70,7 +71,7 @@ def needs_newer_nodes(context: Context, what: str, rules: int, *, unknown_too: b
 
 
 def old_rules(context: Context) -> str:
-    """Return the warning about version 1 rules, with the remedy."""
+    """Return the warning that the federation still uses rules version 1, including how to upgrade."""
     version = {"version": BOUND_INVITATIONS}
     decide = f"FEDERATION_POLICY --action set_protocol_version --details '{json.dumps(version)}' --deadline 7d"
     heavy = [

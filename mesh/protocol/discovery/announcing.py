@@ -215,8 +215,9 @@ class Announcing(Service):
     def _head_announced(self, body: Heartbeat, now: Instant) -> bool:
         """Whether this node can skip announcing the latest block, because a HEARTBEAT has already announced it.
 
-        In a large federation, all but a few randomly selected nodes skip it in each period. Without this, every node
-        on a slow network would announce the block before receiving another node's announcement.
+        In a large federation, only a few randomly selected nodes may announce the block in each period, and all other
+        nodes skip it. Otherwise, on a slow network, every node would announce the block before receiving another
+        node's announcement.
         """
         if not is_randomly_selected(self._context):
             return True

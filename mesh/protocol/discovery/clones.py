@@ -42,7 +42,7 @@ _MULTIADDR = re.compile(r"/[A-Za-z0-9/.:_-]+")  # keeps other members from injec
 
 @dataclass(frozen=True, slots=True)
 class _Sign:
-    """The latest evidence that two nodes share a peer ID."""
+    """The most recent evidence that two running nodes are using the same peer ID."""
 
     at: Instant
     swarm: str

@@ -1,12 +1,17 @@
 """Turns a secure connection into a member link: HELLO, non-member handling, chain catch-up and probes.
 
-    PeerUp ── known peer ID ──► HELLO both ways ──► established: announcements, anti-entropy, probes
-       └───── unknown ──► we dialled: HELLO; they did: wait ≤ 10 s for a HELLO or a join request
-                             HELLO of another protocol version ──► a refusal that names the supported version
-                             HELLO of another federation ──► a polite refusal, and no more dials
-                             HELLO of our federation, longer chain ──► fetch the blocks: they may admit the peer
-                             HELLO of a member's next term ──► wait for its certificate: see `Admission`
-                             still not a member ──► refusal
+If the peer ID belongs to a known member, both sides send HELLO. The link is then established, and is used for
+announcements, anti-entropy and probes.
+
+If the peer ID is unknown, the side that dialled sends HELLO first. The other side waits up to 10 s for a HELLO or a
+join request. What happens next depends on the peer's HELLO:
+
+- For another protocol version, the node sends a refusal that names the supported version.
+- For another federation, the node sends a refusal and stops dialling the peer.
+- For this federation with a longer chain, the node fetches the new blocks, which may admit the peer.
+- For a member's next term, the node waits for the peer's certificate (see `Admission`).
+
+A peer that is still not a member after that is refused.
 
 The transport has authenticated the peer ID, so HELLO only reports each side's chain and state.
 """
@@ -177,7 +182,10 @@ class Handshake(Service):
         out.send(link.peer, Channel.PRIORITY, MessageType.HELLO, hello)
 
     def _introduce(self, link: Link, out: Outbox) -> None:
-        """Send our root-signed certificate, for when the home was recreated and this node is not on the chain yet."""
+        """Identify this node to the peer by sending its root-signed certificate in a join request.
+
+        This is needed if the node's home was recreated and the chain does not list the node yet.
+        """
         me, federation = self._context.me, self._context.federation
         request = JoinRequest(federation, None, me.certificate, None, self._context.config.rules)
         out.send(link.peer, Channel.JOIN, MessageType.JOIN_REQUEST, request)
@@ -219,7 +227,7 @@ class Handshake(Service):
             out.notify(Linked(link))
 
     def _may_return(self, hello: Hello) -> bool:
-        """Return True if the peer claims a member's next term, which the chain does not have yet."""
+        """Return True if the peer claims to be a member's queen in a later term than the one on the chain."""
         member = self._context.chain.member(SwarmId(hello.swarm))
         return member is not None and hello.term > member.term
 
@@ -251,7 +259,10 @@ class Handshake(Service):
         out.send(link.peer, Channel.MESH, MessageType.CHAIN_REQUEST, self.state_sync.request(link.peer))
 
     def _check_head(self, received: HeartbeatReceived, now: Instant, out: Outbox) -> None:
-        """Check for a fork: request the block that a heartbeat refers to, if ours at that height is different."""
+        """Check whether a heartbeat indicates a fork.
+
+        If the heartbeat's chain head differs from our block at the same height, request the sender's block.
+        """
         beat = received.beat
         link = self._context.links.of_swarm(SwarmId(beat.swarm))
         if link is not None and self._context.chain.contradicted(beat.height, beat.chain_head):
@@ -450,7 +461,7 @@ class Handshake(Service):
         self._context.links.belongs(link, self._context.swarm_of(link.peer), self._queen(link.peer))
 
     def _held_of(self, swarm: SwarmId | None) -> HeldRow | None:
-        """Return the head of our copy of the swarm's log, in the newest term that we hold."""
+        """Return the head of our copy of the swarm's log, for the latest term of which we have any entries."""
         member = self._context.chain.member(swarm) if swarm is not None else None
         newest = self._context.replica.row(Author(member.swarm, member.term)) if member is not None else None
         if newest is None:  # we hold nothing of the current term yet

@@ -122,7 +122,10 @@ class Relays(Service):
         return list(dict.fromkeys([*self._configured, *self._learnt]))
 
     def drop(self, relay: RelayAddress, now: Instant) -> dict[str, object]:
-        """Schedule disconnecting from `relay`, which this swarm has dropped. Return the `relays/drop` result."""
+        """Schedule disconnecting from a relay that this swarm has decided to stop using.
+
+        Return the result for the `relays/drop` command.
+        """
         self._configured = [one for one in self._configured if one.peer != relay.peer]
         self._context.timers.set("relay review", now + GRACE, self._review)
         progress = {"dropped_by": self._names(relay.peer), "missing": self._missing(relay.peer)}
@@ -180,9 +183,10 @@ class Relays(Service):
         self._context.timers.set("relay news", max(now, self._next_news), self._take_news)
 
     def _take_news(self, now: Instant, out: Outbox) -> None:
-        """Add the relays that members have sent.
+        """Add the relays that other members have reported to the list of learnt relays.
 
-        To make room, the oldest failing relays are evicted. Some are always kept, because they may recover soon.
+        If the list is full, the oldest failing relays are evicted. Some failing relays are always kept, because they
+        may recover soon.
         """
         known, told = self.known(), dict.fromkeys(relay for relays in self._news.values() for relay in relays)
         news = [relay for relay in told if relay not in known and not self._dropped(relay.peer)]
@@ -192,7 +196,10 @@ class Relays(Service):
         self._keep([*kept, *news], now, out)
 
     def _keep(self, relays: list[RelayAddress], now: Instant, out: Outbox) -> None:
-        """Store `relays` as the learnt relays. Drop a guest token once its relay has accepted a member's token."""
+        """Replace the list of learnt relays with `relays`, and persist it.
+
+        An address with a guest token is dropped if the same relay has accepted this node with a member's token.
+        """
         admitted = {relay.peer for relay in self._shared()}
         wanted = [relay for relay in dict.fromkeys(relays) if not self._dropped(relay.peer)]
         learnt = [relay for relay in wanted if not (relay.guest and relay.peer in admitted)]

@@ -33,7 +33,10 @@ _REFUSED = 256  # maximum number of peers remembered for sending an invalid reco
 
 @dataclass(slots=True)
 class Ahead:
-    """A copy of the chain during state sync, and the records applied to it. `since` is the height when copied."""
+    """A working copy of the chain during state sync, and the records that have been applied to it.
+
+    `since` is the chain height at which the copy was made.
+    """
 
     chain: Chain
     since: int
@@ -136,9 +139,9 @@ class StateSync:
 
 
 def _does_not_continue(message: ChainBlocks, chain: Chain) -> bool:
-    """Whether the records in `message` fail to connect to the head of `chain`.
+    """Whether the records in `message` do not follow on from the head of `chain`.
 
-    This happens when they answer an outdated request or announce a later block.
+    This happens if the message answers an outdated request, or announces a later block.
     """
     if not message.blocks:
         return True

@@ -17,9 +17,9 @@ _ROUND_TRIPS = 3  # a margin, because the median offset and the average round tr
 
 
 def is_measured(offset_ms: int, round_trip_ms: float) -> bool:
-    """Whether a clock offset is reliable.
+    """Whether a measured clock offset can be trusted.
 
-    It is not if slow responses, for example from disk waits, could explain it.
+    A large offset is not trusted if it could be explained by a slow round trip, caused for example by disk waits.
     """
     return abs(offset_ms) <= WARNING_MS or abs(offset_ms) > _ROUND_TRIPS * round_trip_ms
 

@@ -74,7 +74,8 @@ class BackupQueen(Service):
     def _take_over(self, member: Member, evidence: FailureEvidence, position: int, now: Instant, out: Outbox) -> None:
         """Submit the failover once it is this backup's turn.
 
-        If an accuser has more of the queen's log than this node, wait a little longer for the rest to arrive.
+        If a member that accused the queen has a longer copy of the queen's log than this node, first wait a short
+        time for the missing entries to arrive.
         """
         profile = self._context.config.profile
         due = evidence.since + position * profile.rank_delay

@@ -78,7 +78,7 @@ class Health(StrEnum):
 
 
 class _Refutation(NamedTuple):
-    """A swarm's latest incarnation, from its own heartbeat."""
+    """A swarm's latest incarnation number, and the signed heartbeat in which the swarm announced it."""
 
     term: int
     incarnation: int
@@ -112,9 +112,9 @@ class Detector(Service):
         self._wake(now)
 
     def _wake(self, now: Instant) -> None:
-        """Bring the next check of the voters forward.
+        """Run the next check of the voters immediately, unless it is due soon anyway.
 
-        A large federation checks them rarely while they all respond.
+        This is needed because a large federation checks its voters only rarely while all of them are responding.
         """
         if self._epoch is not None and self._probes.next_look > now + self._context.config.profile.probe // LOOKS:
             self._context.timers.set(TIMER, now, self.look)
@@ -230,13 +230,17 @@ class Detector(Service):
         return frozenset([member.swarm for member in members if member and not member.backups][MOST_ACCUSED:])
 
     def _in_touch(self, swarm: SwarmId, now: Instant) -> bool:
-        """Return True if enough peers have been reachable, for long enough, to confirm that `swarm` has failed."""
+        """Return True if this node is connected well enough to accuse `swarm`.
+
+        The peers that it can reach must have had enough weight to confirm the failure for a full timeout period.
+        """
         return now >= self._cut_off.get(swarm, self._context.started) + self._probes.patience
 
     def _enter_epoch(self, epoch: int, others: list[SwarmId]) -> bool:
-        """Clear the accusations if a new epoch has begun, and return whether it has.
+        """If a new epoch has begun, clear the recorded accusations and return True.
 
-        Cases are dropped for swarms that no longer vote, and for the queen that this node has just replaced.
+        The `Case` of a swarm that no longer votes is deleted entirely, as is the case against a queen that this node
+        has just replaced.
         """
         if self._epoch == epoch:
             return False
@@ -360,9 +364,9 @@ class Detector(Service):
             self._collect(swarm, now, out)
 
     def _opened(self, raw: bytes) -> Accusation | None:
-        """Verify and return the accusation in `raw`.
+        """Verify the signed accusation `raw`, and return its body.
 
-        Return None if it is from another epoch, or the creator governs.
+        Return None if the accusation is from another epoch, or if the federation is still governed by its creator.
         """
         context = self._context
         if not context.chain.governed:

@@ -37,7 +37,7 @@ class FailureEvidence:
 
 @dataclass(slots=True)
 class Case:
-    """The accusations against one voter, in this epoch and its current incarnation."""
+    """The accusations against one voter that apply to the current epoch and the voter's current incarnation."""
 
     said: Words = field(default_factory=dict)
     accused_at: Instant | None = None  # when this node last accused the voter
@@ -47,7 +47,7 @@ class Case:
     forwarded_at: Instant | None = None  # when this node, as the collector, last forwarded the accusations
 
     def reopen(self) -> None:
-        """Reset the failure, because the voter has responded or refuted the accusations."""
+        """Clear the voter's accused and failed status, because it has responded or refuted the accusations."""
         self.accused_at = self.forwarded_at = self.failed_at = None
 
     def hear(self, body: Accusation, raw: bytes) -> None:

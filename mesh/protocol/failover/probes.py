@@ -86,7 +86,7 @@ class Probes(Service):
         return since if since is not None and now - since >= self.patience else None
 
     def reset(self, now: Instant) -> None:
-        """Start watching from a clean state."""
+        """Reset the recorded silence of all members, and this node's measured event loop lag."""
         self._silent_since, self._next, self.lag = {}, now, 0
 
     @property
@@ -150,7 +150,7 @@ class Probes(Service):
             self._silent_since[swarm] = min(now, self._silent_since.get(swarm, now))
 
     def _allow_for(self, late: int) -> None:
-        """Discount the time by which this node ran `late` from every member's silence."""
+        """Subtract this node's own event loop delay, `late`, from the time that each member has been silent."""
         late = late if late > self._context.config.profile.probe // LOOKS else 0
         self.lag = max(self.lag // 2, late)
         if late:
@@ -170,9 +170,9 @@ class Probes(Service):
     # probing through others
 
     def _ask_others(self, swarm: SwarmId, now: Instant, out: Outbox, *, many: bool) -> None:
-        """Ask other peers to probe `swarm`, backing off after a long silence.
+        """Ask other peers to probe `swarm`, with backoff once it has been silent for a long time.
 
-        If `many` members are silent, always back off, and ask only one peer.
+        `many` is true if many members are silent. In that case, backoff always applies, and only one peer is asked.
         """
         config, timeout = self._context.config, self._context.links.timeout
         asked, silence = self._last_asked(swarm), self.silence(swarm, now)
@@ -189,7 +189,10 @@ class Probes(Service):
         return max(self._asked.get(swarm, {}).values(), default=None)
 
     def _ration(self) -> int:
-        """Return the time needed to probe all silent members indirectly once, or 0 if there are only a few."""
+        """Return how long one rate-limited round of indirect probes of all silent members takes.
+
+        Return 0 if so few members are silent that no rate limit applies.
+        """
         silent, config = len(self._silent_since), self._context.config
         return silent * config.profile.probe // ASKS_PER_PERIOD if silent > config.probed_links else 0
 

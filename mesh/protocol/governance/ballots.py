@@ -14,9 +14,9 @@ from wire import cbor
 
 
 class Cast(NamedTuple):
-    """A proposal's ballots in chain order, and the height at which it was opened.
+    """A proposal's ballots in chain order, and the height of the block that opened the proposal.
 
-    `opened` is None if the node skipped that block by state sync. Earlier ballots may then be missing.
+    `opened` is None if state sync skipped that block. In that case, some early ballots may be missing.
     """
 
     ballots: list[BallotBody]

@@ -54,7 +54,10 @@ class DecisionWaiters(Service):
                 out.reply(request_id, waiter.answer())
 
     def promise(self, request_id: int, opened: ProposalId, command: Propose, now: Instant) -> None:
-        """Reply to `command` once its proposal is on the chain or, with `wait`, once it is decided."""
+        """Reply to `command` once its proposal is on the chain.
+
+        If the command sets `wait`, reply once it is decided instead.
+        """
         context = self._context
         answer = partial(decisions.outcome_of, context, opened) if command.wait else partial(self._ordered, opened)
         patience_s = context.config.decision_patience_s + (command.deadline_s if command.wait else 0)

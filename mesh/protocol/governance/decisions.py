@@ -44,7 +44,11 @@ def outcome_of(context: Context, proposal: ProposalId) -> Success:
 
 
 def outcomes_by_prefix(context: Context, prefix: str) -> list[Decision]:
-    """Return the outcomes with this ID prefix. A failed adoption also matches the ID of its deferred proposal."""
+    """Return the decisions whose proposal ID starts with `prefix`.
+
+    If a rules upgrade (an *adoption*) failed, its decision also matches the ID of the deferred proposal that needed
+    the upgrade.
+    """
 
     def matches(outcome: Decision) -> bool:
         failed = outcome.status is not Status.APPROVED
@@ -55,13 +59,13 @@ def outcomes_by_prefix(context: Context, prefix: str) -> list[Decision]:
 
 
 def adopted_rules(context: Context, proposal: Proposal) -> int | None:
-    """Return the newer rules version that an adoption would put into effect. None for any other proposal."""
+    """If `proposal` is an adoption (see `deferred.py`), return the newer rules version that it would enable."""
     is_newer = context.chain.standing.protocol_version < CUSTOM_ACTIONS
     return CUSTOM_ACTIONS if is_newer and deferred.is_adoption(proposal) else None
 
 
 def rules_needed_by(context: Context, proposal: ProposalId) -> int | None:
-    """Like `adopted_rules`, but for the public ID of an open proposal."""
+    """Return the rules version that the open proposal with this public ID needs, or None if it needs no upgrade."""
     standing = context.chain.standing
     entry = standing.open.get(deferred.id_on_chain(standing, proposal))
     return None if entry is None else adopted_rules(context, entry.proposal)

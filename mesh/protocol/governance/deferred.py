@@ -53,7 +53,10 @@ def public_id(proposal: Proposal) -> ProposalId:
 
 
 def log_entry(deferred: ProposalId, raw: bytes | None) -> OwnEntryWanted:
-    """Return a request to publish the deferred proposal `raw` in this swarm's log, or to remove it if None."""
+    """Return a notice that publishes the deferred proposal `raw` in this swarm's log.
+
+    If `raw` is None, the notice removes the proposal from the log instead.
+    """
     return OwnEntryWanted(COLLECTION, deferred.hex(), raw)
 
 
@@ -63,7 +66,11 @@ def is_published(context: Context, deferred: ProposalId) -> bool:
 
 
 def deferred_by(context: Context, adoption: Proposal) -> Proposal | None:
-    """Return an adoption's deferred proposal. None for any other proposal, or if the entry is missing or invalid."""
+    """Return the deferred proposal that is waiting for the rules upgrade `adoption`.
+
+    Return None if the given proposal is not an adoption, or if the log entry with the deferred proposal is missing or
+    invalid.
+    """
     if not is_adoption(adoption):
         return None
     expected = paired_id(adoption.id), adoption.proposer, Subject.CUSTOM, adoption.body.deadline_ms
@@ -100,7 +107,7 @@ def undecided_ids(state: GovernanceState, time_ms: int) -> set[ProposalId]:
 
 
 def awaiting_submission(state: GovernanceState, time_ms: int) -> list[Proposal]:
-    """Return the approved adoptions whose deferred proposals are not on the chain yet."""
+    """Return the approved rules upgrades (adoptions) whose deferred proposals still have to be submitted."""
     return [
         outcome.proposal
         for outcome in state.outcomes.values()

@@ -52,7 +52,7 @@ class EquivocationDetector:
             return None  # transaction validation reports the error
 
     def grew(self) -> list[Contradiction]:
-        """Read the new blocks, and return the contradictions among their ballots."""
+        """Scan the new blocks, and return any conflicting ballots that they reveal."""
         chain, found = self._context.chain, []
         while self._height < chain.height:
             self._height = max(self._height + 1, chain.first)

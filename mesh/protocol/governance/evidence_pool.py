@@ -1,8 +1,8 @@
-"""Keeps evidence of equivocation by keys that are not currently a queen's key, but may become one again.
+"""Keeps evidence of equivocation by former queens, which may become queen again.
 
-Evidence convicts only a swarm's current queen. If a backup replaces an equivocating queen before the evidence is
-ordered, the old queen has no vote to lose. But it becomes the last backup, and is queen again if the other backups
-fail. The evidence is submitted at that point.
+Evidence can convict only a swarm's current queen. If a backup replaces an equivocating queen before the evidence is
+ordered, the old queen has no vote to lose. However, the old queen becomes the last backup, and is queen again if the
+other backups fail. The evidence is submitted at that point.
 
 The evidence does not apply to a new key in a new term. The root key has revoked the old key, which may have been
 stolen, so the old key's signatures prove nothing against its successor. At most `MOST` pieces of evidence are kept,
@@ -32,7 +32,7 @@ class EvidencePool:
         self._waits: dict[bytes, bytes] = {}  # by key
 
     def keep(self, tx: bytes) -> None:
-        """Keep `tx` for later if it is evidence that cannot be ordered now."""
+        """Store `tx` for later if it is evidence against a key that no queen is currently using."""
         key = culprit(tx)
         if key is None or self._is_queen_key(key):
             return  # not evidence, already used, or never usable
@@ -41,7 +41,7 @@ class EvidencePool:
             del self._waits[next(iter(self._waits))]
 
     def due(self) -> list[bytes]:
-        """Remove and return the evidence against keys that are a queen's key again."""
+        """Remove and return the stored evidence against keys that a queen is now using again."""
         found = [key for key in self._waits if self._is_queen_key(key)]
         return [self._waits.pop(key) for key in found]
 

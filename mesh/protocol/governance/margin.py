@@ -1,4 +1,4 @@
-"""Warns when losing one more voter would lose the quorum.
+"""Warns when the federation would lose its quorum if one more voter went offline.
 
 The warning must come in advance, because every remedy itself requires a quorum.
 """
@@ -71,5 +71,5 @@ def warnings(context: Context, now: Instant) -> Iterator[str]:
 
 
 def _survives_a_loss(voters: ValidatorSet, swarms: Iterable[SwarmId]) -> bool:
-    """Whether `swarms` would still form a quorum without the one that has the most weight."""
+    """Whether `swarms` would still form a quorum after losing the swarm with the highest voting weight."""
     return voters.is_quorum(sorted(swarms, key=lambda swarm: voters.weight([swarm]))[:-1])

@@ -76,7 +76,7 @@ def document(
 
 
 def _entry(record: HistoryRecord) -> results.ProofStep:
-    """Format a block and its certificate, with the preceding state if earlier blocks are left out."""
+    """Format one proof step: a block, its certificate, and the preceding state if earlier blocks are omitted."""
     entry = results.ProofStep(block=record.block.hex(), certificate=record.certificate.hex())
     if record.state is not None:
         entry["state"] = record.state.hex()

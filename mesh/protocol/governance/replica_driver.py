@@ -48,7 +48,7 @@ from zenmesh.codes import Code, Coded
 
 
 class Reach(Enum):
-    """The recipients of a transaction. A retry always goes to all validators."""
+    """Specifies which validators a transaction is first sent to. Retries always go to all validators."""
 
     LEADERS = "of this view and of the next"
     ALL = "all validators"
@@ -130,7 +130,10 @@ class ReplicaDriver(Service):
         return epoch is None or self._context.chain.epoch <= epoch
 
     def _forgotten_epoch(self) -> int | None:
-        """Return the epoch of the first block known to be decided without this node, if any. The result is cached."""
+        """Return the epoch of the first block that was certainly decided without this node's vote.
+
+        Return None if there is no such block yet. The result is cached.
+        """
         until, chain = self._abstains_until, self._context.chain
         if self._abstained is None and until is not None and chain.height >= until:
             held, _ = chain.blocks(max(until, chain.first), 0)[0]
@@ -149,10 +152,11 @@ class ReplicaDriver(Service):
         return len(self._submitted)
 
     def allow(self, signing: bool, now: Instant, out: Outbox) -> None:
-        """Record whether this node may sign, and update whether the replica abstains.
+        """Record whether this node may sign, and update whether the replica abstains from voting.
 
-        If the disk may have lost votes, also set the height that must be decided before the replica votes again. That
-        height is based on the peers' chain heights, which are known by the time this node may sign.
+        If the disk may have lost votes, this also sets the height that must be decided before the replica votes
+        again. The height is derived from the peers' chain heights, which are known by the time this node is allowed
+        to sign.
         """
         self._signing = signing
         if signing and self._own_log.forgetful and self._abstains_until is None and self._caught_up(now):
@@ -174,7 +178,7 @@ class ReplicaDriver(Service):
         return not longer or now >= self._asked_at + context.config.claim_patience
 
     def _remember(self, abstaining: bool, out: Outbox) -> None:
-        """Record on disk whether this node may have lost votes that still count, for use after a restart."""
+        """Persist whether this node may have lost votes, so that it continues to abstain after a restart."""
         votes = self._context.queens_decide and self._context.backup() is None  # a backup has cast none
         lost = self._own_log.doubt_after(self._remembered) if votes and abstaining else False
         if lost != self._remembered:
@@ -223,10 +227,10 @@ class ReplicaDriver(Service):
         return True
 
     def _restored(self, tx: bytes, now: Instant, out: Outbox) -> bool:
-        """Confirm the other voter's new term in a federation with two voters. Return True if a block was appended.
+        """In a federation with two voters, confirm the other voter's new term. Return True if a block was appended.
 
-        No quorum is possible without the lost queen, so this queen certifies a RESTORE block alone. It does not do so
-        while a peer has newer blocks.
+        The other voter has lost its queen, so no quorum is possible, and this queen certifies a RESTORE block alone.
+        No block is created while a peer has a longer chain.
         """
         context, body = self._context, decode_tx(tx)
         if not isinstance(body, TermBumpTx) or not self._signing or ahead(context, now):
@@ -326,7 +330,8 @@ class ReplicaDriver(Service):
     def _is_finished(self, tx: bytes, now: Instant) -> bool:
         """Whether to stop submitting `tx`, because it has been ordered or can no longer be ordered.
 
-        A transaction that is invalid now is kept if the pending transactions would make it valid.
+        A transaction that is currently invalid is kept if it would become valid once the other pending transactions
+        are ordered.
         """
         if is_revoked_join(self._context, tx):
             return True

@@ -188,7 +188,10 @@ class Voting(Service):
         return None
 
     def propose(self, request_id: int, command: Propose, now: Instant, out: Outbox) -> None:
-        """Create a proposal. The reply is sent once it is on the chain or, with `wait`, once it is decided."""
+        """Create a proposal, and reply once it is on the chain.
+
+        If the command sets `wait`, reply once it is decided instead.
+        """
         if refusal := self.refusal("cannot create the proposal", now):
             out.reply(request_id, refusal)
             return
@@ -217,7 +220,7 @@ class Voting(Service):
             self._waiters.promise(request_id, opened, command, now)
 
     def _defer(self, request_id: int, command: Propose, now: Instant, out: Outbox) -> None:
-        """Publish a custom action in this swarm's log, and then propose the rules that it needs."""
+        """Publish a custom action in this swarm's log, then propose the rules upgrade that it requires."""
         context = self._context
         body = self._draft(Subject.CUSTOM, command.action, command.details, command.deadline_s, now)
         body = replace(body, proposal=deferred.id_for(body))
@@ -267,7 +270,9 @@ class Voting(Service):
         out: Outbox,
         mark: Mark | None = None,
     ) -> ProposalId:
-        """Submit a new proposal and return its ID, which is random unless `mark` derives it.
+        """Submit a new proposal and return its ID.
+
+        The ID is random by default. If `mark` is given, it is called to derive the ID from the proposal's body.
 
         Raises UsageError if the details are invalid for the action, RemoteError if no later block can include the
         proposal, or Overloaded if too many transactions are pending.
@@ -312,7 +317,7 @@ class Voting(Service):
         )
 
     def _is_readable(self, prefix: str) -> bool:
-        """Return False if a deferred proposal with this ID prefix is missing from its proposer's log, or invalid."""
+        """Whether every deferred proposal with this ID prefix is present in its proposer's log, and valid."""
         return all(
             deferred.deferred_by(self._context, one)
             for one in self._known()
@@ -451,7 +456,11 @@ class Voting(Service):
         self._follow_adoptions(now, out)
 
     def _follow_adoptions(self, now: Instant, out: Outbox) -> None:
-        """Submit the deferred proposals whose rules were adopted, and clean up after the other decided adoptions."""
+        """Act on the rules upgrades (adoptions) that have been decided.
+
+        If an upgrade was approved and its deferred proposal is still waiting, submit that proposal. In all other
+        cases, discard the deferred proposal.
+        """
         context, standing = self._context, self._context.chain.standing
         due = deferred.awaiting_submission(standing, context.chain.time_ms)
         for adoption in [one.proposal for one in standing.outcomes.values() if deferred.is_adoption(one.proposal)]:
@@ -463,7 +472,10 @@ class Voting(Service):
                 self._discard_deferred(id_, out)
 
     def _discard_deferred(self, proposal: ProposalId, out: Outbox) -> None:
-        """Remove a deferred proposal from this swarm's log, and drop the stored ballot unless it can still count."""
+        """Remove a deferred proposal from this swarm's log.
+
+        This queen's stored ballot is dropped too, unless the proposal is open or waiting to be ordered.
+        """
         if proposal not in self._context.chain.standing.open and proposal not in self._heard:
             self._ballots.pop(proposal, None)
         if deferred.is_published(self._context, proposal):
@@ -553,9 +565,9 @@ class Voting(Service):
         return peek_ballot(body.ballot).choice if isinstance(body, BallotTx) else None
 
     def _ends_quorum(self, body: ProposalBody, now: Instant) -> str:
-        """Return an error message if the proposal removes a vote without which the reachable voters lack a quorum.
+        """Return an error message if the proposal would leave the reachable voters without a quorum, otherwise "".
 
-        Return "" if it does not.
+        This can happen if the proposal removes a reachable member's vote while other voters are offline.
         """
         context, seen = self._context, reach(self._context, now)
         details = read_details(body.subject, body.action, body.details)
@@ -717,7 +729,10 @@ class Voting(Service):
     def _store_deferred_ballot(
         self, proposal: Proposal, shown: Proposal, choice: Choice, reason: str, out: Outbox
     ) -> None:
-        """If `shown` is deferred, persist a ballot on it, which `_repeat` submits once the rules are adopted."""
+        """If `shown` is a deferred proposal, sign and persist a ballot on it for later.
+
+        `_repeat` submits the ballot once the rules upgrade has been approved.
+        """
         if shown is not proposal and shown.id not in self._ballots:
             self._ballots[shown.id] = self._sign_ballot(shown, choice, reason)
             out.persist(RecordKind.BALLOT, self._ballots[shown.id])

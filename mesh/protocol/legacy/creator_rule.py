@@ -77,8 +77,8 @@ class CreatorRule(Service):
     def allows_new_term(self, now: Instant) -> bool:
         """Whether this swarm may start a new term now.
 
-        A governing creator orders its own new term, so it must first make sure that there was no takeover. It must
-        know of other members, and none of them may have later blocks.
+        A creator that still governs orders its own new term, so it must first rule out that the other members have
+        taken over. It may proceed only if it knows of other members and none of them has a longer chain.
         """
         context = self._context
         if not self._governs():

@@ -44,9 +44,9 @@ class Wait:
 
 @dataclass(frozen=True, slots=True)
 class _Support:
-    """A member's support statement.
+    """A member's statement of support for the governance transfer.
 
-    `raw` is signed by `key`, which is claimed to be the swarm's queen key in `term`.
+    `raw` is the statement, signed by `key`. The sender claims that `key` is its swarm's queen key in `term`.
     """
 
     term: int
@@ -189,7 +189,10 @@ class Handover(Service):
         return support(context.federation, context.me.swarm, context.me.term, context.me.queen_key)
 
     def _ready(self) -> bool:
-        """Return True if this node should send support. The creator sends none."""
+        """Return True if this node should send a statement of support for the governance transfer.
+
+        This is always False on the creator.
+        """
         chain, me = self._context.chain, self._context.me
         if not self._context.config.govern or chain.governed or chain.creator.swarm == me.swarm:
             return False

@@ -1,7 +1,7 @@
-"""Tracks how long each voter has been absent, and eventually suggests expelling it.
+"""Tracks how long each voter has been offline, and suggests expelling a voter after a long absence.
 
 Votes are never removed automatically. The start of an absence is stored on disk, because an absence can last for days
-and this node may restart in the meantime. The node checks infrequently, so a short absence writes no record.
+and this node may restart in the meantime. The node checks infrequently, so a short absence is not recorded.
 """
 
 from __future__ import annotations

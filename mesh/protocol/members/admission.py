@@ -183,7 +183,7 @@ class Admission(Service):
         return [f"{link.address}/p2p/{link.peer}" for link in direct if not link.inbound][:2]
 
     def _guest_note(self, no_vote: bool) -> str:
-        """Return a note for the inviter if our ticket will not immediately give its holder a vote, or ""."""
+        """Return a note for the inviter if the invited swarm will not get a vote immediately, otherwise ""."""
         chain, me = self._context.chain, self._context.me.swarm
         membership, creator = chain.state.membership, chain.genesis.creator
         if not (no_vote or self._authority.bounds_tickets()):

@@ -103,7 +103,10 @@ def status(
     uptime: Instant,
     relays: tuple[RelayState, ...] = (),
 ) -> dict[str, object]:
-    """Return the `status` of a node without a federation, with the same fields as a member's."""
+    """Build the `status` result for a node that has not joined a federation yet.
+
+    The result has the same fields as a member's status.
+    """
     reason = for_home(progress.reason, applicant.home_option) or "requesting to join"
     if progress.state != "rejected" and not progress.code:
         reason = unreached(targets, relays) or reason

@@ -45,7 +45,10 @@ def open_admissions(context: Context, certificate: str) -> dict[ProposalId, Admi
 
 
 def without_vote(context: Context, member: Member) -> str:
-    """Return why `member` cannot get a vote without a proposal, or "" if it has a vote or gets one automatically."""
+    """Return why `member` needs a proposal to get a vote.
+
+    Return "" if it already has a vote, or will get one automatically.
+    """
     return context.chain.against_vote(member.swarm)
 
 

@@ -27,7 +27,7 @@ class Authority(Protocol):
         """Return True if this swarm may submit its new term now."""
 
     def submit(self, transaction: bytes, now: Instant, out: Outbox) -> None:
-        """Submit one of our swarm's transactions for ordering, without retries."""
+        """Submit one of this swarm's transactions for ordering. The transaction is not retried."""
 
     def on_transaction(self, link: Link, transaction: bytes, now: Instant, out: Outbox) -> None:
         """Handle a transaction that another node submits for ordering. Raises RemoteError."""

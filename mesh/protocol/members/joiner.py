@@ -384,8 +384,8 @@ class Joiner:
     def _joined(self, chain: Chain) -> Joined:
         """Build the `Joined` effect.
 
-        If a member is returning in a new term, the current head becomes its anchor. The node must not trust a shorter
-        chain, because early in the chain its swarm may appear to be the only member.
+        If an existing member is returning in a new term, the current chain head becomes its trust anchor. The node
+        must not accept a shorter chain, because in the early blocks its swarm may appear to be the only member.
         """
         member, genesis = chain.member(self._applicant.swarm), chain.genesis.raw
         if self._applicant.backup or member is None:
@@ -451,7 +451,10 @@ class Joiner:
                 self._add_target(PeerId(peer), [] if carrier_of(host) else [host], self._started, named=True)
 
     def _known_ms(self) -> int:
-        """Return the latest timestamp known from the federation. Our certificate must expire after this time."""
+        """Return the latest known federation timestamp: its founding time or the ticket's expiry, whichever is later.
+
+        This node's certificate must be valid beyond that time.
+        """
         ticket = self._intent.ticket if self._intent else None
         return max(self._founded_ms, ticket.expires_ms if ticket else 0)
 

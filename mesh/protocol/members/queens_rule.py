@@ -145,8 +145,8 @@ class QueensRule(Service):
     def _approve_without_vote(self, proposal: Proposal, now: Instant, out: Outbox) -> Failure | None:
         """Approve a swarm's admission, but only as a non-voting member.
 
-        If `proposal` already specifies no vote, vote for it. Otherwise vote against it, and create a non-voting
-        proposal unless one exists.
+        If `proposal` already admits the swarm as a non-voting member, vote for it. Otherwise vote against it, and
+        propose a non-voting admission unless such a proposal exists.
         """
         asked, what = admission_of(proposal), "cannot admit the swarm"
         assert asked is not None, "a non-member can only be waiting for admission"

@@ -190,7 +190,10 @@ class Terms(Service):
         return None
 
     def _renewed(self, out: Outbox) -> None:
-        """Complete the `renew` commands whose certificate, or a later one, is now on the chain."""
+        """Reply to the pending `renew` commands whose certificate is now on the chain.
+
+        A certificate with a later expiry also satisfies a command.
+        """
         member = self._context.chain.member(self._context.me.swarm)
         for request_id, certificate in list(self._requests.items()):
             if not isinstance(certificate, bytes):
@@ -230,7 +233,7 @@ class Terms(Service):
     def _others_know(self) -> bool:
         """Whether another voter claims to have our latest block.
 
-        The claim is trusted, since lying would gain nothing.
+        The claim is trusted, because the voter would gain nothing by lying.
         """
         height, voters = self._context.chain.height, self._context.voters_near()
         return any(

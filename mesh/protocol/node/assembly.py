@@ -213,7 +213,7 @@ def load_chain(chain: Chain, recovered: Recovered) -> int:
 
 
 def _resumed(chain: Chain, saved: bytes | None, bodies: Sequence[bytes]) -> int:
-    """Resume from the saved checkpoint. Return how many stored blocks need no replay."""
+    """Restore `chain` from the saved checkpoint, and return how many stored blocks do not need to be replayed."""
     if saved is None or chain.height > 0:
         return 0
     try:

@@ -58,14 +58,14 @@ def is_federation_file(name: str) -> bool:
 
 
 def member_records(chain: Chain) -> Iterator[tuple[RecordKind, bytes]]:
-    """Yield the records that preserve this federation's members after a switch to another."""
+    """Yield records of this federation's members, so that the node remembers them after switching federations."""
     for swarm, member in sorted(chain.state.membership.everyone.items()):
         peer = member.peer if chain.member(swarm) else None
         yield RecordKind.EARLIER_MEMBER, cbor.encode_struct(EarlierMember(swarm, member.name, peer))
 
 
 def entry_records(replica: Replica, swarm: SwarmId) -> Iterator[tuple[RecordKind, bytes]]:
-    """Yield the records that migrate a swarm's own entries to its next federation."""
+    """Yield records of the swarm's own memory entries, for migration to its next federation."""
     for key, entry in replica.items(swarm, COLLECTION):
         yield RecordKind.CARRIED_ENTRY, cbor.encode_struct(CarriedEntry(key, entry.value))
 

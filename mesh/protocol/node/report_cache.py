@@ -54,7 +54,7 @@ class _Level:
 
 
 class ReportCache:
-    """The latest value of each type from each peer."""
+    """Caches the latest report part of each type from each peer."""
 
     def __init__(self, hot_bytes: int = HOT_BYTES, warm_bytes: int = WARM_BYTES) -> None:
         self.hot = _Level(hot_bytes)

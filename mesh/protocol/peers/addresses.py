@@ -72,7 +72,7 @@ class KnownAddresses:
         self._sort()
 
     def sure(self) -> list[str]:
-        """Return the PROVEN and NAMED addresses, or all addresses if there are none of those."""
+        """Return the addresses with trust level PROVEN or NAMED. If there are none, return all addresses."""
         return [one for one in self.addresses if self._known[one].trust is not Trust.HEARD] or list(self.addresses)
 
     def _sort(self) -> None:

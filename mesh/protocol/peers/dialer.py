@@ -154,7 +154,7 @@ class Dialer:
         return [peer for peer, contact in missing if contact is None or contact.failures or not contact.addresses]
 
     def unwanted(self, now: Instant | None) -> Iterator[PeerId]:
-        """Yield the peers that have an address but are not among those that this node stays connected to.
+        """Yield the peers that have a known address, but to which this node does not need a permanent connection.
 
         If `now` is given, peers that are still in their backoff period are skipped.
         """
@@ -361,7 +361,10 @@ class Dialer:
         contact.may_dial = contact.next_dial - pause // _TOGETHER
 
     def crowding(self) -> int:
-        """Return the minimum pause between attempts to find a member. It is 0 in a small federation."""
+        """Return the minimum pause between attempts to reach a member.
+
+        The pause grows with this node's number of links, and is 0 in a small federation.
+        """
         return max(0, len(self._linked) - self._config.probed_links) * SECOND // _DIALLED_PER_SECOND
 
     def _turn(self) -> int:

@@ -114,7 +114,7 @@ class Link:
     judged: Instant = 0  # when its timeout last began
 
     def is_watched(self, now: Instant) -> bool:
-        """Whether ongoing work depends on this link, and no recent traffic has proven that it is alive."""
+        """Whether this link needs probing: ongoing work depends on it, and it has had no recent traffic."""
         return self.proven_until <= now < self.watched_until
 
     @property
@@ -206,7 +206,7 @@ class Links:
             del self._queens[link.swarm]
 
     def _reindex(self, link: Link) -> None:
-        """Move a link between the indexes of established and waiting links, if its state has changed."""
+        """Update the indexes of established and unestablished links after the state of `link` has changed."""
         peer = link.peer
         if self._links.get(peer) is not link:
             return
@@ -445,7 +445,10 @@ class Links:
         heapq.heappush(self._pings, (link.next_ping, link.planned, link))
 
     def _next_ping(self) -> Instant | None:
-        """Return when the next ping is due. Also drop closed links from the heap, and move postponed ones."""
+        """Return when the next ping is due.
+
+        As a side effect, closed links are removed from the ping heap, and postponed pings are rescheduled.
+        """
         while self._pings:
             at, number, link = self._pings[0]
             if number != link.planned:

@@ -55,7 +55,10 @@ class Rank(IntEnum):
 
 
 class _Claim(NamedTuple):
-    """A node's rank, or why it is rejected. `voucher` is a ticket or swarm ID, each of which grants one slot."""
+    """A node's rank on the relay, or the reason why the node is rejected.
+
+    `voucher` is the ticket ID or swarm ID that entitles the node to a slot. Each voucher is valid for one slot.
+    """
 
     rank: Rank = Rank.STRANGER
     voucher: bytes | None = None
@@ -153,7 +156,10 @@ class Places:
         return 0 if not self.federations and TOKEN.fullmatch(request.token) else None
 
     def _learn(self, request: AdmissionRequest) -> LightClient | None:
-        """Apply the valid prefix of the membership proof in `request`. Return the light client if it has changed."""
+        """Apply the membership proof in `request`, stopping at the first invalid part.
+
+        Return the updated light client, or None if nothing changed.
+        """
         if request.federation is None or self._wanted(request) is None:
             return None
         client = before = self.federations.get(request.federation)
@@ -172,7 +178,7 @@ class Places:
     # slots
 
     def _review(self, now_ms: int) -> list[PeerId]:
-        """Re-evaluate all nodes against a new membership. Return those that have lost their slot."""
+        """Re-evaluate all admitted nodes after a membership change. Return the nodes that have lost their slot."""
         judged = {peer: (shown, self._claim(peer, shown, now_ms)) for peer, (shown, _) in self._held.items()}
         self._held = {peer: place for peer, place in judged.items() if not place[1].refusal}
         return [peer for peer in judged if peer not in self._held]

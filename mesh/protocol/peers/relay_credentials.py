@@ -72,9 +72,9 @@ class Credentials:
         return cls(federation=chain.federation_id, chain=chain.copy(), certificate=unnamed)
 
     def updated(self, later: Credentials) -> Credentials:
-        """Return `later`, unless its chain is in an earlier epoch than this one's.
+        """Return the new credentials `later`, unless their chain is at an earlier epoch than the current one.
 
-        This happens after a join, because the new node fetches its chain again from the start.
+        The chain can be at an earlier epoch just after a join, because the new node fetches it again from the start.
         """
         return self if self.chain and later.chain and later.chain.epoch < self.chain.epoch else later
 
@@ -96,7 +96,7 @@ class Prover:
         self._sent = 0
 
     def follow_up(self, credentials: Credentials, token: str, reply: AdmissionReply) -> AdmissionRequest | None:
-        """Return the request with the parts that `reply` wants, or None if the reply is final."""
+        """Return a follow-up request with the proof parts that the relay asked for, or None if `reply` is final."""
         if reply.wanted is None or reply.wanted < self._sent:
             return None
         request = credentials.request(token, reply.wanted)

@@ -316,7 +316,7 @@ class AntiEntropy(Service):
         return active.session.finished
 
     def _charge(self, link: Link, active: _Active, written: int, now: Instant) -> None:
-        """Count the snapshots that a peer made this node write against the peer's rate limit.
+        """Count the snapshot writes that a peer's sync session caused against that peer's rate limit.
 
         Raises ProtocolViolation if the peer's small messages keep causing large writes.
         """
@@ -413,7 +413,7 @@ class AntiEntropy(Service):
         return ends[-config.sync_sessions] if len(ends) >= config.sync_sessions else 0
 
     def _next_opening(self, soonest: Instant) -> Instant:
-        """Return when the first wanted session may start, or `soonest` if that is earlier."""
+        """Return the earliest time at which a pending sync session may start, but no later than `soonest`."""
         scheduler = self.scheduler
         earliest, ripe = scheduler.earliest(), scheduler.ripen()
         if ripe is not None:
@@ -478,9 +478,9 @@ class AntiEntropy(Service):
         return said
 
     def _close(self, peer: PeerId, now: Instant) -> bool:
-        """End the session with `peer`, and delay the next one.
+        """End the sync session with `peer`, and enforce a pause before the next session with that peer.
 
-        Return True if it skipped logs that other sessions claimed.
+        Return True if the session skipped any logs because other sessions were fetching them.
         """
         self._pause_until[peer] = now + self._context.config.sync_pause
         return self._end(peer)
@@ -499,9 +499,9 @@ class AntiEntropy(Service):
         return bool(active.session.left)
 
     def _offer(self, author: Author, seq: int, peer: PeerId) -> None:
-        """Record that `peer` has `author`'s log up to `seq`, and sync with `peer` if we lack part of it.
+        """Record that `peer` has `author`'s log up to `seq`, and sync with `peer` if our copy is shorter.
 
-        If another session is already fetching that log, the offer is kept for later.
+        If another session is already fetching that log, `peer` is remembered as an alternative source.
         """
         log = self._context.replica.logs.get(author)
         if log is not None and log.seq >= seq:

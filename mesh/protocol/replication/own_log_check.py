@@ -4,22 +4,32 @@ A node may have lost its last record through bit rot, a rolled-back disk or a co
 would fork its own log although it is honest. So each HELLO reports how much of the receiver's log the sender has, and
 the node checks these reports at every start.
 
-| finding | action |
-|---|---|
-| a peer has a longer log with our own signatures | fetch it by anti-entropy, then sign |
-| a peer claims a different record at our head's number | read-only until the claim is proven or dropped |
-| a peer claims a newer term of this swarm | the same; permanently once the chain shows that term |
-| the journal ends with the clean-shutdown marker, and the log reaches its head | sign, except in the cases below |
-| there are no other members, and at most the last record was truncated | sign |
-| a majority answered | sign |
-| no majority answered, and the journal was intact | sign after `startup_patience` |
-| no majority answered, and the last record was truncated | read-only until a majority answers |
-| the log is shorter than the marker says, but nothing was damaged | as if the last record was truncated |
-| more than the last record was damaged | read-only until every other member has answered, or a new term |
-| such damage despite a clean-shutdown marker, and the queens govern | the same: the marker does not cover votes |
-| an earlier start found that votes that still count may be missing | the same: no other evidence remains |
-| an earlier start fetched part of a longer log that a peer claimed | the same: the claim was true |
-| the disk has our own records after a gap | read-only until peers fill the gap, so no number is signed twice |
+If a peer's report differs from the node's own log:
+
+- If the peer has a longer log with this node's signatures, the node fetches it by anti-entropy before signing.
+- If the peer claims a different record at the head's sequence number, or a newer term of this swarm, the node is
+  read-only until the claim is proven or dropped. It becomes permanently read-only once the chain shows the newer
+  term.
+
+The node may sign in any of these cases, unless a stricter rule below applies:
+
+- The journal ends with the clean-shutdown marker, and the log reaches the head recorded in the marker.
+- There are no other members, and at most the last record was truncated.
+- A majority has answered.
+- No majority has answered, but the journal was intact and `startup_patience` has passed.
+
+If the last record was truncated, the node is read-only until a majority answers. An undamaged log that is shorter
+than the marker says is treated as if its last record was truncated.
+
+In these cases, the node is read-only until every other member has answered, or a new term begins:
+
+- More than the last record was damaged. If the queens govern, this applies even with a clean-shutdown marker, because
+  the marker does not cover votes.
+- An earlier start found that the disk may have lost votes that still count. No other evidence of that loss remains.
+- An earlier start fetched part of a longer log that a peer had claimed, which shows that the claim was true.
+
+If the disk has the node's own records after a gap, the node is read-only until peers fill the gap, so that no
+sequence number is signed twice.
 
 A peer's claim of a different head or a newer term comes without proof. A sync session can prove a different head,
 which marks the log as forked, and the chain can prove a newer term. A claim is dropped if it is still unproven when
@@ -110,10 +120,10 @@ class Verdict(StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DiskReport:
-    """What the store found at startup.
+    """The results of the store's integrity check at startup.
 
-    `clean_head` is the log head recorded in the clean-shutdown marker, or None if there is no marker. `beyond` has
-    this node's own batches that follow a gap in its log, by sequence number.
+    `clean_head` is the log head recorded in the clean-shutdown marker, or None if there is no marker. `beyond` maps
+    sequence numbers to this node's own batches that were found after a gap in its log.
     """
 
     clean_head: HeldRow | None
@@ -207,7 +217,7 @@ class OwnLogCheck(Service):
 
     @property
     def doubt(self) -> Doubt:
-        """Whether votes may be missing from this disk, as saved by an earlier start."""
+        """The `Doubt` saved by an earlier start, which says whether this disk may have lost votes."""
         return self._disk.doubt
 
     def doubt_after(self, saved: Doubt) -> Doubt:
@@ -379,7 +389,10 @@ class OwnLogCheck(Service):
         return bool(self._conflict) or bool(self._claims)
 
     def _later(self, term: int) -> bool:
-        """Return True if `term` would mean that this node was replaced. For a backup, a later term is no conflict."""
+        """Return True if a peer's report of `term` implies that this node has been replaced as queen.
+
+        This is always False on a backup, for which a later term is not a conflict.
+        """
         return term > self._context.me.term and self._context.backup() is None
 
     def _behind(self) -> bool:

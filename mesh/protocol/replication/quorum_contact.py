@@ -78,9 +78,10 @@ class QuorumContact(Service):
         return until is not None and now > until
 
     def may_be_replaced(self, since: Instant, now: Instant) -> bool:
-        """Whether the silent voters form a quorum, and so could have ordered a takeover of this queen.
+        """Whether the unresponsive voters form a quorum, and so could have ordered a takeover of this queen.
 
-        A voter is silent if it has not responded since `since` or, if that is longer ago, within the fence timeout.
+        A voter is unresponsive if it has not answered since the time `since`, or within the fence timeout, whichever
+        period is shorter.
         """
         if self.until(now) is None:
             return False
@@ -98,7 +99,7 @@ class QuorumContact(Service):
         return f"read-only: this queen has not reached a quorum for {silent_s:g} s, so a backup may have taken over"
 
     def _quorum_at(self, now: Instant) -> Instant:
-        """Return the latest time since which every member of some quorum has answered."""
+        """Return the most recent time T such that the voters that have answered since T form a quorum."""
         voters = self._context.chain.validators()
         heard: list[SwarmId] = []
         for at, voter in sorted(((self._contact(v, now), v) for v in voters.validators), key=lambda one: -one[0]):

@@ -55,7 +55,11 @@ class ReadMessages(ServiceOperation):
 
 
 class Position(NamedTuple):
-    """A position in one swarm's messages: before message `number`, and in or after the batch stamped `stamp`."""
+    """A subscriber's position in one swarm's messages.
+
+    `number` is the next message to read in `term`. That message is in the batch with timestamp `stamp`, or in a later
+    batch.
+    """
 
     term: int = 0
     stamp: int = 0
@@ -124,7 +128,10 @@ class Subscriptions(Service):
         self._polls.serve(request_id, partial(self._read, command.prefix, cursor), command.wait_s, now, out)
 
     def _start(self, cursor: Cursor, replay: bool) -> None:
-        """Position `cursor` after each swarm's newest message or, with `replay`, before its oldest."""
+        """Position `cursor` after each swarm's newest message.
+
+        If `replay` is true, position it before the oldest instead.
+        """
         for author, log in sorted(self._context.replica.logs.items(), reverse=replay):
             if chunk := next(oldest_first(log) if replay else newest_first(log), None):
                 cursor.move(author.swarm, Position(author.term, chunk.stamp, chunk.first if replay else chunk.end))

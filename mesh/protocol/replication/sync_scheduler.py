@@ -70,9 +70,9 @@ class SyncScheduler:
         self._drop(peer)
 
     def differs(self, peer: PeerId, root: bytes, now: Instant, patient: bool = False) -> None:
-        """Record that `peer` has a different root.
+        """Record that `peer` has a different state root than this node.
 
-        With `patient`, first give the peer time to start a session itself.
+        If `patient` is true, give the peer time to start a sync session before starting one from this side.
         """
         if peer not in self._certain and peer not in self._asked:
             self._drop(peer)
@@ -89,7 +89,7 @@ class SyncScheduler:
             self._asked[peer] = None
 
     def old(self, peer: PeerId, now: Instant) -> bool:
-        """Whether `peer` reported its differing root so long ago that the difference may have been resolved."""
+        """Whether the state root mismatch with `peer` was observed so long ago that it may have resolved itself."""
         doubt = self._doubted.get(peer)
         return doubt is not None and now >= doubt.old_at
 
@@ -125,7 +125,7 @@ class SyncScheduler:
 
     @property
     def roots(self) -> int:
-        """The size of the larger root cache: foreign roots, or our own recent ones."""
+        """The number of entries in the larger of two caches: peers' state roots, and this node's own recent roots."""
         return max(len(self._seen), len(self._left))
 
     def forget(self, peer: PeerId) -> None:

@@ -232,7 +232,7 @@ class Writer(Service):
             self._disseminate(batch, now, out)
 
     def _waste(self, author: Author, writes: Sequence[Write], now: Instant) -> Iterator[Op]:
-        """Yield ops that drop obsolete entries from a nearly full log, as many as fit in the batch."""
+        """Yield ops that remove obsolete entries from a nearly full log, as many as fit in the batch."""
         config, log = self._context.config, self._context.replica.logs.get(author)
         if log is None or not log.crowded or now < self._next_tidy:
             return
@@ -267,9 +267,10 @@ class Writer(Service):
     def acknowledge(
         self, request_id: int, what: str, result: Result, replicated: bool, seq: int, now: Instant, out: Outbox
     ) -> None:
-        """Reply to a request once batch `seq` is durable or, with `replicated`, once enough members have stored it.
+        """Reply to a write request once batch `seq` is durable.
 
-        `what` describes the write in the error message for a timeout.
+        If `replicated` is true, also wait until enough members have stored the batch. `what` describes the write in
+        the error message for a timeout.
         """
         if not replicated:
             out.add(Reply(request_id=request_id, outcome=Success(result=result), until=self._contact.until(now)))

@@ -44,7 +44,10 @@ class Bases:
         self._roots[peer] = {one: roots[one] for one in self.of(peer)}
 
     def of(self, peer: PeerId, most: int = KEPT) -> tuple[bytes, ...]:
-        """Return the delta bases for a peer, newest first: up to `most` roots with an origin, and `most` without."""
+        """Return the root hashes that may be used as delta bases with `peer`, newest first.
+
+        The result has up to `most` directories that came from a user, and up to `most` others, such as checkpoints.
+        """
         found, counts = [], [0, 0]
         for root, has_origin in self._roots.get(peer, {}).items():
             counts[has_origin] += 1

@@ -46,10 +46,10 @@ class Candidate(Struct, array_like=True, kw_only=True):
 
     @property
     def rank(self) -> tuple[int, ...]:
-        """The candidate's sort key; the lowest wins.
+        """The candidate's sort key. The candidate with the lowest key wins.
 
-        Smaller changes rank better, not counting lines added to tests. A change that touches only tests ranks below
-        one that also changes other files.
+        Smaller changes rank better, not counting lines added to tests. A change that touches only tests ranks worse
+        than a change that also touches other files.
         """
         size = self.size or Size()
         # Without a local check, guess from whether tests were changed.

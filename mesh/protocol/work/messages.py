@@ -286,7 +286,7 @@ class BookingRequest(Struct, frozen=True, array_like=True):
     context: Purpose = b""
 
     def allows(self, window: Window) -> bool:
-        """Return True if a window is not earlier, larger or more expensive than this request allows."""
+        """Return True if `window` meets this request's limits on earliest start, count, duration and cost."""
         return (
             window.starts_in_ms >= self.earliest_ms - BOOKING_SLACK_MS
             and window.count <= self.count
@@ -518,7 +518,10 @@ class TaskProgress(Struct, frozen=True, array_like=True):
 
 
 class Proposal(Struct, frozen=True, array_like=True):
-    """A change to the lender's project that waits for review. It includes all turns of its conversation."""
+    """A change to the lender's project that is awaiting review.
+
+    It includes the work of all turns of its conversation.
+    """
 
     review: Bytes16
     expires_ms: Natural  # by the lender's wall clock
@@ -706,7 +709,7 @@ class TaskOutput(Struct, frozen=True, array_like=True):
 
 
 class OutputAck(Struct, frozen=True, array_like=True):
-    """Acknowledges all lines of a stream before `next`."""
+    """Acknowledges all lines of an output stream with a number lower than `next`."""
 
     run: Run
     stream: Natural
@@ -749,5 +752,5 @@ class TaskMoved(Struct, frozen=True, array_like=True):
 
 
 def news_tag(task: str) -> str:
-    """Return the tag for the change request updates that a borrower may append to a task's input."""
+    """Return the tag that marks change request outcomes when a borrower appends them to a task's input."""
     return f"data-{task[:12]}"

@@ -1,4 +1,4 @@
-"""Orders to run the owner's notify command, and the notice that one is configured."""
+"""Messages about the owner's notify command: the order to run it, and the notice that it is configured."""
 
 from __future__ import annotations
 

@@ -429,7 +429,7 @@ class Transfers(Service):
         self._context.timers.set((self.name, fetch.root), now + CHECK, partial(self._check, fetch))
 
     def _check(self, fetch: _Fetch, now: Instant, out: Outbox) -> None:
-        """Check a transfer: ask again, try another source, or give up."""
+        """Check on a directory transfer and, if needed, repeat its requests, try another source, or give up."""
         busy = fetch.listing or fetch.storing > 0
         if not busy and now >= fetch.progress + PATIENCE:
             self._finish(fetch, self._why_not(fetch), now, out)
@@ -497,7 +497,7 @@ class Transfers(Service):
     def _drop_base(self, root: bytes) -> None:
         """Stop using a directory as a delta base for peers that lost access to it partway through a fetch.
 
-        A later delta could otherwise leak the parts of the directory that those peers never received.
+        Otherwise, a later delta could leak the parts of the directory that those peers never received.
         """
         for peer, client in self._clients.items():
             if root in client.served and not self._is_offered(root, peer):

@@ -146,7 +146,10 @@ class Ledger(Service):
         return Account(self._context.wall_ms(now) // DAY_MS, lent, swarm or b"", type_)
 
     def _is_duplicate(self, account: Account) -> bool:
-        """Return True for usage that this swarm borrowed from itself, which it has also recorded as the lender."""
+        """Return True if this account records the swarm borrowing from itself.
+
+        Such usage is also recorded on the lender's side, so it would otherwise be counted twice.
+        """
         return not account.lent and account.swarm == self._context.me.swarm
 
     def _name(self, swarm: bytes, name: str) -> str:

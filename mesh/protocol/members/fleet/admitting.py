@@ -73,7 +73,7 @@ class FleetAdmission(Service):
         return {"fleet": results.Fleet(expect=self._context.config.expect, admits=self._holder.votes)}
 
     def warnings(self, now: Instant) -> Iterator[str]:
-        """Warn about each member that is offline while another machine with the same name is online."""
+        """Warn about an offline member that may have been reinstalled: a machine with the same name is online."""
         if self._holder.secret is None:
             return
         members = self._context.chain.members()

@@ -84,7 +84,7 @@ class Contacts:
             del self.known[peer]
 
     def hear(self, peer: PeerId, said: FleetRequest | FleetAnswer, now: Instant) -> None:
-        """Record a message whose proof of the secret is valid."""
+        """Record a message from `peer` that includes a valid proof of the fleet secret."""
         known = self.known[peer]
         known.said, known.heard_at = said, now
         known.failures, known.error, known.has_other_secret = 0, "", False

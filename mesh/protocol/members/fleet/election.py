@@ -33,7 +33,7 @@ from wire.ids import PeerId
 
 @dataclass(frozen=True, slots=True)
 class Heard:
-    """The last message from a connected machine that has proven the secret, and that machine's IP address."""
+    """The last message from a connected machine that knows the fleet secret, and that machine's IP address."""
 
     said: FleetRequest | FleetAnswer
     host: str

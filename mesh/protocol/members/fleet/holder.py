@@ -13,7 +13,10 @@ from wire.time import Instant
 
 
 class Given(NamedTuple):
-    """A ticket issued to a machine that knows the secret. Repeated requests get the same ticket until `until`."""
+    """A ticket that was issued to a machine that knows the fleet secret.
+
+    If the machine asks again before the time `until`, it receives the same ticket.
+    """
 
     text: str
     id: bytes
@@ -57,7 +60,7 @@ class Holder:
     def mark_for(self, ticket: bytes | None) -> Mark | None:
         """Return the function that derives an admission proposal's ID from the fleet secret.
 
-        Return None unless `ticket` was issued to a machine that proved the secret.
+        Return None unless `ticket` was issued to a machine that proved that it knows the secret.
         """
         if self.secret is not None and any(one.id == ticket for one in self.given.values()):
             return self.secret.proposal_id

@@ -1,7 +1,10 @@
-"""Lets fleet members announce that they want a vote, and detects two federations founded with one secret.
+"""Exchanges fleet information between members.
 
-When a member dials a non-member, it sends FLEET_ANSWER before HELLO, on the same channel. A member of another
-federation therefore responds to the FLEET_ANSWER before the HELLO makes it close the link.
+This lets a member announce that it wants a vote, and detects two federations that were founded with the same secret.
+
+When a member dials a non-member, it sends FLEET_ANSWER before HELLO, on the same channel. The order matters if the
+peer belongs to another federation: the peer closes the link on receiving HELLO, so it must respond to FLEET_ANSWER
+first.
 """
 
 from __future__ import annotations
@@ -31,7 +34,7 @@ MAX_MET = 64
 
 
 class _Met(NamedTuple):
-    """A member of another federation that has proven the secret."""
+    """A member of another federation that has proven that it knows this fleet's secret."""
 
     said: FleetAnswer
     address: str

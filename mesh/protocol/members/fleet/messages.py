@@ -36,7 +36,7 @@ Contacts = Annotated[tuple[Contact, ...], Meta(max_length=MAX_CONTACTS)]
 
 
 class Pledge(Struct, frozen=True, array_like=True):
-    """The sender's choice of founder: a peer, and the `serial` at which that peer became a candidate."""
+    """The sender's choice of founder: a peer, and that peer's `serial` number at the time it became a candidate."""
 
     peer: PeerText
     serial: Natural

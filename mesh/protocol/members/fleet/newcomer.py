@@ -300,9 +300,10 @@ class FleetNewcomer:
         self._asked[attempt.voter] = now
 
     def _take_ticket(self, attempt: _Attempt, answer: FleetAnswer, now: Instant, out: Outbox) -> None:
-        """Start joining through the voter that issued the ticket.
+        """Start joining with the ticket in `answer`, through the voter that issued it.
 
-        Only that voter knows that the ticket was issued to a machine with the fleet secret.
+        No other member can be used, because only that voter knows that the ticket was issued to a machine with the
+        fleet secret.
         """
         if answer.reason:
             self._setback = answer.reason

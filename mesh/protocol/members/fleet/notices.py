@@ -26,6 +26,6 @@ class HostsTried(Struct, frozen=True):
 
 
 class WouldVote(Struct, frozen=True):
-    """A member has proven the secret and was started with `--expect`, so it is willing to vote."""
+    """Reports that a member is willing to vote: it knows the fleet secret, and was started with `--expect`."""
 
     swarm: SwarmId

@@ -33,7 +33,7 @@ class BorrowedWork:
         return [(int(kind), body) for kind, body in (*effects, *records)]
 
     def written(self, out: Outbox) -> list[Record]:
-        """Return the records that the services have written in this step."""
+        """Return the journal records that the borrower's services have written during the current step."""
         return [(int(one.kind), one.body) for one in out.effects if type(one) is Persist and one.kind in self.kinds]
 
     def inherit(self, records: Iterable[Record], now: Instant, out: Outbox) -> None:

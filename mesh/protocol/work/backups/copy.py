@@ -116,7 +116,7 @@ class Copy(Service):
         self._write(self._next.number + 1, [*records, (COMPLETE, b"")], out)
 
     def drop(self, ids: Iterable[str], out: Outbox) -> list[bytes]:
-        """Drop these tasks from the copy, and return the root hashes of their directories.
+        """Remove these tasks from the backup's copy, and return the root hashes of their directories.
 
         The tasks' records remain on disk until the next compaction.
         """

@@ -1,15 +1,16 @@
 """The successor's side of a task transfer after a failover.
 
-"Extras" are tasks that ended at the replaced queen without the successor's knowledge. They are merged as follows:
+"Extras" are tasks that ended at the replaced queen without the successor's knowledge. How an extra is merged depends
+on the task's state at the successor:
 
-    state at the successor      done at the old queen                   otherwise ended at the old queen
-    unknown                     stored                                  stored
-    open, failed or cancelled   becomes done, with that result          a cancellation ends an open task
-    done                        keeps its result; both runs count       unchanged
-    removed                     stays removed                           stays removed
+- Unknown: the task is stored.
+- Open, failed or cancelled: if the task is done at the old queen, it becomes done with that result. If it was
+  cancelled at the old queen and is still open here, it ends.
+- Done: the task keeps its result. If it is also done at the old queen, both runs are counted.
+- Removed: the task stays removed.
 
-The pending deletion requests to the old queen identify the removed tasks. The old queen confirms none of them until
-the transfer is complete.
+The successor recognizes removed tasks by its pending deletion requests to the old queen. The old queen confirms none
+of those requests until the transfer is complete.
 """
 
 from __future__ import annotations
@@ -109,7 +110,7 @@ class Extras:
                 self._store.save(own, now)
 
     def _place(self, turn: Task) -> None:
-        """Number a transferred turn so that it precedes any turns that this node added to the same conversation."""
+        """Renumber a transferred turn so that it sorts before the turns that this node added after the failover."""
         if (before := self._store.get(turn.continues)) is None:
             return
         turns = self._store.search(Search(conversation=turn.conversation), COUNTED_TURNS)

@@ -101,7 +101,7 @@ class Receiver(Service):
         self.unlinked(link, now, out)
 
     def unlinked(self, link: Link, now: Instant, out: Outbox) -> None:
-        """Discard partly received extras from this peer, which may remove those tasks before it reconnects."""
+        """Discard a partly received task transfer, because the peer may remove those tasks before reconnecting."""
         if link.peer in self._incoming and self._incoming[link.peer].extras:
             del self._incoming[link.peer]
 
@@ -229,9 +229,9 @@ class Receiver(Service):
         _answer(incoming.sender, incoming.answer, out)
 
     def has_erased(self, peer: PeerId, asked: DeleteCopies, then: Call, now: Instant, out: Outbox) -> bool:
-        """Return True if this node has no replica of the tasks left to delete.
+        """Handle a request to delete this node's replicas of some tasks. Return True if none are left.
 
-        Otherwise start erasing the replicas, and call `then` when they are gone. Erasing is postponed while a task
+        If replicas remain, start erasing them, and call `then` when they are gone. Erasing is postponed while a task
         transfer is in progress.
         """
         # The previous queen sent the request to this node.

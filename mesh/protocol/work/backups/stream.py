@@ -74,7 +74,7 @@ class Parts:
         return True
 
     def close(self) -> None:
-        """Stop sending the current parcel, and withdraw its directories."""
+        """Stop sending the current parcel, and stop offering its directories to the peer."""
         self._context.timers.cancel(("copy", self.id))
         for root in self._offered:
             self._files.withdraw(root, self._peer)

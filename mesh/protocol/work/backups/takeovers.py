@@ -140,7 +140,10 @@ class Takeovers(Service):
                 self._context.timers.set("unaware", now + ASK_AGAIN, self._look)
 
     def _is_aware(self, peer: PeerId, now: Instant, out: Outbox) -> bool:
-        """Return True if the peer is no longer waiting for the takeover block, and enable work on its connection."""
+        """Check whether `peer` has received the takeover block.
+
+        If so, resume work messages on its link and return True.
+        """
         link = self._context.links.get(peer)
         if link is not None and link.height < self._unaware[peer]:
             return False

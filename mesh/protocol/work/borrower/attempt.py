@@ -29,7 +29,10 @@ class Attempt(Struct, array_like=True, kw_only=True):
     cause_code: str = ""
 
     def answer(self, result: TaskResult) -> None:
-        """Record that the result is being processed. An upstream error does not count as an agent failure."""
+        """Record that the lender has returned a result for this attempt, and whether the agent failed.
+
+        A lender-side error, such as an upstream API error, does not count as an agent failure.
+        """
         self.answered = True
         self.failed = not (result.is_good or result.trouble)
         self.unfit = result.unfit and not result.is_good

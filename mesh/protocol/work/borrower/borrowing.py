@@ -160,11 +160,11 @@ class Borrowing(Service):
         return unknown or self._offers.refusal(Requirements("", type_, swarm=swarm), now)
 
     def held(self) -> list[BorrowedLease]:
-        """Return the leases that are kept even while they are idle."""
+        """Return the held leases, which this node keeps even when they have no task to run."""
         return [borrowed for borrowed in self._leases.values() if borrowed.held is not None]
 
     def find_held(self, beginning: str) -> BorrowedLease | None:
-        """Return the only held lease whose ID has this prefix."""
+        """Return the held lease whose ID starts with `beginning`, provided that exactly one matches."""
         found = [borrowed for borrowed in self.held() if borrowed.lease.id.hex().startswith(beginning)]
         return found[0] if len(found) == 1 else None
 
@@ -174,7 +174,7 @@ class Borrowing(Service):
     # methods that `Tasks` calls
 
     def idle(self, want: Requirements) -> BorrowedLease | None:
-        """Return a matching lease whose agent is idle: a held lease, or the spare lease."""
+        """Return a matching idle lease: either a held lease, or the spare lease kept after a recent task."""
         held = (borrowed for borrowed in self._leases.values() if borrowed.held is not None and not borrowed.run)
         spare = [self._spare] if self._spare and not self._offers.has_better(want, self._spare.lender) else []
         return next((borrowed for borrowed in (*held, *spare) if self.fits(borrowed, want)), None)
@@ -281,7 +281,10 @@ class Borrowing(Service):
         return loan.held is not None or not loan.spent
 
     def linger(self, loan: BorrowedLease, now: Instant, out: Outbox) -> None:
-        """Release a lease after its last task. If tasks come in quick succession, wait briefly for the next one."""
+        """Release a lease that has finished its last task.
+
+        If tasks have been arriving in quick succession, keep the lease briefly as a spare for the next task.
+        """
         self.release_spare(now, out)
         self._series_until = now + LINGER
         if loan.in_series:
@@ -300,9 +303,9 @@ class Borrowing(Service):
             self._context.timers.cancel("spare lease")
 
     def release(self, loan: BorrowedLease, now: Instant, out: Outbox, others_wait: bool = False) -> None:
-        """Release a lease.
+        """Release a lease, and count its agent as free again in the cached offers.
 
-        Unless `others_wait` says that other borrowers are queued, count the agent as free again.
+        If `others_wait` is true, the agent is not counted as free, because other borrowers are queued for it.
         """
         self._forget(loan, "released", out)
         self._direct.send(loan.lender, MessageType.LEASE_RELEASE, LeaseRelease(lease=loan.lease.id), now, out)
@@ -327,7 +330,7 @@ class Borrowing(Service):
             out.notify(AgentsMayBeFree())
 
     def _give_back(self, peer: PeerId, grant: LeaseGrant, now: Instant, out: Outbox) -> None:
-        """Release a grant whose request was abandoned or already answered."""
+        """Release the leases in an unwanted grant, whose request was abandoned or has already been answered."""
         for lease in grant.leases:
             if lease.id not in self._leases:
                 self._direct.send(peer, MessageType.LEASE_RELEASE, LeaseRelease(lease=lease.id), now, out)

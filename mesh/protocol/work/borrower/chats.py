@@ -1,4 +1,4 @@
-"""Carries undelivered prompts and a passed check over from earlier turns of a chat to a new turn."""
+"""Prepares a new chat turn with state from earlier turns: undelivered prompts, and the last passing check result."""
 
 from __future__ import annotations
 
@@ -65,7 +65,7 @@ def _unheard(task: Task | None, store: TaskStore, now: Instant) -> Iterator[Stee
 def _passed(last: Task, task: Task, tree: str | None) -> Check | None:
     """Return the last turn's check result if it passed and the project's commands have not changed.
 
-    If `tree` is given, it replaces the tree ID in the result, because that ID depends on which files are sent.
+    If `tree` is given, it replaces the tree ID in the result, because the tree ID depends on which files are sent.
     """
     if (check := last.check) is None or check.exit_status or check.tree is None or last.project != task.project:
         return None

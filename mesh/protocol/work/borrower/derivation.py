@@ -125,7 +125,7 @@ def _join_conversation(task: Task, last: Task) -> None:
 
 
 def _check_send_back(last: Task) -> None:
-    """Raise Refused if a project owner's comment may not start another turn after `last`."""
+    """Raise Refused if the change from turn `last` cannot be sent back to its agent for another turn."""
     rules = {
         "the task is a subtask": last.parent,
         f"the task has reached its limit of {last.budget.used_up}": last.budget.used_up,

@@ -1,13 +1,13 @@
-"""Grants each once-only effect to one run at a time.
+"""Ensures that only one run at a time is allowed to perform each once-only effect.
 
-The run that may perform an effect is its *holder*. A lender that the borrower has given up may still be running the
-action, so a retry becomes the holder only after one of these:
+The run that may perform an effect is its *holder*. Even after the borrower has abandoned a run, the run's lender may
+still be performing the action. A retry therefore becomes the holder only in one of these cases:
 
 - The holder's lender has released the grant, or has reported the end of the run.
-- The grant has a timeout, and it has expired. The holder's lender has killed the agent by then.
+- The grant has a timeout, which has expired. The holder's lender has killed the agent by then.
 
-Until then the retry waits, and this node asks the holder's lender about the run. The holder is stored on disk. All
-times are kept in memory, so a restart or a takeover only makes the wait longer.
+Until then the retry waits, and this node asks the holder's lender about the run. The holder is stored on disk. Timers
+are kept only in memory, so a restart or a takeover only makes the wait longer.
 """
 
 from __future__ import annotations
@@ -102,7 +102,7 @@ class Grants:
             self._store.save_effect(replace(effect, holder=replace(holder, released=True)), now, out)
 
     def on_run_ended(self, peer: PeerId, run: str, now: Instant) -> None:
-        """Free the grants of a run whose lender has sent a result for it."""
+        """Release the effect grants that a run holds, because its lender has reported the run's result."""
         for watch in self._watches.values():
             if (watch.holder.run, watch.holder.lender) == (run, peer):
                 watch.free_by(now if self._direct.knows(peer, Feature.EXCLUSIVE_EFFECTS) else now + STOP_MARGIN)

@@ -55,7 +55,10 @@ class Request:
 
 
 class HeldLease(Struct, frozen=True, array_like=True, kw_only=True):
-    """The body of a LEASE record: a lease that is kept while idle. `ends_ms` 0 means that it has ended."""
+    """The body of a LEASE record, which stores a lease that is kept even while idle.
+
+    An `ends_ms` of 0 means that the lease has ended.
+    """
 
     lease: Lease
     lender: str

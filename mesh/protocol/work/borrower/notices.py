@@ -45,7 +45,7 @@ class TaskBlocked(Struct, frozen=True):
 
 
 class TaskCompares(Struct, frozen=True):
-    """A task that compares results is ready. It needs no agent."""
+    """A task that compares other tasks' results is ready to start. Such a task needs no agent."""
 
     task: Task
 
@@ -57,7 +57,10 @@ class CheckSubmitted(Struct, frozen=True):
 
 
 class TaskCharged(Struct, frozen=True):
-    """The usage of another task, such as a draft, was charged to `task`, which may have ended long ago."""
+    """Reports that another task's usage was charged to `task`, for example the usage of a change request.
+
+    `task` may have ended long ago.
+    """
 
     task: Task
 
@@ -119,7 +122,7 @@ class RunMoved(Struct, frozen=True):
 
 
 class Attached(Struct, frozen=True):
-    """A client that can answer questions waits up to `wait_s` for the events of this task."""
+    """Reports that a client able to answer the agent's questions is waiting up to `wait_s` for this task's events."""
 
     task: Task
     wait_s: int

@@ -189,7 +189,7 @@ class ReceivedOffers:
         return sorted({(self._context.name_of_peer(peer), type_) for peer, type_ in pools})
 
     def denies(self, peer: PeerId, type_: str) -> bool:
-        """Return True if this lender refused this type for a reason other than its agents being busy."""
+        """Return True if the lender refused a request for this agent type for any reason except being busy."""
         return (peer, type_) in self._denied
 
     def allows(self, want: Requirements, peer: PeerId, cost_milli: int) -> bool:
@@ -204,7 +204,7 @@ class ReceivedOffers:
         )
 
     def _needs(self, want: Requirements, peer: PeerId) -> tuple[Feature, ...]:
-        """Return the features that a task needs at this lender."""
+        """Return the protocol features that the lender `peer` must support to run a task with these requirements."""
         builds = want.builds_at and self.works_on(peer, want.type) and self._context.swarm_of(peer) in want.builds_at
         return tuple(dict.fromkeys((*want.needs, Feature.BUILDS_ON))) if builds else want.needs
 
@@ -267,7 +267,10 @@ class ReceivedOffers:
         )
 
     def _why_unnamed(self, want: Requirements, peer: PeerId) -> str:
-        """Return why this lender may be used only if the user specifies it explicitly, or an empty string."""
+        """Return why this lender is excluded from automatic selection, or "" if it is not.
+
+        A distrusted lender is used only if the user specifies it explicitly.
+        """
         swarm = self._context.swarm_of(peer)
         return "" if want.swarm or swarm in want.despite_block else self.why_distrusted(swarm)
 

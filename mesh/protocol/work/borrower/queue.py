@@ -71,7 +71,10 @@ def _rank(group: Group) -> tuple[int, bool, int]:
 
 
 def requirements_of(task: Task, *, picky: bool = False) -> Requirements:
-    """Return the requirements of a task. With `picky`, the task waits for a lender that has not failed it yet."""
+    """Return a task's requirements for an agent.
+
+    If `picky` is true, the requirements exclude every lender at which the task has already failed.
+    """
     order = task.order(task.submitted_ms)
     return Requirements(
         name="",

@@ -141,14 +141,18 @@ class Reports(Service):
         self._limit_tokens(task, now, out)
 
     def _turn_away_progress(self, peer: PeerId, progress: TaskProgress, now: Instant, out: Outbox) -> None:
-        """Cancel an unknown run that reports progress, if an earlier queen of this swarm may have started it."""
+        """Cancel a run that reports progress although this node is not tracking it.
+
+        This applies only if this node has replaced an earlier queen, which may have started the run.
+        """
         if self._context.speaks_for(self._context.me.peer)[1:] and not self._is_current(progress.run):
             self._direct.send(peer, MessageType.TASK_CANCEL, TaskCancel(run=progress.run), now, out)
 
     def _book(self, task: Task, attempt: Attempt, usage: Usage, now: Instant, out: Outbox, *, works: bool) -> None:
         """Add newly reported usage to the task, its ancestors and the ledger, in one write.
 
-        If the run is still working (`works`), also reserve the next part of the task's limits for it.
+        If `works` is true, the run is still in progress, so the next portion of the task's budget is also reserved
+        for it.
         """
         more = usage - attempt.usage
         if not more.total:
@@ -286,9 +290,9 @@ class Reports(Service):
             self._take(task, attempt, result, now, out)
 
     def _postpone(self, task: Task, error: str, now: Instant, out: Outbox) -> None:
-        """Postpone fetching a result's files while the lender is unreachable.
+        """Postpone fetching a result's files, because the lender is unreachable.
 
-        It resends the result on reconnecting.
+        The lender resends the result when it reconnects.
         """
         live = self._store.live(task)
         live.fetching, live.note = [], f"the task finished, but its files could not be fetched: {error}"

@@ -112,7 +112,10 @@ class LeaseRequests(Service):
                 self._request_one(peer, want, now, out)
 
     def _tell_priority(self, peer: PeerId, want: Requirements) -> bool:
-        """Record this node's waiting priority at a lender. Return True if it is new or higher than before."""
+        """Record the priority with which this node is waiting for an agent at `peer`.
+
+        Return True if the node was not waiting there yet, or if the priority has increased.
+        """
         told = self._waits_at.get((peer, want.type, want.conversation), -1)
         self._waits_at[peer, want.type, want.conversation] = max(told, want.priority)
         return want.priority > told
@@ -121,7 +124,10 @@ class LeaseRequests(Service):
         self._waits_at = {row: priority for row, priority in self._waits_at.items() if row[0] != peer}
 
     def look_again(self) -> None:
-        """Forget where this node has registered as waiting, so that it registers again if a message was lost."""
+        """Forget at which lenders this node is waiting for an agent.
+
+        The node then registers with those lenders again, which recovers from a lost message.
+        """
         self._waits_at.clear()
         self.forecast.denied.clear()
 
@@ -130,7 +136,7 @@ class LeaseRequests(Service):
         return {request.want.name for request in self._requests.values()}
 
     def asks_by(self, decision: ProposalId) -> bool:
-        """Return True if a request for the agents that this decision allocated is still unanswered."""
+        """Return True if a lease request for the agents allocated by `decision` is still awaiting a response."""
         return any(request.decision == decision for request in self._requests.values())
 
     # from a request to its answer
@@ -198,8 +204,8 @@ class LeaseRequests(Service):
 
     @property
     def were_at_limit(self) -> bool:
-        """True if the number of open requests had reached MAX_REQUESTS before the last answer.
+        """True if this node had MAX_REQUESTS lease requests open just before the last response arrived.
 
-        In that case `ask` may have failed only because of the limit, and is worth retrying.
+        In that case, `ask` may have failed only because of the limit, and is worth retrying.
         """
         return len(self._requests) >= MAX_REQUESTS - 1

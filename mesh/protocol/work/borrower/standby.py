@@ -1,4 +1,4 @@
-"""Asks the next turn's lender to pre-start its agent while the user is typing.
+"""Asks the lender that will run the next turn to pre-start its agent while the user is typing.
 
 The request reveals only the agent type to the lender.
 """

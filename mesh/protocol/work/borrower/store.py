@@ -225,7 +225,10 @@ class TaskStore(Service):
         return None if task is None or task.ended else task
 
     def live(self, task: Task) -> Live:
-        """Return the live progress and output of a task. An ended task stores its output in its own fields."""
+        """Return the in-memory progress and output of a task.
+
+        For an ended task the result has no output, because the output is then stored in the task record.
+        """
         if task.ended or not task.attempt:
             return Live(task.permille, task.note)
         return self._live.setdefault(task.id, Live())
@@ -356,7 +359,7 @@ class TaskStore(Service):
         self.save(task, now)
 
     def keep_copy(self, task: Task, now: Instant) -> None:
-        """Store a task that ended at another queen of this swarm."""
+        """Store a copy of an ended task that was received from another queen of this swarm."""
         known = None
         with suppress(StoreError):
             known = self.get(task.id)
@@ -369,7 +372,7 @@ class TaskStore(Service):
             self.save(task, now)
 
     def keep_effect(self, effect: Effect, now: Instant, out: Outbox) -> None:
-        """Store an effect that this node's queen granted."""
+        """Store a copy of a once-only effect that this backup's queen has granted."""
         if self._effects.get((effect.task_key, effect.key)) != effect:
             self.save_effect(effect, now, out)
             self._write_by(now + ARCHIVE_WITHIN)
@@ -557,7 +560,8 @@ class TaskStore(Service):
 def _decoded(decoder: msgpack.Decoder[_Part], data: bytes, with_id: bytes) -> _Part:
     """Decode the head or body of an archived task.
 
-    Raises CorruptLog on failure. The error names the first task ID found in the bytes `with_id`.
+    Raises CorruptLog on failure. `with_id` is raw data that is searched for the task's ID, to name the task in the
+    error message.
     """
     try:
         return decoder.decode(data)

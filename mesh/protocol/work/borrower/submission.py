@@ -479,7 +479,11 @@ class Submission(Service):
             raise Refused(FailureKind.REJECTED, unmet)
 
     def _note_offers(self, tasks: Sequence[Task], want: Requirements) -> None:
-        """Add warnings and conversation state to new tasks, based on the agents that may run them."""
+        """Update new tasks according to the offers that match their requirements.
+
+        This adds warnings about features and permissions that the matching agents do not support. If a matching agent
+        works on its lender's own project, the task may also start a conversation.
+        """
         first = tasks[0]
         matching = self._offers.matching(want)
         if any(offer.works_on for _, offer in matching) and not (first.batch or first.parent):
@@ -546,7 +550,7 @@ def _check_is_last(last: Task, later: Sequence[Task]) -> None:
 
 
 def _warn_of_lost_work(task: Task, last: Task, skipped: Sequence[Task]) -> None:
-    """Warn if a turn starts without the work of a skipped turn, or without any history."""
+    """Warn if a new turn will start without the work done by a skipped turn, or without any conversation history."""
     if task.turn.has_history:
         for other in skipped:
             if other.turn.has_history and other.checkpoint not in (other.began_with, task.checkpoint):
@@ -613,7 +617,10 @@ def _check_only_words(task: Task) -> None:
 
 
 def _project(draft: Task, options: TaskOptions) -> Project | None:
-    """Return the request's setup and check commands. Any that it omits are inherited from the previous turn."""
+    """Return the project settings for a new task, such as its setup and check commands.
+
+    Settings that the request omits are inherited from the previous turn.
+    """
     given = {name: value for name in Project.__struct_fields__ if (value := getattr(options, name)) is not None}
     if options.services is not None:
         if len({one.name for one in options.services}) < len(options.services):

@@ -348,7 +348,7 @@ class Task(Struct, array_like=True, kw_only=True):
 
     @property
     def sent_roots(self) -> list[bytes]:
-        """The directories that a lender fetches."""
+        """The root hashes of the directories that a lender must fetch to run this task."""
         start = [] if self.began_with is None else self.began_with.roots
         attached = (*self.attachments, *(root for remark in self.remarks for root in remark.attachments))
         own = self.files, self.input_files, self.step.changes, self.personal, *(self.chat or Chat()).attachments
@@ -356,7 +356,7 @@ class Task(Struct, array_like=True, kw_only=True):
 
     @property
     def roots(self) -> list[bytes]:
-        """The directories that this node must keep."""
+        """The root hashes of the directories that this node must keep for this task."""
         roots = [] if self.ended else self.sent_roots
         if self.files and (self.want_files or self.conversation):  # a diff and a next turn need what was sent
             roots.append(self.files)
@@ -416,7 +416,7 @@ class Task(Struct, array_like=True, kw_only=True):
         return next((attempt for attempt in reversed(self.attempts) if attempt.run == run), None)
 
     def lacks_runs_of(self, other: Task) -> bool:
-        """Return True if another node's record of this task has an additional run, or more usage for a run."""
+        """Return True if another node's copy of this task, `other`, records a run or usage that this copy lacks."""
         spent = {attempt.run: attempt.usage.total for attempt in self.attempts}
         return any(attempt.usage.total > spent.get(attempt.run, -1) for attempt in other.attempts)
 

@@ -291,7 +291,10 @@ class Tasks(Service):
             self._enqueue(task, now)
 
     def _await_count(self, task: Task, now: Instant) -> None:
-        """Keep a task out of the queue while its entire remaining budget is reserved. See `release`."""
+        """Keep a task out of the queue while its entire remaining budget is reserved for an earlier run.
+
+        The task can be queued again once that run reports its final usage (see `release`).
+        """
 
         def give_up(then: Instant, out: Outbox) -> None:
             why = "the rest of the task's limit is reserved for an attempt that has not reported its usage"
@@ -311,7 +314,7 @@ class Tasks(Service):
     def part_for_request(self, asker: Task) -> Limits:
         """Return the budget for a change request: half of the requesting turn's unreserved limits.
 
-        The request gets only half, because a lender never gives back budget that it has been granted.
+        The turn keeps the other half for itself, because a lender never gives back budget that it has been granted.
         """
         left = self._left_for("", asker)
         return Limits(left.tokens and left.tokens // 2, left.micro_usd and left.micro_usd // 2)
@@ -341,10 +344,10 @@ class Tasks(Service):
                 self._plan_look(now)
 
     def count_attempt(self, attempt: Task, more: Usage, now: Instant) -> None:
-        """Copy an ended attempt's reservations to its best-of task, where plans and later turns look for them.
+        """Copy an ended attempt's reservations to its parent best-of task, where plans and later turns look for them.
 
-        `more` is newly reported usage. It is added only if the best-of task has ended: an active one already counts
-        it as subtask usage.
+        `more` is newly reported usage. It is added to the parent only if the parent has ended, because an active
+        parent already counts it as subtask usage.
         """
         if not (attempt.is_attempt and attempt.ended):
             return
@@ -400,7 +403,10 @@ class Tasks(Service):
             self.waiters.many_changed(now, out)
 
     def _remedy(self, want: Requirements) -> str:
-        """Return a hint on how to get a coding agent, if this node's own turns occupy some of the matching agents."""
+        """Return a hint for a user who is waiting for a coding agent while their own turns occupy a matching agent.
+
+        Return "" if none of this node's turns is running on a matching agent.
+        """
         pools = {peer: offer for peer, offer in self._offers.candidates(want).items() if offer.coding_agent}
         runs = (task for task in self._store.all_active() if task.state is TaskState.RUNNING) if pools else ()
         if not (own := [task for task in runs if task.type == want.type and task.lender in pools]):
@@ -439,9 +445,10 @@ class Tasks(Service):
                 self.terminate(task, TaskState.FAILED, coded(why, Code.NO_LENDER), now, out)
 
     def _lender_is_away(self, want: Requirements) -> bool:
-        """Return True if the conversation's lender is unreachable, or its coding agent is not on offer.
+        """Return True if a conversation's next turn is waiting for a particular lender that is unavailable.
 
-        The second case applies only if agents of the same type are offered with a different coding agent.
+        If the conversation is pinned to a lender, this means that the lender is unreachable. Otherwise, it means that
+        the agent type is offered only with a different coding agent than the one that the conversation needs.
         """
         if want.keeper:
             return not self._direct.reaches(PeerId(want.keeper))
@@ -491,7 +498,7 @@ class Tasks(Service):
         return ""
 
     def _swarm_of(self, peer: PeerId) -> bytes | None:
-        """Return the swarm of a member, or of a node that is still expected to join this federation."""
+        """Return the swarm ID of `peer`, if it is a member or is still expected to join this federation."""
         return self._context.swarm_of(peer) or self._context.may_follow.get(peer)
 
     def _leave_lender(self, task: Task, why: str, now: Instant, out: Outbox) -> None:
@@ -585,9 +592,10 @@ class Tasks(Service):
             self.declined(notice.request.want, notice.refusal, now, out)
 
     def granted(self, loan: BorrowedLease, want: Requirements, now: Instant, out: Outbox) -> None:
-        """Run a task on a newly granted lease: the task that requested it if possible, otherwise the next that fits.
+        """Start a task on a newly granted lease.
 
-        The lease is released if no task fits.
+        The task for which the lease was requested is preferred. Otherwise the next queued task that can use the lease
+        is started. If there is no such task, the lease is released.
         """
         if not self._run_next(loan, self._store.active(want.name), now, out) and loan.held is None:
             self.borrowing.release(loan, now, out)

@@ -1,8 +1,10 @@
 """Enforces a borrower's disk quota in a pool (`Pool.keep_mib`), excluding the share for its workspaces.
 
-    unacknowledged results, and changes awaiting review    never deleted: the borrower's next tasks are refused
-    histories, and changes that are not awaiting review    the oldest are deleted
-    the input and output files of its tasks                a cache, which uses the remaining space
+Each kind of data is handled differently when the quota is full:
+
+- Unacknowledged results and changes awaiting review are never deleted. The borrower's next tasks are refused instead.
+- Agent histories and changes that are not awaiting review are deleted, oldest first.
+- The input and output files of tasks are only cached, in whatever space remains.
 
 The newest item of each kind is kept regardless of size, so that a conversation can always continue.
 """
@@ -119,7 +121,7 @@ class DiskQuota(Service):
         return TaskResult(order.run, None, why, lost=True, trouble=True, retry_after_s=RETRY_AFTER_S)
 
     def delete(self, covers: Covers) -> list[bytes]:
-        """Forget the copies that `covers` selects, and return their directories for deletion.
+        """Forget the cached copies that match the predicate `covers`, and return their directories for deletion.
 
         The result also includes all directories that were already awaiting deletion for exceeding a quota.
         """

@@ -115,7 +115,7 @@ class Removals(Service):
             self._start(_Removal(None, searches, then=then), now, out)
 
     def unconfirmed(self, peer: PeerId) -> set[str]:
-        """Return the removed tasks that `peer` may still have."""
+        """Return the IDs of the removed tasks whose deletion `peer` has not confirmed yet."""
         return {id_ for request in self._requests.open() if request.lender == peer for id_ in request.asked.tasks}
 
     def remove_late_turns(self, queen: PeerId, now: Instant, out: Outbox) -> bool:

@@ -21,7 +21,11 @@ MAX_WORDS = 4000  # characters; limited so that an event can show the whole text
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ProjectCall(ServiceOperation):
-    """Common fields of calls to a project. A task uses its own conversation and limits, so it needs only three."""
+    """The fields shared by all calls to a project.
+
+    A call from a task needs only `project`, `text` and `wait_s`, because it uses the task's own conversation and
+    limits.
+    """
 
     project: Key
     """The project's name, such as `alice/api` or `api`."""

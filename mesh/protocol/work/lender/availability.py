@@ -79,7 +79,10 @@ class Availability:
         return None if at_s is None else at_s * 1000
 
     def hours_from(self, peer: PeerId, pool: Pool, wall_ms: int) -> tuple[int, int | None]:
-        """Return the start and end of the pool's next open period from `wall_ms`. The end is None if unlimited."""
+        """Return the start and end of the pool's first open period at or after `wall_ms`.
+
+        The end is None if the pool never closes for this peer.
+        """
         if not pool.available or peer == self._context.me.peer:
             return wall_ms, None
         schedule, zone, opens_s = parse_schedule(pool.available), self._zone, wall_ms // 1000

@@ -62,7 +62,7 @@ class Conversation(Struct, frozen=True, array_like=True, kw_only=True):
 
     @property
     def forwards(self) -> tuple[str, ...]:
-        """All nodes to which the conversation has moved from this node."""
+        """All nodes to which the conversation has ever been moved from this node."""
         return tuple(dict.fromkeys(filter(None, (*self.visited, self.moved_to))))
 
     @property
@@ -172,7 +172,7 @@ class Conversations(Service):
         self.keep(replace(one, state=None, size=0, permit=b"", moved_to=to), now, out)
 
     def keep(self, one: Conversation, now: Instant, out: Outbox) -> None:
-        """Persist a conversation, and drop the borrower's oldest conversations if it has too many in this pool."""
+        """Persist a conversation. If its borrower now has too many conversations in this pool, drop the oldest."""
         one = replace(one, borrower=self._context.successor_of(one.borrower))
         before = self._get(one.borrower, one.id)
         self._save(replace(one, visited=before.forwards[-MAX_FORWARDS:] if before else ()), out)
@@ -188,16 +188,16 @@ class Conversations(Service):
         return [one for one in self._kept.values() if one.state and (one.borrower, one.type) == (borrower, type_)]
 
     def delete(self, covers: Covers, out: Outbox, *, forwards: bool = False) -> list[bytes]:
-        """End the conversations that `covers` selects, and return the root hashes of their states.
+        """End the conversations that match the predicate `covers`, and return the root hashes of their saved states.
 
-        Their forwarding addresses are deleted too if `forwards` is true.
+        If `forwards` is true, their forwarding addresses are deleted too.
         """
         found = [one for one in self._kept.values() if (one.state or forwards) and covers(one.borrower, "", one.id)]
         self.end([replace(one, visited=()) for one in found] if forwards else found, out)
         return [one.state for one in found if one.state]
 
     def forwards(self, covers: Covers) -> list[str]:
-        """Return the nodes that these conversations have moved to."""
+        """Return the nodes to which the conversations that match the predicate `covers` have moved."""
         return [to for one in self._kept.values() if covers(one.borrower, "", one.id) for to in one.forwards]
 
     def announce(self, one: Conversation, now: Instant, out: Outbox) -> None:
@@ -221,7 +221,7 @@ class Conversations(Service):
         self._context.timers.set(("announce to", borrower), now + pause, again)
 
     def after(self, run: Run, state: bytes | None, now: Instant) -> Conversation:
-        """Build the record of a run's conversation as it is after this turn."""
+        """Build the conversation record to store after `run` has ended with the agent state `state`."""
         agent = run.loan.agent
         return Conversation(
             borrower=run.borrower,

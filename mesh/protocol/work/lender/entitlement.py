@@ -60,7 +60,10 @@ class Entitlement:
         return self.blocks.is_blocked(swarm)
 
     def would_expose(self, peer: PeerId, type_: str) -> bool:
-        """Return True if local agents of this type can access the owner's files and are not lent to `peer`."""
+        """Return True if running work for `peer` on a local agent of this type would expose the owner's files.
+
+        This is the case if the pool is not confined to the closed sandbox and is not lent to `peer`.
+        """
         pool = self._roster.pools.get(type_)
         return pool is not None and not pool.confined and not self.may_borrow(peer, pool)
 
@@ -79,9 +82,9 @@ class Entitlement:
         return any(swarm_named(self._context.chain, name) == swarm for name in names)
 
     def warnings(self) -> Iterator[str]:
-        """Yield warnings about pool access.
+        """Yield warnings about who can access this node's pools.
 
-        There is one for each name in `lend_to` or `move_to` that matches no member, and one for each swarm that
+        A warning is issued for each name in `lend_to` or `move_to` that matches no member, and for each swarm that
         cannot use a public pool because it joined through a blocked swarm.
         """
         chain = self._context.chain
@@ -144,8 +147,8 @@ class Entitlement:
     def room(self, peer: PeerId, *, booked: bool = False) -> int:
         """Return how many more agents `peer` may lease.
 
-        Agents set aside for its open bookings count as in use. Pass `booked=True` to leave them out when granting
-        those agents.
+        By default, agents that are set aside for its open bookings count against its limit. Pass `booked=True` when
+        granting those agents, so that they do not count.
         """
         swarm = self._context.swarm_behind(peer)
         if swarm is None or peer == self._context.me.peer:

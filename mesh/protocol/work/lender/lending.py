@@ -290,7 +290,7 @@ class Lending(Service):
         return LeaseRefusal(request.correlation, busy, absent.reason, moved_to=absent.moved_to, gone=absent.gone)
 
     def _booked(self, peer: PeerId, type_: str) -> list[Agent]:
-        """Return the agents that a borrower has booked for now, up to its agent limit."""
+        """Return the agents that are currently set aside for the borrower's bookings, as many as its limit allows."""
         if not (agents := self._calendar.claimable(peer, type_)):
             return []
         return agents[: max(0, self._entitlement.room(peer, booked=True))]

@@ -231,10 +231,10 @@ def _terms(offers: AgentOffers) -> list[Offer]:
 
 
 def _is_near(offer: Offer, told: Offer) -> bool:
-    """Return True if the number of free agents is close enough to the last reported number to delay an update.
+    """Return True if `offer` differs so little from the last sent offer, `told`, that the update can be delayed.
 
-    It is close if it is unchanged, or if it has neither doubled nor halved and neither offer shows a completely idle
-    pool.
+    This is the case if the number of free agents is unchanged. It is also the case if the number has neither doubled
+    nor halved, provided that neither offer shows a completely idle pool.
     """
     fewer, more = sorted((offer.free, told.free))
     return fewer == more or more < min(2 * fewer, offer.total)

@@ -106,7 +106,7 @@ class LiveOutput:
         return streams[-1].message() if streams else None
 
     def take_up(self, peer: PeerId, saved: TaskOutput, now: Instant, out: Outbox) -> None:
-        """Send the saved lines of an ended run, unless their stream is still in memory."""
+        """Send an ended run's saved output to the borrower, unless the run's output stream is still in memory."""
         if not self.has(run_name(peer, saved.run)):
             self._end(stream := _Stream(peer, saved.run, saved.stream, deque(saved.lines), saved.first))
             self._send(stream, now, out)

@@ -70,7 +70,7 @@ class Results:
         return [(RecordKind.RUN_RESULT, cbor.encode_struct(kept)) for kept in self._kept.values()]
 
     def begin(self, now: Instant, out: Outbox) -> None:
-        """Offer the directories of restored results again."""
+        """At startup, let the borrowers fetch the directories of the results that were restored from disk."""
         for kept in self._kept.values():
             for root in kept.roots:
                 self._files.offer(root, kept.peer)
@@ -91,7 +91,7 @@ class Results:
         return self._sizes[peer, type_]
 
     def delete(self, covers: Covers) -> list[bytes]:
-        """Forget the results that `covers` selects, and return their directories.
+        """Forget the results that match the predicate `covers`, and return their directories.
 
         The deletion becomes durable with the next journal compaction.
         """

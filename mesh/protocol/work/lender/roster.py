@@ -162,7 +162,7 @@ class Run:
 
     @property
     def allowed(self) -> Limits:
-        """The part of `limits` that the borrower has granted to the run so far."""
+        """The portion of the run's spending limits (`limits`) that the borrower has released to it so far."""
         return (self.order.allowance or Allowance()).after(self.spent_before)
 
 

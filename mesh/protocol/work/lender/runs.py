@@ -402,7 +402,7 @@ class Runs(Service):
         self._over(run, "moved", now, out)
 
     def cancel(self, covers: Covers, now: Instant, out: Outbox) -> bool:
-        """Stop the runs that `covers` selects.
+        """Stop the runs that match the predicate `covers`.
 
         Return True once they are all gone: none is running or stopping, and none of their files are still being
         fetched.
@@ -642,9 +642,9 @@ class Runs(Service):
         self._lender.metering.close(notice.run, now, out)
 
     def _agent_is_idle(self, notice: AgentReady | AgentGone, now: Instant, out: Outbox) -> None:
-        """Report the stopping runs of an agent that is now idle or has exited as lost.
+        """Handle an agent becoming idle or exiting: any of its runs that are still stopping are reported as lost.
 
-        The runtime always reports saved work before this notice, so nothing more can arrive for these runs.
+        The runtime always reports saved work before it sends this notice, so nothing more can arrive for those runs.
         """
         self._grants.release_agent(notice.agent, now, out)
         for turn in self._unfinished.stopping():

@@ -147,9 +147,9 @@ class Steering:
             out.add(Instruct(order=TellRun(run=run.name, attended=attended, duration_s=max(1, left // SECOND))))
 
     def _plan_look(self, dialogue: _Dialogue, now: Instant) -> bool:
-        """Return True if a client is attached that can answer.
+        """Return True if a client that can answer the agent's questions is attached.
 
-        If so, set a timer to check again when that may change.
+        In that case, also set a timer to check again when the attachment or the waiting allowance expires.
         """
         until, patience = dialogue.attached_until, _patience(dialogue.run)
         if until <= now or not patience:

@@ -46,7 +46,7 @@ class MoveRequest(Struct, frozen=True, array_like=True):
     trusted: Trusted = None  # the last list that the source received from the borrower
 
     def directories(self) -> list[bytes]:
-        """Return the directories that the destination fetches in addition to the copies."""
+        """Return the directories that the destination must fetch besides the copies of the running agent's state."""
         order = self.order
         return [root for root in (self.state, order.input_files, order.personal, *order.attachments) if root]
 

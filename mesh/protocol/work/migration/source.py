@@ -92,7 +92,10 @@ class Step(StrEnum):
 
 
 class MoveState(StrEnum):
-    """The overall state of a move. UNCERTAIN: the agent was handed off, but the destination has not answered."""
+    """The overall state of a move.
+
+    UNCERTAIN means that the agent was handed off, but the destination has not confirmed it.
+    """
 
     MOVING = "MOVING"
     DONE = "DONE"
@@ -143,7 +146,7 @@ class Handoff(Struct, frozen=True, array_like=True, kw_only=True):
 
 @dataclass(slots=True)
 class Move:
-    """A move away from this node."""
+    """An outgoing move, for which this node is the source."""
 
     id: bytes
     agent: str
@@ -168,7 +171,7 @@ class Move:
 
 
 class Moves(Service):
-    """Runs the source's side of the moves away from this node."""
+    """Handles outgoing moves, for which this node is the source."""
 
     name = "moves"
 
@@ -240,9 +243,9 @@ class Moves(Service):
                 self._hand_over(move, now, out)
 
     def linked(self, link: Link, now: Instant, out: Outbox) -> None:
-        """Resend unanswered handoffs to a reconnected destination.
+        """Resend unconfirmed handoffs to a destination that has reconnected.
 
-        Their tasks are stalled until the handoffs arrive.
+        A task that is being moved is stalled until its handoff arrives.
         """
         for move in self._moves.values():
             if move.destination == link.peer:
@@ -379,7 +382,10 @@ class Moves(Service):
         return move is not None and move.destination == peer and move.state is not MoveState.ABORTED
 
     def _repeat_abort(self, peer: PeerId, copied: MoveCopied, now: Instant, out: Outbox) -> None:
-        """Send ABORT to a peer that missed the end of the move, because this node restarted or disconnected."""
+        """Send MOVE_ABORT to a destination that does not know that the move has ended.
+
+        This happens if this node restarted or was disconnected when the move ended.
+        """
         abort = MoveAbort(move=copied.move, reason="the agent remains at the source")
         self._direct.send(peer, MessageType.MOVE_ABORT, abort, now, out)
 
@@ -589,7 +595,10 @@ class Moves(Service):
         return [one for one in given if (one.lease, borrower_of(one.run)) == (request.lease.id, request.borrower)]
 
     def taken(self, peer: PeerId, request: MoveRequest, now: Instant, out: Outbox) -> None:
-        """Treat a move request from `peer` as proof that it received this node's handoff of the same lease."""
+        """Mark this node's handoff of a lease as confirmed, because `peer` is now asking to move the same lease back.
+
+        The peer could not make that request unless it had received the handoff.
+        """
         for handoff in self.handoffs(request):
             if handoff.destination == peer and not handoff.over:
                 self._on_active(peer, MoveActive(move=handoff.move), now, out)
@@ -660,7 +669,11 @@ class Moves(Service):
         out.reply(request_id, Success(result=self.row(move)))
 
     def _reclaim(self, request_id: int, operation: ReclaimMove, now: Instant, out: Outbox) -> None:
-        """Abort an UNCERTAIN move. Only the operator can know that its destination will never run the agent."""
+        """Abort an UNCERTAIN move at the operator's request.
+
+        This is never done automatically, because only the operator can know that the destination will never run the
+        agent.
+        """
         move = self._find(request_id, operation.move, out)
         if move is None:
             return

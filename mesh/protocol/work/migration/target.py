@@ -104,7 +104,7 @@ class Staged(Struct, frozen=True, array_like=True, kw_only=True):
 
 @dataclass(slots=True)
 class Arrival:
-    """A move to this node."""
+    """An incoming move, for which this node is the destination."""
 
     source: PeerId
     request: MoveRequest
@@ -127,7 +127,7 @@ class Arrival:
 
 
 class Arrivals(Service):
-    """Runs the destination's side of the moves to this node."""
+    """Handles incoming moves, for which this node is the destination."""
 
     name = "arrivals"
 
@@ -277,10 +277,10 @@ class Arrivals(Service):
             self._answer(peer, request, "", now, out)
 
     def _settle(self, peer: PeerId, request: MoveRequest, now: Instant, out: Outbox) -> None:
-        """Update earlier moves of the same lease from what a new MOVE_REQUEST implies.
+        """Resolve earlier moves of the same lease, based on a new MOVE_REQUEST from `peer`.
 
-        The sender must have received any handoff that this node sent it, and must have aborted its own earlier moves
-        to this node.
+        The request implies that the peer has received any handoff that this node sent it, and has aborted its own
+        earlier moves to this node.
         """
         self._moves.taken(peer, request, now, out)
         for arrival in [one for one in self._arrivals.values() if one.request.lease.id == request.lease.id]:
@@ -482,7 +482,10 @@ class Arrivals(Service):
         self._direct.send(peer, MessageType.MOVE_ACTIVE, MoveActive(move=handoff.move), now, out)
 
     def _take_conversation(self, arrival: Arrival, staged: Staged, now: Instant, out: Outbox) -> None:
-        """Store the state of the last complete turn. If the turn that moved is lost, it restarts from that state."""
+        """Store the conversation state as of its last completed turn.
+
+        If the run that is being moved is later lost, its turn restarts from this state.
+        """
         request, conversations = arrival.request, self._lender.conversations
         if request.state is None or conversations.held(arrival.borrower, request.order.conversation):
             return

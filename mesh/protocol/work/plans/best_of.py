@@ -186,7 +186,10 @@ class BestOf(Service):
         self._tasks.may_begin(now, out)
 
     def _lenders(self, task: Task, type_: str) -> list[str]:
-        """Return the lenders of a type: those with a free agent first, then the cheapest first."""
+        """Return the lenders that offer this agent type.
+
+        Lenders with a free agent come first, and ties go to the cheapest.
+        """
         found = self._offers.candidates(requirements_of(replace(task, type=type_)))
         return [*sorted(found, key=lambda peer: (not found[peer].free, self._offers.terms(peer, type_)))] or [""]
 

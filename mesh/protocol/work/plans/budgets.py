@@ -55,15 +55,15 @@ class Budgets:
         return step.earlier_micro_usd + (step.micro_usd if task is None else task.budget.micro_usd_spent)
 
     def reserved_by(self, step: Step) -> int:
-        """Return how much more a step's attempts may have spent without reporting it."""
+        """Return the amount reserved for a step's attempts, which they may have spent but not yet reported."""
         task = self._still_counting(step)
         own = step.reserved_micro_usd if task is None else task.budget.micro_usd_reserved
         return step.earlier_reserved_micro_usd + own
 
     def _still_counting(self, step: Step) -> Task | None:
-        """Return a step's task if the task may have newer usage figures than the step's record.
+        """Return a step's task if the task may have newer usage figures than the step's record, otherwise None.
 
-        That is the case while the step is open or has a reservation, because a lender can report usage after the task
-        ends.
+        This is possible while the step is open. It is also possible while the step has a reservation, because a
+        lender can report usage after the task ends.
         """
         return self._store.get(step.task) if step.state not in ENDED or step.reserved_micro_usd else None

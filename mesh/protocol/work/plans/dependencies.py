@@ -153,7 +153,10 @@ class Dependencies(Service):
         return why.get(review.state, "")
 
     def _outcome(self, id_: str) -> Task:
-        """Return the turn whose outcome counts for this ID. Raises Stopped if it failed or was cancelled."""
+        """Return the turn that determines the outcome of the dependency `id_`.
+
+        Raises Stopped if that turn failed or was cancelled.
+        """
         try:
             task = self._store.get(id_)
             turns = [] if task is None else self._store.with_next_turns(task)
@@ -184,9 +187,9 @@ class Dependencies(Service):
         self._tasks.may_begin(now, out)
 
     def _next_ready(self) -> Task | None:
-        """Return the first ready task none of whose dependencies is already being combined for another task.
+        """Return the next ready task to process, skipping tasks that share a dependency with a merge in progress.
 
-        This way, a result that is slow to read occupies only one of the COMBINING slots.
+        This ensures that a result that is slow to read occupies only one of the COMBINING slots.
         """
         busy = {id_ for task, _ in self._combining.values() for id_ in task.after}
         return next((task for task in self._ready.values() if busy.isdisjoint(task.after)), None)

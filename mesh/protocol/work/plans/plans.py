@@ -108,7 +108,7 @@ class Plans(Service):
         self._look_at(lambda step: step.review is ReviewState.WAITING, now, out)
 
     def has_dropped(self, task: Task) -> bool:
-        """Return True if a task's change belongs to a step that its plan is no longer waiting for."""
+        """Return True if `task` belongs to a plan, but none of the plan's open steps is waiting for its change."""
         turns = [turn.id for turn in self._store.with_next_turns(task)]
         steps = self._open.get(task.in_plan, {}).values()
         return bool(task.in_plan) and not any(step.change in turns for step in steps)
@@ -186,7 +186,7 @@ class Plans(Service):
         return plan, tasks, new
 
     def _carry_costs(self, before: Plan, plan: Plan, kept: set[str]) -> None:
-        """Carry over to a plan's new run the spending and reservations of the earlier steps that are not reused."""
+        """When a plan is rerun, carry over the spending and reservations of the old steps that are not reused."""
         earlier = [step for step in (*before.steps, *before.unsettled) if step.task not in kept]
         plan.unsettled = tuple(step for step in earlier if self._budgets.reserved_by(step))
         settled = (step for step in earlier if not self._budgets.reserved_by(step))
@@ -211,7 +211,7 @@ class Plans(Service):
         return has_inherited and steps == [(step.name, step.repository) for step in before.steps]
 
     def _why_again(self, before: Plan, plan: Plan, new: list[Task], now: Instant) -> dict[str, str]:
-        """Return the reason why each step of the last run gets a new task, by step name."""
+        """Return, by step name, why each step must run again instead of reusing its earlier task."""
         old, steps = {step.name: step for step in before.steps}, {step.name: step for step in plan.steps}
         renewed = {task.name for task in new}
 
@@ -291,7 +291,7 @@ class Plans(Service):
             self._file(name, task, now, out)
 
     def _file(self, name: str, task: str, now: Instant, out: Outbox) -> None:
-        """Update the index of open steps after the task `task` of the plan `name` has changed.
+        """Update the index of open steps after `task`, which belongs to the plan called `name`, has changed.
 
         The step is re-indexed under its current task, or removed if it has ended. If it was the last open step, the
         plan ends.

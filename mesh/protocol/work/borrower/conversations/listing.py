@@ -89,7 +89,7 @@ class ConversationList(Service):
         self._answers.reply(request_id, results.ConversationList(conversations=rows, next=cursor), now, out)
 
     def _newest(self, operation: ListConversations) -> Iterator[list[Task]]:
-        """Yield the list of turns of each conversation, newest conversation first.
+        """Yield each conversation as a list of its turns, newest conversation first.
 
         The search can match an archived turn whose conversation has since continued. Such matches are skipped, so
         that each conversation appears once.

@@ -33,7 +33,8 @@ def requests_of(store: TaskStore, turns: Iterable[Task]) -> list[Task]:
 def last_turn(store: TaskStore, request: Task) -> Task:
     """Return the turn that determines a change request's state.
 
-    A request gains a turn each time the project's owner sends the change back.
+    A change request can have several turns: one is added each time the project's owner sends the change back for
+    revision.
     """
     return judged_turn(store.with_next_turns(request))
 

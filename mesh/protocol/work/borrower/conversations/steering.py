@@ -152,7 +152,7 @@ class Steering(Service):
         self._answers.reply(request_id, self._answers.row(task, now, results=False), now, out)
 
     def _judge_later(self, last: Task, operation: TaskAnswer, now: Instant, out: Outbox) -> Task:
-        """Start a new turn that approves or rejects the plan with which the last turn ended."""
+        """Start a new turn that approves or rejects the plan that the agent proposed at the end of the last turn."""
         id_, short = self._id(last, operation.key), last.id[:8]
         words = "\n\n".join(filter(None, (APPROVED if operation.approve else REJECTED, operation.text)))
         if (known := self._store.with_key(id_)) is not None:
@@ -168,7 +168,7 @@ class Steering(Service):
     def _id(self, turn: Task, key: str | None) -> str:
         """Return the ID for a new steering message.
 
-        If the message starts a new turn, the ID is also that task's key.
+        If the message starts a new turn, the ID also serves as the idempotency key of that turn's task.
         """
         unique = f"{turn.conversation or turn.id}/{key}".encode() if key else self._context.rng.bytes(16)
         return sha256(unique)[:16].hex()

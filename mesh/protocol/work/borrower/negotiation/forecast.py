@@ -75,7 +75,7 @@ class Forecast:
         return memo[want]
 
     def is_withheld(self, booking: HeldBooking) -> bool:
-        """Return True if a booking's lender currently offers no agents because it is draining."""
+        """Return True if the booking's lender is draining, and so currently offers no agents of this type."""
         offer = self._offers.of(booking.lender, booking.type)
         return offer is not None and not offer.total
 

@@ -46,7 +46,7 @@ class BestOf:
 
     @property
     def start(self) -> bytes | None:
-        """The root hash of the changes that all of the task's attempts started from."""
+        """The root hash of the file changes that every attempt of this task starts from, or None."""
         comparison = self._task.comparison
         return None if comparison is None else comparison.start
 

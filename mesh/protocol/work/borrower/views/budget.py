@@ -130,7 +130,7 @@ class Budget:
 
     @property
     def is_bound_by_conversation(self) -> bool:
-        """True if the conversation's dollar limit leaves no more to spend than the task's own dollar limit."""
+        """True if the dollar amount that the task may still spend is determined by the conversation's limit."""
         return self._conversation_left is not None and self._conversation_left == self.micro_usd_left
 
     def warnings(self) -> Iterator[Coded]:
@@ -232,7 +232,10 @@ class Budget:
     # the limit of its conversation
 
     def count_turns(self, earlier: Sequence[Record]) -> None:
-        """Deduct the earlier turns from the conversation's limit, including turns that have since been removed."""
+        """Deduct the spending and reservations of the `earlier` turns from the conversation's limit.
+
+        The spending of turns that have since been removed still counts.
+        """
         if (limit := self._task.conversation_limit) is None:
             return
         spent = max(limit.spent, _spent_by(earlier))

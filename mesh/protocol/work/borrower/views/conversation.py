@@ -153,7 +153,10 @@ class Turn:
         return replace(saved, number=0)
 
     def start_from(self, earlier: Record) -> None:
-        """Start from an earlier turn's checkpoint. Omit its changes if this task's `files` already contain them."""
+        """Make this turn start from the checkpoint of the turn `earlier`.
+
+        The checkpoint's file changes are omitted if this task's `files` already contain them.
+        """
         task = self._task
         if earlier.checkpoint is None:
             return

@@ -42,14 +42,18 @@ class Step:
     def wait_for(self, ids: Sequence[str], *, merges: bool) -> None:
         """Block the task until the tasks `ids` are done.
 
-        With `merges`, the task only merges their changes, and needs an agent only if the changes conflict.
+        If `merges` is true, the task's only job is to merge their changes, so it needs an agent only if the changes
+        conflict.
         """
         self._task.after = tuple(ids)
         self._task.blocked = bool(ids)
         self._task.merges = merges
 
     def unblock(self, given: After, conflicts: tuple[str, ...], warnings: tuple[str, ...]) -> None:
-        """Unblock the task with its dependencies' outcomes. Their merged changes become its initial result."""
+        """Mark the task as unblocked, and store the outcomes of its dependencies (`given`).
+
+        The dependencies' merged changes become the task's initial result.
+        """
         task = self._task
         task.blocked = False
         task.given = given

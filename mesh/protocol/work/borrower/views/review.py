@@ -90,7 +90,11 @@ class Change:
         self._task.swarms = (owner,)
 
     def build_on(self, turns: Sequence[Record]) -> None:
-        """Record the conversations, among `turns` and their dependencies, that changed a lender's project."""
+        """Record which earlier conversations this task builds on.
+
+        These are the conversations that proposed a change to a lender's project, either in `turns` or in the turns
+        that those build on.
+        """
         proposed = [one for turn in turns for one in turn.builds_on]
         proposed += [Proposed(turn.swarms[0], turn.conversation) for turn in turns if turn.review is not None]
         self._task.builds_on = tuple(dict.fromkeys(proposed))[-MAX_BUILDS_ON:]
@@ -130,8 +134,8 @@ class Change:
 def judged_turn(turns: Sequence[RecordT]) -> RecordT:
     """Return the turn that determines the overall outcome of a sequence of turns.
 
-    This is normally the last turn. If the last turn succeeded and has no successor, it is the latest turn with a
-    review, if any.
+    This is normally the last turn. However, if the last turn succeeded and has no successor, the most recent turn
+    that has a review takes precedence.
     """
     last = turns[-1]
     if last.state is not TaskState.DONE or last.next_turn:

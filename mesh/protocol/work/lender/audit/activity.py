@@ -1,4 +1,4 @@
-"""Stores the commands, changed files and questions of the runs in the lender's history.
+"""Stores what each run in the lender's history did: its commands, changed files and questions.
 
 This activity is appended in separate records rather than stored in the run's history entry, because that entry is
 rewritten after each model request.

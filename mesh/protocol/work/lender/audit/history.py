@@ -214,7 +214,10 @@ class History(Service):
         return [entry for entry in self._entries.values() if entry.outcome == "stopped"]
 
     def delete_texts(self, swarm: bytes, is_named: Callable[[str], bool], out: Outbox) -> None:
-        """Delete the input, error and activity of a swarm's selected tasks. Their counts and cost are kept."""
+        """Delete the stored input, error and activity for the tasks of `swarm` that match the predicate `is_named`.
+
+        The tasks' activity counts and costs are kept.
+        """
         for entry in [self._entries[number] for number in self._of_swarm.get(swarm, ())]:
             if is_named(entry.task) and not entry.deleted:
                 self._write(replace(entry, counts=_counts(entry), deleted=True), out)
@@ -305,7 +308,11 @@ class History(Service):
 
 
 def _summary(order: TaskOrder) -> str:
-    """Return the start of the input, without the appended request outcomes. A JSON string is decoded first."""
+    """Return the beginning of a task's input, for display.
+
+    An input that is a JSON string is decoded first. Any change request outcomes that the borrower appended are left
+    out.
+    """
     has_news = order.input.endswith(f"</{news_tag(order.task)}>".encode())
     words = order.input.rsplit(b"\n\n", 1)[0] if has_news else order.input
     text = words[: 4 * SUMMARY].decode(errors="replace")

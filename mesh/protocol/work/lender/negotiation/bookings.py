@@ -307,7 +307,10 @@ class LentBookings(Service):
         return now + (min(later) - wall_ms) * MILLISECOND
 
     def _is_in_use(self, booking: Booking) -> bool:
-        """Return True if one of the borrower's earlier leases has continued into the booking."""
+        """Return True if the booking's swarm already has a lease on one of the booked agents.
+
+        This happens if a lease that began before the booking is still active.
+        """
         leases = (
             one for one in self._lender.roster.leases.values() if self._calendar.booking_of(one.agent) == booking
         )

@@ -126,9 +126,10 @@ class Calendar:
         return any(one.starts_ms < until and since < one.ends_ms for one in others)
 
     def _uses(self, type_: str | None, now: Instant, *, interrupts: bool) -> Iterator[Use]:
-        """Yield the intervals during which bookings and leases use agents of this type, or of any type if it is None.
+        """Yield the intervals during which bookings and leases use agents of type `type_` (None for all types).
 
-        With `interrupts`, runs are assumed to be interruptible, so a lease counts only until its guaranteed end time.
+        If `interrupts` is true, runs are assumed to be interruptible, so a lease counts only until its guaranteed end
+        time.
         """
         wall_ms = self._context.wall_ms(now)
         for one in self.bookings.values():

@@ -1,7 +1,7 @@
-"""Drafts: the work of a borrower's conversation on one of this node's projects (`Pool.works_on`).
+"""Drafts: the work in progress of a borrower's conversation on one of this node's projects (`Pool.works_on`).
 
-The borrower sends only text. This node adds the files: the base that the runtime packed for the first turn, and all
-changes since. Neither the files nor the agent's history are ever sent to the borrower.
+The borrower sends only text, and this node supplies the files: the repository snapshot that the runtime packed for
+the first turn, and all changes since then. Neither the files nor the agent's history are ever sent to the borrower.
 """
 
 from __future__ import annotations
@@ -47,7 +47,10 @@ class Request(Struct, frozen=True, array_like=True):
 
 
 class Needed(NamedTuple):
-    """The accepted changes from earlier tasks that an order builds on. `warning` names any that are unavailable."""
+    """The accepted changes from earlier tasks that a new task builds on.
+
+    `warning` names any required changes that are unavailable.
+    """
 
     accepted: tuple[Accepted, ...] = ()
     warning: str = ""
@@ -84,7 +87,7 @@ class Draft(Struct, frozen=True, array_like=True, kw_only=True):
         return self.borrower, self.conversation
 
     def asked(self, id_: str, text: str) -> Draft:
-        """Return a copy of the draft with this request added, unless an earlier attempt already added it."""
+        """Return a copy of the draft with this user message added, unless an earlier attempt already added it."""
         by_owner = bool(text) and text == self.comment
         if len(text) > MAX_REQUEST:
             text = text[:MAX_REQUEST] + "…"
@@ -134,7 +137,7 @@ class Drafts(Service):
         return self._get(run.borrower, run.order.conversation) if run.order.works_on else None
 
     def of_turn(self, turn: Conversation) -> Draft | None:
-        """Return the draft of a run that has lost its lease."""
+        """Return the project draft that a turn was working on. This is used for a run that has lost its lease."""
         draft = self._get(turn.borrower, turn.id)
         return draft if draft is not None and (draft.type, draft.run) == (turn.type, turn.run) else None
 
@@ -197,7 +200,10 @@ class Drafts(Service):
         return draft, replace(result, warning=warning, commit=draft.start.tip)
 
     def reviewed(self, key: tuple[PeerId, str], waits: bool, comment: str, now: Instant, out: Outbox) -> None:
-        """Record whether a draft's change waits for a review. `comment` is set if the owner sent it back."""
+        """Record whether a draft's change is awaiting review.
+
+        `comment` is the project owner's feedback if the change was sent back for revision.
+        """
         if (draft := self._drafts.get(key)) is not None:
             self._keep(replace(draft, waits=waits, comment=comment or draft.comment), now, out)
 
@@ -209,7 +215,7 @@ class Drafts(Service):
             self._save(replace(draft, ends_ms=0, requests=()), out)
 
     def delete(self, covers: Covers, out: Outbox) -> list[bytes]:
-        """End the drafts of the conversations that `covers` selects, and return the root hashes of their changes."""
+        """End the drafts that match the predicate `covers`, and return the root hashes of their changes."""
         found = [draft for draft in self._drafts.values() if covers(draft.borrower, "", draft.conversation)]
         self.end(found, out)
         return [draft.changes for draft in found if draft.changes]

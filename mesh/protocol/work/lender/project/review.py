@@ -97,7 +97,7 @@ class Review(Struct, frozen=True, array_like=True, kw_only=True):
 
     @property
     def subject(self) -> str:
-        """The first line of the first request."""
+        """The first line of the first prompt that led to this change."""
         return self.draft.requests[0].text.strip().partition("\n")[0][:200]
 
     def outcome_only(self) -> Review:
@@ -110,9 +110,10 @@ class Review(Struct, frozen=True, array_like=True, kw_only=True):
         return replace(self, draft=draft, change=counts, answer="", check=None, result=owed)
 
     def proposal(self, beside: TaskResult) -> Proposal:
-        """Build the `Proposal` that is sent to the borrower with the result `beside`.
+        """Build the `Proposal` that describes this review to the borrower.
 
-        The diff is truncated to the space that the agent's answer leaves in the message.
+        `beside` is the task result that is sent in the same message. The diff is truncated to fit in the space that
+        the result leaves.
         """
         change, room = self.change, MAX_VALUE - len(beside.value or b"") - len(beside.output or b"")
         diff = clipped(change.diff, room)

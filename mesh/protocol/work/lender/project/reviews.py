@@ -224,22 +224,22 @@ class Reviews(Service):
         )
 
     def is_accepting(self, covers: Covers) -> bool:
-        """Return True while git is creating the branch for a change from one of these conversations."""
+        """Return True while git is creating a branch for a review that matches the predicate `covers`."""
         return any(review.state is ReviewState.ACCEPTING for review in self._covered(covers))
 
     def delete(self, covers: Covers) -> list[bytes]:
-        """Forget the reviews of the conversations that `covers` selects, and return the root hashes of their changes.
+        """Delete the reviews whose conversations match the predicate `covers`.
 
-        The deletion becomes durable with the next journal compaction.
+        Return the root hashes of their changes. The deletion becomes durable with the next journal compaction.
         """
         found = [self._reviews.pop(review.id) for review in self._covered(covers)]
         return [review.draft.changes for review in found if review.draft.changes]
 
     def close_all(self, covers: Covers, now: Instant, out: Outbox) -> list[bytes]:
-        """End a former member's reviews, and return the root hashes of their changes. Only each outcome is kept.
+        """Close the reviews from a former member, and return the root hashes of their changes.
 
-        If this node's own swarm is the one that left the federation, open reviews are kept, because the project's
-        owner can still decide on them.
+        The content of each review is deleted, and only its outcome is kept. If it was this node's own swarm that left
+        the federation, open reviews are kept, because the project's owner can still decide on them.
         """
         found = [one for one in self._covered(covers) if not (one.is_open and self._context.is_out())]
         for review in found:
@@ -276,7 +276,7 @@ class Reviews(Service):
     def _compare(
         self, request_id: int, reviews: list[Review], answer: Callable[[Mapping[Based, str]], Outcome], out: Outbox
     ) -> None:
-        """Answer a request once git has reported which bases of the open `reviews` have new commits."""
+        """Ask git whether the base branches of the open `reviews` have new commits, then reply to the request."""
         if changes := tuple(dict.fromkeys(self._based(review) for review in reviews if review.is_open)):
             self._comparing[request_id] = answer
             out.add(Instruct(order=CompareBases(request=request_id, changes=changes)))
