@@ -10,7 +10,7 @@ from tests.code.sources import ROOT
 from tests.support import npm
 
 TESTS = ["tests/unit/files/test_git_command.py", "tests/unit/files/test_commit_shapes.py"]
-TESTS += "-m", "not soak", "-k", "test_git_command or graph or signed or own_merge"
+TESTS += "-m", "not soak", "-k", "test_git_command or graph or signed or merge_is_concluded"
 
 
 @pytest.mark.parametrize("name", ["oldest-git", "newest-git"])
