@@ -95,4 +95,4 @@ def test_a_trial_says_when_the_service_would_connect_otherwise(home, model, monk
     save_variables(home.path, home.config())
     assert "service" not in command("lend", "x", "--try", "--json", "--model-url", model.url, *PLAIN).json["trial"]
     monkeypatch.setenv("NO_PROXY", "a.test")
-    assert "this shell's NO_PROXY; the service's service.env differs" in command("doctor", "--models").out
+    assert "NO_PROXY from this shell; the service has different values" in command("doctor", "--models").out

@@ -26,7 +26,7 @@ def test_a_file_that_only_the_settings_exclude_is_pointed_out(tmp_path, monkeypa
 def test_an_ignore_file_that_the_base_lacks_is_pointed_out(tmp_path):
     api = write(repository(tmp_path / "api", {"a": "", "hr/salaries": ""}), {"hr/.zenmeshignore": "salaries\n"})
     sh(api, "git branch -M main; git clone -q --bare . ../bare")
-    assert "can also read hr/salaries, until you commit your .zenmeshignore on main" in said(api)
+    assert "can also read hr/salaries until you commit your .zenmeshignore on main" in said(api)
     sh(api, "git add -A; git commit -qm private")
     assert "salaries" not in said(api) + said(tmp_path / "bare")
 
