@@ -119,7 +119,7 @@ def test_a_task_waits_when_the_key_is_bad_although_its_agent_succeeds(swarms, mo
     key_file_of(alice).write_text("revoked")
     bob.wait_offered("locked")
     submit(bob, "x", "--type", "locked")
-    bob.wait_until(lambda _: "rejected the lender's API key" in str(last_task(bob)["reason"]), "the reason")
+    bob.wait_until(lambda _: "refuses the lender's API key" in str(last_task(bob)["reason"]), "the reason")
     assert last_task(bob)["state"] == "QUEUED"
 
 
