@@ -531,7 +531,7 @@ POOL_FIELDS: dict[str, _Field] = {
     "tools": _Field(
         _paths,
         [],
-        "Programs outside the system directories to make available in the sandbox, with their dependencies.",
+        "Programs to make available in the sandbox, with their dependencies. System programs are always available.",
     ),
     "environment": _Field(
         _variables, [], "Environment variables to pass from the node to the agent, such as an API key."
@@ -802,7 +802,9 @@ FIELDS: dict[str, _Field] = {
     ),
     "mdns": _Field(_switch, True, "Discover other nodes on the LAN over mDNS, and announce this one."),
     "gossip_writes": _Field(
-        _switch, False, "Send all writes over gossipsub, even where direct connections are cheaper."
+        _switch,
+        False,
+        "Always publish writes over gossipsub, even when sending them directly to peers would be cheaper.",
     ),
     "map_port": _Field(_switch, False, "Ask the router to forward the port, using NAT-PMP or UPnP."),
     "metrics": _Field(
@@ -844,7 +846,8 @@ FIELDS: dict[str, _Field] = {
     "capabilities.max_workers": _Field(
         _number(0, 1_000_000),
         0,
-        "How many agents can run concurrently. If there are [[agents]] tables, they determine this and worker_types.",
+        "How many agents can run concurrently. If there are [[agents]] tables, this field and worker_types are"
+        " derived from them.",
     ),
     "capabilities.memory_mib": _Field(
         _number(0, 2**30, MIB), 0, "Memory available to agents, in MiB; 0 uses the machine's free memory."

@@ -180,7 +180,7 @@ def begin_new_term(home: Home, root_file: Path | None, wall_ms: int, *, alone: b
         if alone and home.restored and any(one.no_vote for one in chain.members()):
             raise Rejected(
                 "other members may have newer blocks than this archive: omit --alone, run the node until they are"
-                " online, and only then use --alone"
+                " online so that it can catch up, and only then use --alone"
             )
         ordered = member.term if member is not None else FIRST_TERM
         prepared = held is not None and held.term > ordered and held.body.not_after_ms > max(wall_ms, known_ms)

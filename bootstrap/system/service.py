@@ -41,7 +41,9 @@ class Service(ABC):
 
     def __init__(self, home: Path) -> None:
         if not f"{home}{sys.executable}".isprintable():
-            raise UsageError(f"{str(home)!r}: a service needs paths of printable UTF-8, for the home and for zenmesh")
+            raise UsageError(
+                f"{str(home)!r}: a service requires the paths of the home and of zenmesh to be printable UTF-8"
+            )
         self.home = home
         self.name = "zenmesh"
         if home != Path(DEFAULT_HOME).expanduser().resolve():

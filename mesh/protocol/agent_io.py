@@ -321,7 +321,7 @@ def check_warnings(command: str, check: Check | None) -> list[str]:
     if tree.beside:
         warnings.append(
             "the check passed using files that the agent created or changed but that are not included in the"
-            f" result: {_listed(tree.beside)}. It may fail without them, unless a setup command creates them"
+            f" result: {_listed(tree.beside)}. The check may fail without them, unless a setup command creates them"
         )
     if tree.edited:
         warnings.append(f"the check passed but modified {_listed(tree.edited)}: those modifications were not checked")

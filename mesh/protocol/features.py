@@ -35,43 +35,60 @@ class Feature(StrEnum):
         feature._value_, feature.since, feature.use = value, since, use
         return feature
 
-    PERMITS = "permits", "0.3", "`--to` and `--budget` in a move"
+    PERMITS = "permits", "0.3", "enforcing `--to` and `--budget` when an agent migrates"
     BYTES = "bytes", "0.3", "`--text`, `--input-file`, `--raw`"
     REPOSITORIES = "repositories", "0.3", "`--repo`"
     LIVE_OUTPUT = "live-output", "0.3", "live output"
     TOKENS = "tokens", "0.3", "`--max-tokens`"
     CONVERSATIONS = "conversations", "0.3", "conversations"
     CALLS = "calls", "0.3", "`--memory-prefix`, `--subtask-depth`"
-    DEPENDENCIES = "dependencies", "0.3", "dependencies of moving agents"
-    COLLECTOR = "collector", "0.4", "fewer messages after a failure"
+    DEPENDENCIES = "dependencies", "0.3", "checking an agent's dependencies before it migrates"
+    COLLECTOR = "collector", "0.4", "less network traffic to confirm a failure of a member"
     REPORTS = "reports", "0.3", "`status --all`"
-    RESTING_LINKS = "resting-links", "0.3", "fewer pings"
-    EVENTS = "events", "0.4", "tool calls and diffs as events"
-    DOLLARS = "dollars", "0.4", "`--max-usd`, costs in dollars"
-    HISTORY = "history", "0.4", "`--history`, the agent's commits"
-    CHECKPOINTS = "checkpoints", "0.4", "conversations that outlive their lender"
+    RESTING_LINKS = "resting-links", "0.3", "fewer keepalive pings between members"
+    EVENTS = "events", "0.4", "structured events for an agent's tool calls and diffs"
+    DOLLARS = "dollars", "0.4", "dollar limits (`--max-usd`) and cost reports in dollars"
+    HISTORY = "history", "0.4", "sending git history (`--history`) and receiving the agent's commits"
+    CHECKPOINTS = "checkpoints", "0.4", "resuming a conversation on another lender"
     PROJECT_COMMANDS = "project-commands", "0.4", "`--setup`, `--check`"
-    STEERING = "steering", "0.4", "steering, `--plan`, `--model`, `--effort`, `--attach`"
+    STEERING = (
+        "steering",
+        "0.4",
+        "sending messages to a running agent, and the options `--plan`, `--model`, `--effort` and `--attach`",
+    )
     AFTER = "after", "0.4", "`--after`"
     RELAYS = "relays", "0.4", "relays"
-    REVIEWS = "reviews", "0.4", "reviews"
-    BUILDS_ON = "builds-on", "0.5", "steps that build on accepted changes"
-    BOOKINGS = "bookings", "0.5", "bookings"
-    DELETION = "deletion", "0.5", "deleting a lender's copies"
+    REVIEWS = "reviews", "0.4", "change reviews by a project's owner"
+    BUILDS_ON = "builds-on", "0.5", "plan steps that build on changes that a project's owner has accepted"
+    BOOKINGS = "bookings", "0.5", "booking agents in advance"
+    DELETION = "deletion", "0.5", "deleting a lender's copies of your tasks"
     ALLOWANCES = "allowances", "0.5", "spending limits granted in increments"
-    PERSONAL = "personal", "0.5", "personal files"
-    SERVICES = "services", "0.5", "services"
+    PERSONAL = "personal", "0.5", "sending your personal instructions and skills to an agent"
+    SERVICES = "services", "0.5", "a project's background services, such as a database"
     MEMORY_TOOLS = "memory-tools", "0.5", "shared memory tools"
-    ROOT_IMAGES = "root-images", "0.5", "images"
-    TAKEOVERS = "takeovers", "0.5", "work that outlives a takeover"
-    EXTRAS = "extras", "0.6", "the tasks of a returning queen"
-    PROJECT_NEEDS = "project-needs", "0.6", "a project's `env`, and `project check` at a lender"
-    CHATS = "chats", "0.6", "questions without a check, `/check`, a chat's directory"
-    REVOCATIONS = "revocations", "0.7", "revoked tickets"
-    PROJECTS = "projects", "0.7", "questions to a project, `--read-only`"
-    SAVED_PROGRESS = "saved-progress", "0.7", "saved progress that outlives its lender"
-    STANDBY = "standby", "0.7", "an agent that starts while you type"
-    EXCLUSIVE_EFFECTS = "exclusive-effects", "0.8", "`task.once` while an earlier attempt is still running"
+    ROOT_IMAGES = "root-images", "0.5", "container images"
+    TAKEOVERS = "takeovers", "0.5", "continuing tasks after a backup takes over as queen"
+    EXTRAS = "extras", "0.6", "recovering tasks from a replaced queen when it reconnects"
+    PROJECT_NEEDS = (
+        "project-needs",
+        "0.6",
+        "the `env` setting in `.zenmesh.toml`, and running `project check` on a lender",
+    )
+    CHATS = (
+        "chats",
+        "0.6",
+        "skipping the check after chat turns that change no files, the `/check` command, and starting a chat in a"
+        " subdirectory",
+    )
+    REVOCATIONS = "revocations", "0.7", "revoking tickets"
+    PROJECTS = "projects", "0.7", "asking questions about another swarm's project, and `--read-only`"
+    SAVED_PROGRESS = "saved-progress", "0.7", "resuming a task from its saved progress on another lender"
+    STANDBY = "standby", "0.7", "an agent that starts in advance while you type your prompt"
+    EXCLUSIVE_EFFECTS = (
+        "exclusive-effects",
+        "0.8",
+        "safe use of `task.once` while an earlier attempt is still running",
+    )
 
 
 FEATURES = tuple(feature.value for feature in Feature)  # the features that this node supports

@@ -86,7 +86,10 @@ def lifecycle_reason(state: Lifecycle, seen: LifecycleInputs) -> str:
             return f"in sync with {seen.linked} of {others} other member(s)" if others else "the only member so far"
         case Lifecycle.RECOVERING:
             if seen.fenced:
-                return "another node has taken over as this swarm's queen: see `read-only` for what to do"
+                return (
+                    "another node has taken over as this swarm's queen: see `read-only` in `zenmesh status` for what"
+                    " to do"
+                )
             if seen.missing:
                 return f"connected to only {seen.linked} of {others} other member(s): waiting for {seen.missing} more"
             return "catching up with the other members"

@@ -9,11 +9,11 @@ from zenmesh.common.settings import SETTINGS, Derived, Gets, Setting
 FRONT_ENDS = {
     "chat": "chat",
     "editor": "editor",
-    "page": "page",
+    "page": "web UI",
     "mcp": "MCP",
     "hive": "hive",
     "plan": "plan step",
-    "user": "your file",
+    "user": "your file (`settings.toml`)",
 }
 
 

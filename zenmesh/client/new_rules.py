@@ -92,6 +92,6 @@ def _withdrawn(session: Session, rows: Iterable[Row]) -> Iterator[tuple[list[str
 
 def _text(who: str, names: str, command: str) -> str:
     return (
-        f"{who} {names}, which your ignore rules now exclude: run `zenmesh {command}` to avoid sending that to more"
-        " lenders"
+        f"{who} {names}, which your ignore rules now exclude: run `zenmesh {command}` to avoid sending the excluded"
+        " files to more lenders"
     )

@@ -269,7 +269,7 @@ class Task:
                 )
             )
         if names:
-            advice = f"run `zenmesh task cancel {short}` to avoid sending that to more lenders"
+            advice = f"run `zenmesh task cancel {short}` to avoid sending the excluded files to more lenders"
             self._warn_once(
                 Coded(
                     Code.NEWER_RULES, f"task {short} contains {names}, which your ignore rules now exclude: {advice}"

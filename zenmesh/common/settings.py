@@ -162,16 +162,18 @@ def _all(decision: Gets | str, **others: Gets | str) -> Decisions:
 
 
 SAME, WITHIN, SHARE = Gets.SAME, Gets.WITHIN, Gets.SHARE
-_LOCAL = "It runs on your own machine, without a model."
-_EACH_TURN = "Each `task submit` specifies its own."
-_OWN_WORK = "A subtask is separate work, and specifies its own."
-_ONE_TASK = "It applies to a single task."
-_AS_NOW = "Each turn sends the current version of these files."
-_ON_REQUEST = "The agent has this permission only where you grant it."
+_LOCAL = "A check run executes on your own machine, and uses no agent or model."
+_EACH_TURN = "Each `task submit` command specifies its own value for this setting."
+_OWN_WORK = "A subtask is a separate piece of work, so it specifies its own value."
+_ONE_TASK = "The setting applies only to the task for which you specified it."
+_AS_NOW = "Each turn sends the current version of your personal files instead of the parent's copy."
+_ON_REQUEST = "An agent has this permission only in the tasks for which you grant it."
 
 _FILES = _all(SAME, subtask=WITHIN)
 _PROJECT = _all(SAME, subtask=_OWN_WORK)
-_COMMAND = _all(SAME, subtask=_OWN_WORK, merge="A merge runs the commands of all the steps that it combines.")
+_COMMAND = _all(
+    SAME, subtask=_OWN_WORK, merge="A merge runs the setup and check commands of all the steps that it combines."
+)
 _PLACE = _all(SAME, check_run=_LOCAL, subtask=WITHIN)
 _CHOICE = _all(SAME, check_run=_LOCAL, subtask=_OWN_WORK)
 _SPENDING = _all(
@@ -204,7 +206,7 @@ _ROWS = (
         _PROJECT, "submit map chat mcp plan user", stored="history", of_directory=True,
     ),
     Setting(
-        "want_files", bool, "--files", "Return the agent's files, for `task wait ID --out DIR`.",
+        "want_files", bool, "--files", "Return the agent's files, so that `task wait ID --out DIR` can save them.",
         _all(SAME, turn=_EACH_TURN, chat=_EACH_TURN, check_run=_LOCAL, subtask=_OWN_WORK),
         "submit map", {"command": "files"}, stored="want_files",
     ),
@@ -215,7 +217,9 @@ _ROWS = (
     ),
     Setting(
         "lease", str, "--lease ID", "Run the task on a leased agent (see `zenmesh leases`).",
-        _all("A lease covers one agent for a short time. `--to` limits where later tasks run.", retry=SAME),
+        _all((
+"A lease reserves one agent for a short time. To control where later tasks run, use `--to`."
+), retry=SAME),
         "submit mcp hive", stored="lease",
     ),
     Setting(
@@ -248,8 +252,10 @@ _ROWS = (
     Setting(
         "deadline_s", float, "--deadline DURATION", "Give up after this duration, for example 30m.",
         _all(
-            SAME, turn=_EACH_TURN, retry=WITHIN, check="A check waits for its tasks, however long they take.",
-            check_run=_LOCAL, subtask="A subtask ends with its parent.",
+            SAME, turn=_EACH_TURN, retry=WITHIN, check=(
+"A check has no deadline: it waits for its tasks to finish, however long they take."
+),
+            check_run=_LOCAL, subtask="A subtask ends with its parent, so it needs no deadline of its own.",
         ),
         "submit map hive", {"command": "deadline"}, bounds=(1, 30 * 24 * 3600), stored="duration_ms",
     ),
@@ -305,7 +311,9 @@ _ROWS = (
     Setting(
         "personal", dict, "", "Send your instructions, skills, sub-agents and commands.",
         _all(
-            SAME, turn=_AS_NOW, chat=_AS_NOW, check_run=_LOCAL, subtask="Only the agent that you chose gets them.",
+            SAME, turn=_AS_NOW, chat=_AS_NOW, check_run=_LOCAL, subtask=(
+"Your personal files are sent only to the agent that you chose, not to its subtasks."
+),
         ),
         "user", stored="personal",
     ),
@@ -315,7 +323,7 @@ _ROWS = (
     ),
     Setting(
         "plan", bool, "--plan", "Make no changes until you approve the agent's plan.",
-        _all("You choose the mode with each prompt.", say=SAME, send_back=SAME, retry=SAME),
+        _all("You choose whether to use plan mode with each prompt.", say=SAME, send_back=SAME, retry=SAME),
         "submit chat mcp", stored="plan",
     ),
     Setting(
@@ -328,7 +336,7 @@ _ROWS = (
     ),
     Setting(
         "handover", tuple, "", "Start a new conversation with this preset and these messages.",
-        _all("Later turns and attempts have them in the agent's history."),
+        _all("The imported messages are already in the agent's history for later turns and attempts."),
     ),
     Setting(
         "checks", str, "", "In a chat, run the check always, only after changes, or never.",
@@ -336,16 +344,18 @@ _ROWS = (
     ),
     Setting(
         "start_in", str, "", "In a chat, start the agent in this subdirectory of the repository.",
-        _all("It applies to one conversation.", turn=SAME, chat=SAME, say=SAME, retry=SAME), stored="options",
+        _all((
+"The starting directory applies only within one conversation."
+), turn=SAME, chat=SAME, say=SAME, retry=SAME), stored="options",
         of_directory=True,
     ),
     Setting(
         "attached", bool, "", "Indicate that someone can answer the agent's questions.",
-        _all("It lasts only while a client follows the task."),
+        _all("The setting is in effect only while a client is following the task."),
     ),
     Setting(
         "despite_block", list, "", "Allow these blocked swarms in `to`. Default: all.",
-        _all("Only the command that names a blocked swarm bypasses the block."),
+        _all("Only the command that names a blocked swarm bypasses the block. Derived tasks do not."),
     ),
     Setting(
         "read_only", bool, "--read-only", "Ask a question only, with no changes and no review.",

@@ -50,7 +50,10 @@ async def _undo(user: User, conversation: Conversation, line: str) -> None:
     if changes:
         user.done(f"Restored {counted(len(changes), 'file')}", changes)
     else:
-        user.tell("Undid the last apply. Your files no longer contained any of its changes")
+        user.tell(
+            "Undid the last apply. Nothing had to be restored, because your files no longer contained any of its"
+            " changes"
+        )
 
 
 async def _rewind(user: User, conversation: Conversation, line: str) -> None:

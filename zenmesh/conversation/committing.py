@@ -75,7 +75,9 @@ class Committing:
 
     async def _may_rewrite(self, pushed: int) -> bool:
         question = f"The agent has rewritten {counted(pushed, 'commit')} that you have pushed. Use its history?"
-        return await self._user.choose(question, ["Yes, the next push replaces them"], careful=True) == 0
+        return (
+            await self._user.choose(question, ["Yes, replace the pushed commits on the next push"], careful=True) == 0
+        )
 
     async def _message(self, planned: Planned) -> str | None:
         """Show the agent's commit messages, and ask the user to approve a message for any uncommitted changes.
@@ -92,7 +94,7 @@ class Committing:
         if planned.merge:
             user.tell("The first commit concludes your merge. The agent's other changes go into a second commit")
         if planned.rest is None:
-            return None if await user.choose("Commit that in your name?", ["Yes"]) is None else ""
+            return None if await user.choose("Commit these changes with you as the author?", ["Yes"]) is None else ""
         if draft := await waiting(
             user, "The agent is drafting a message", partial(self.drafts.commit, *planned.rest)
         ):

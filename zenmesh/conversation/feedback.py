@@ -91,7 +91,7 @@ def belongs_to(conversation: str, status: PullRequestStatus) -> bool:
 
 def steps_of(fix: Fix) -> list[str]:
     """Describe what `prepare` does to the repository."""
-    merge = f"git starts to merge {fix.status.base} into your working tree. To undo that, run `git merge --abort`"
+    merge = f"git will start merging {fix.status.base} into your working tree. To undo that, run `git merge --abort`"
     return fix.status.checkout.steps() + [merge] * fix.merges
 
 
@@ -193,7 +193,9 @@ def nothing_to_send(status: PullRequestStatus) -> str:
 def postponed(feedback: Feedback, fix: Fix) -> str:
     """Describe what is left for the next fix, or return an empty string."""
     if fix.merges and (rest := feedback.select(merge=False).summary):
-        return f"The conflict is resolved first, in a commit of its own. Run the fix again afterwards for {rest}"
+        return (
+            f"The conflict is resolved first, in a commit of its own. Afterwards, run the fix again to address {rest}"
+        )
     return f"Run the fix again for {counted(fix.postponed, 'more comment')}" if fix.postponed else ""
 
 
@@ -226,10 +228,10 @@ async def request_fix(user: User, conversation: Conversation, again: bool) -> Fi
     try:
         await waiting(user, "Querying the forge", lambda: check_push(status.to))
     except OperationFailed as error:
-        warnings.append(f"The fix would stay local, because {error}")
+        warnings.append(f"The fix could not be pushed and would stay local, because {error}")
     is_known = not status.checkout.moves  # if the checkout changes files, the reason is known only afterwards
     if is_known and (why := await waiting(user, "Comparing", lambda: _why_not_continued(conversation, status))):
-        warnings.append(f"The fix starts a new conversation, because {why}")
+        warnings.append(f"The fix will start a new conversation, because {why}")
     if rest := postponed(feedback, fix):
         user.tell(rest)
     for warning in warnings:

@@ -48,7 +48,8 @@ def fuzz(
     govern: Annotated[
         bool | None,
         typer.Option(
-            "--govern/--no-govern", help="Have the members govern, or the creator alone. Default: chosen by the seed."
+            "--govern/--no-govern",
+            help="Let the members govern together, or let the creator govern alone. Default: chosen by the seed.",
         ),
     ] = None,
     out: Annotated[

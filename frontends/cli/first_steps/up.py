@@ -103,7 +103,8 @@ def up(
     background: Annotated[
         bool,
         typer.Option(
-            "--background", help="Run the node in the background until `zenmesh down`, and save these options."
+            "--background",
+            help="Run the node in the background, and save these options. Stop it with `zenmesh down`.",
         ),
     ] = False,
     secret_file: SecretOption = None,

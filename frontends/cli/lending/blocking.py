@@ -93,9 +93,12 @@ def _show_blocked(result: Result) -> None:
     )
     say(
         "Swarms that it invites from now on can use only pools that list them by name. Check `zenmesh members` for"
-        " earlier ones"
+        " swarms that it has already invited"
     )
-    say("Your new tasks are sent to it, or to those swarms, only if you specify them with --to from now on")
+    say(
+        "Your new tasks are sent to the blocked swarm, or to swarms that it invites from now on, only if you specify"
+        " them with --to"
+    )
     say(f"To undo this, run `zenmesh lent unblock {swarm}`")
     for task in result["tasks"]:
         warn(f"one of your tasks is still running on {swarm}: run `zenmesh task cancel {task[:8]}` to cancel it")

@@ -324,7 +324,10 @@ def _key_warnings(home: Home, pools: Sequence[Pool]) -> Iterator[str]:
     seen = list(map(real, ("/usr", "/opt", *(path for pool in pools for path in pool.readable))))
     for key in dict.fromkeys(real(pool.key_file) for pool in pools if pool.key_file):
         if any(map(key.is_relative_to, seen)) and not key.is_relative_to(real(home.path)):
-            yield f"a running task can read {key} if an editor or `mv` replaces the file: move it to {home.path}"
+            yield (
+                f"{key} is in a directory that agents can read, so a running task can read it if an editor or `mv`"
+                f" replaces the file: move it to {home.path}"
+            )
 
 
 def reload_pools(home: str | None) -> Result:

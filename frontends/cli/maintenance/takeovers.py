@@ -82,11 +82,14 @@ def _show_signed(result: Result) -> None:
     say("")
     say("By signing, you confirm that:")
     say("- the creator is permanently lost, and its home will never run again;")
-    say(f"- your own node's chain ends at height {result['height'] - 1}, and a request created on it has this hash;")
+    say(
+        f"- your own node's chain ends at height {result['height'] - 1}, and a takeover request created on your node"
+        " has the hash shown above;"
+    )
     say(f"- you will not sign any other request for height {result['height']}.")
     say(
-        f"If any of these is false, delete {result['file']}. Otherwise, send it to the submitter. It contains no"
-        " secrets."
+        f"If any of these is false, delete {result['file']}. Otherwise, send it to the member who will submit the"
+        " takeover. It contains no secrets."
     )
 
 

@@ -60,14 +60,17 @@ def create(
             metavar="N",
             min=0,
             max=1000,
-            help="How many swarms each member can invite that get a vote immediately.",
+            help="The number of swarms that each member can invite as voters without a vote by the other members.",
         ),
     ] = 3,
     rules: Annotated[
         Literal["2", "5", "6"],
         typer.Option(
             "--rules",
-            help="The protocol rules version. Old nodes can join only with 2, and `invite --no-vote` requires 6.",
+            help=(
+                "The protocol rules version. Choose 2 if old nodes must be able to join. `invite --no-vote` requires"
+                " 6."
+            ),
         ),
     ] = "2",
     home: HomeOption = None,

@@ -133,8 +133,8 @@ def join_at(home: Home, members: Sequence[str]) -> Join:
         # A member behind a router may not know its own external address.
         return Join(ticket=pair_at(home, member).text, peer=member)
     _say(
-        "Your node will keep trying. Only the member confirms the code in that case, so use only addresses that you"
-        " trust."
+        "Your node will keep trying in the background. Only the member confirms the code in that case, and you are"
+        " not asked, so use only addresses that you trust."
     )
     return Join(ask=tuple(members))
 

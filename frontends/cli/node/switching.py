@@ -109,8 +109,8 @@ def announce_switch(home: Home, leaving: MembershipStatus) -> None:
     name = leaving.genesis.name
     if leaving.is_alone:
         warn(
-            f"once admitted, this swarm will leave its own federation, {name}, and that federation's memory and"
-            " decisions"
+            f"once admitted, this swarm will leave its own federation, {name}, and lose access to that federation's"
+            " memory and decisions"
         )
     else:
         warn(

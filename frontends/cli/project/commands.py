@@ -125,7 +125,7 @@ def check(
     if not (as_json or history) and has_version_from_git(Directory(top)):
         warn(
             "the project derives its version from git tags. They are sent only with --history, which also sends all"
-            " commits, both here and in a task"
+            " commits. This applies both here and in a task"
         )
     return int(FailureKind.REJECTED)
 

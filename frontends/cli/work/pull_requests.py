@@ -41,7 +41,9 @@ BaseOption = Annotated[
 AllowOption = Annotated[
     list[str] | None,
     typer.Option(
-        "--pr-allow", metavar="KIND", help="With --pr: push despite this kind of concern, for example ci. Repeatable."
+        "--pr-allow",
+        metavar="KIND",
+        help="With --pr: push despite warnings of this kind, for example ci. Repeatable.",
     ),
 ]
 

@@ -90,7 +90,14 @@ def apply(
     branch: BranchOption = None,
     source: Annotated[
         str | None,
-        typer.Option("--from", metavar="NAME", help="With --branch, use this other branch created by the agent."),
+        typer.Option(
+            "--from",
+            metavar="NAME",
+            help=(
+                "With --branch, take the commits from this branch, created by the agent, instead of from its current"
+                " branch."
+            ),
+        ),
     ] = None,
     include: IncludeOption = None,
     conflicts: Annotated[

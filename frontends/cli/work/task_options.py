@@ -47,7 +47,11 @@ PlanOption = Annotated[bool, option("plan")]
 AttachOption = Annotated[list[str] | None, option("attach")]
 ProjectOption = Annotated[
     str | None,
-    typer.Option("--project", metavar="NAME", help="Use this project from `zenmesh agents` instead of --type."),
+    typer.Option(
+        "--project",
+        metavar="NAME",
+        help="Select an agent by project name instead of by --type. Run `zenmesh agents` to list projects.",
+    ),
 ]
 OutOption = Annotated[
     Path | None, typer.Option("--out", metavar="DIR", help="Save the agent's files to this new or empty directory.")

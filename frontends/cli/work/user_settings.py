@@ -35,7 +35,7 @@ def offer_personal(settings: UserSettings | None, check: Callable[[], object] = 
     say("Your local coding agents have customizations that a borrowed agent can also use:")
     for number, (kind, path) in enumerate(found, 1):
         say(f"{number:>3}. {kind:<12}  {shown(path)}  ({counted(len(Personal({kind: path}).files), 'file')})")
-    say("Any lender could read these files, including files that you add there later.")
+    say("Any lender could read these files, including files that you add to these locations later.")
     say("Credentials, hooks and settings are never sent.")
     if (chosen := _ask(len(found))) is None:
         return

@@ -34,7 +34,7 @@ BAD_KEY = UpstreamError(
 BAD_VENDOR_KEY = UpstreamError(
     reason="the model vendor rejected the API key of the lender's LiteLLM proxy",
     retry_after_s=REPAIR_S,
-    remedy="ask the LiteLLM operator to renew its key for this vendor; your own key was accepted",
+    remedy="ask the LiteLLM operator to renew the proxy's key for this vendor; your own key was accepted",
 )
 NO_BUDGET = UpstreamError(
     reason="the lender's LiteLLM budget is exhausted",
@@ -82,8 +82,10 @@ NO_PROXY = UpstreamError(
 BAD_CERTIFICATE = UpstreamError(
     reason="the certificate of the lender's model server is not trusted",
     retry_after_s=REPAIR_S,
-    remedy="check --model-url; add your company's CA to the system's certificates or to the node's SSL_CERT_FILE, "
-    "which replaces them, and restart the node",
+    remedy=(
+        "check --model-url; add your company's CA to the system's certificates or to the node's SSL_CERT_FILE (which"
+        " overrides the system's certificates), and restart the node"
+    ),
 )
 SILENT = UpstreamError(
     reason="the lender's model server timed out",

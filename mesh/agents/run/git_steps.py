@@ -66,7 +66,10 @@ class GitSteps:
         history = await in_thread(has_history, sent, store)
         if not self._may_run:
             self._note(
-                ["the agent cannot see the git history: that requires a closed pool, and git installed at the lender"]
+                [
+                    "the agent cannot see the git history: that requires a closed pool, and git must be installed on"
+                    " the lender's machine"
+                ]
                 * history
             )
             return False

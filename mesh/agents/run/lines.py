@@ -378,7 +378,7 @@ class LinesAgent:
             context.report(AgentGone(agent=context.name, reason=reason))
             await self._until(is_over)
         elif context.setup.of_project is not None:  # the project's code may run, and nothing watches its disk yet
-            run.stop(f"the agent did not start within {LOAD_S:.0f} s with the project's image and env")
+            run.stop(f"the agent did not start within {LOAD_S:.0f} s using the project's `image` and `env` settings")
         elif not await self._within(run.deadline - trio.current_time(), is_over):
             run.time_out()
 

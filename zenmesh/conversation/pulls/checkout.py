@@ -62,16 +62,16 @@ class Checkout:
         """Describe what `run` does to the repository."""
         branch, steps = self._to.local_branch, []
         if self._current != branch:
-            steps.append(f"Your working tree switches to the pull request's branch, {branch}")
+            steps.append(f"Your working tree will switch to the pull request's branch, {branch}")
         if self.replaced:
             steps.append(
-                f"The pull request was rewritten, so {branch} drops {counted(self.replaced, 'old commit')}. "
-                f"The branch was at {self._local[:12]}"
+                f"The pull request was rewritten, so {branch} will drop {counted(self.replaced, 'old commit')}. The"
+                f" branch was at {self._local[:12]}"
             )
         elif self.unpulled:
-            steps.append(f"{branch} is updated with {counted(self.unpulled, 'commit')} from the pull request")
+            steps.append(f"{branch} will be updated with {counted(self.unpulled, 'commit')} from the pull request")
         if not self.tip:
-            steps.append(f"git rebases your {counted(self.unpushed, 'unpushed commit')} onto the pull request")
+            steps.append(f"git will rebase your {counted(self.unpushed, 'unpushed commit')} onto the pull request")
         return steps
 
     def check(self, merges: bool = False) -> None:

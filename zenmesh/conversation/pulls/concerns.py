@@ -60,7 +60,9 @@ def concerns_of(push: Push, base: str, work: Work) -> Iterator[Concern]:
         )
     unjudged = [one for one in push.new if one in made and not (work.is_built and one in work.made)]
     if lost := with_lost_lines(push.repository.top, unjudged, push.commit):
-        yield Concern("removed", f"its earlier commits contain lines that its diff does not show: {names_of(lost)}")
+        yield Concern(
+            "removed", f"its earlier commits contain lines that do not appear in the final diff: {names_of(lost)}"
+        )
     if work.is_user_branch and push.replaced:
         yield Concern("removed", f"it replaces {counted(len(push.replaced), 'commit')} of the remote's branch")
     if ci := [clean(path) for path in paths if _CI.fullmatch(path)]:

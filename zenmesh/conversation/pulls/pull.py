@@ -170,7 +170,9 @@ class Pull:
             news.append(f"this replaces {commits} of an earlier push, up to {to.remote_commit[:12]}")
         if broken := sum(BREAK in message for message in push.messages().values()):
             messages = counted(broken, "commit message")
-            news.append(f"zero-width spaces keep {messages} from mentioning anybody or closing an issue")
+            news.append(
+                f"zero-width spaces were inserted to keep {messages} from mentioning anybody or closing an issue"
+            )
         if to.draft and not self._is_new:
             news.append("the pull request is already open: to make it a draft, use the forge")
         return news + ["your pre-push hook runs first"] * push.runs_hook

@@ -78,7 +78,7 @@ def task_work(
 ) -> tuple[Branch, Work]:
     """Create a task's branch, and return it together with the `Work` to publish."""
     if (name := local_name(to)) != to.branch:
-        text = f"you have checked out or moved {to.branch}, so the work is on your branch {name}"
+        text = f"you have checked out or moved {to.branch}, so the work was saved to the branch {name} instead"
         task._session.warn(Coded(Code.BRANCH_TAKEN, text))
     drafts = Drafts(task, directory)
     branch = task._branch(name, directory, source, include, describe=drafts.commit)
@@ -179,7 +179,7 @@ def review_work(review: Review, to: Destination) -> Work:
         raise UsageError(f"{to.top} no longer has the branch {review['branch']}")
     remarks = [str(warning) for warning in warnings_in(review) if warning.code == Code.UNCHECKED]
     if not repository.commit_of(accepted) or repository.tree_of(tip) != repository.tree_of(accepted):
-        remarks.append("the owner has changed the branch since")
+        remarks.append("the owner has changed the branch since the check ran")
     (secrets := Secrets()).add_untracked_files(to.top)
     for text in (*(one["text"] for one in review["requests"]), review["answer"]):
         secrets.add_seen(text)

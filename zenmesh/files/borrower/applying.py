@@ -91,8 +91,8 @@ def apply(
                 tell(
                     Serious(
                         Code.WORK_AT_RISK,
-                        "applying another task to this directory was interrupted. Apply that task again, or revert"
-                        " it with --undo",
+                        "an earlier apply of another task to this directory was interrupted. Apply that task again,"
+                        " or revert it with --undo",
                     )
                 )
             before = dict(earlier.edits) if earlier else {}

@@ -216,7 +216,8 @@ class Plan:
         if names := some(sorted(map(shown, edited))):
             tell(
                 Serious(
-                    Code.UNCHECKED, f"the check ran with changes in the submodule {names}, which the commit lacks"
+                    Code.UNCHECKED,
+                    f"the check ran with changes in the submodule {names}, which are not in the commit",
                 )
             )
 

@@ -250,7 +250,7 @@ class _Maker:
                 f" {plan.head[:12]}"
             )
         else:
-            self._tell(f"your branch was fast-forwarded to {tip[:12]}, like the agent's")
+            self._tell(f"your branch was fast-forwarded to {tip[:12]} to match the agent's branch")
 
     @contextmanager
     def _staged(self, parent: str, tree: str) -> Iterator[None]:

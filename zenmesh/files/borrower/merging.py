@@ -276,5 +276,5 @@ def _why(versions: Unmerged) -> str:
     if base:
         return "you and the agent renamed it differently"
     if ours:
-        return "you put it there, and the agent renamed it or its directory"
-    return "the agent put it there, and you renamed it or its directory"
+        return "you put a file at this path, and the agent renamed it or its directory"
+    return "the agent put a file at this path, and you renamed it or its directory"

@@ -185,7 +185,8 @@ class Patch(Edits):
                     old,
                     Coded(
                         Code.LEFT_OUT,
-                        f"is deleted. Warning: the agent moved it to {shown(new)}, which is not applied",
+                        f"is deleted. Warning: the agent moved it to {shown(new)}, which is not applied to your"
+                        " files",
                     ),
                 )
 

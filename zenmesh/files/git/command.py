@@ -112,8 +112,8 @@ def refusal(setting: Setting, file: str) -> str:
     """Explain that a program would run a file with uncommitted changes, and how to proceed."""
     variable = shown(os.fsencode(".".join(filter(None, setting[:3]))))
     return (
-        f"the git setting {variable} could execute uncommitted changes in {shown(os.fsencode(file))}. Review them,"
-        " then commit or restore that file with git"
+        f"the git setting {variable} could execute uncommitted changes in {shown(os.fsencode(file))}. Review the"
+        " changes, then commit or restore that file with git"
     )
 
 

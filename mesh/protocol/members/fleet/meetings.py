@@ -84,8 +84,8 @@ class FleetMeetings(Service):
             else:
                 yield Coded(
                     Code.OTHER_FEDERATION,
-                    f"{twice}. To merge them, its machines must join this one: run `zenmesh status` on them to get"
-                    " the command",
+                    f"{twice}. To merge them, the other federation's machines must join this one: run `zenmesh"
+                    " status` on them to get the command",
                 )
 
     def _secret_changed(self, changed: SecretChanged, now: Instant, out: Outbox) -> None:

@@ -388,7 +388,10 @@ class Submission(Service):
             return
         for task in ancestors:
             if task.lender and self._would_expose(PeerId(task.lender), subtask.type):
-                why = f"the {subtask.type} agents of {me.name} are open, and not lent to {task.at}"
+                why = (
+                    f"the {subtask.type} agents of {me.name} do not run in a closed sandbox, and are not lent to"
+                    f" {task.at}"
+                )
                 remedy = f"specify other swarms for the subtask, or add --to {me.name} to the top-level task"
                 raise Refused(FailureKind.REJECTED, f"subtask rejected: {why}; {remedy}")
 

@@ -458,7 +458,7 @@ class Arrivals(Service):
         if arrival.staged is not None and not arrival.ours:
             permit = self._permit(arrival.request)
             if arrival.request.order.permit and (permit is None or not permit.is_token(handoff.token)):
-                self._forget(arrival, "the source could not prove that it had the run", now, out)
+                self._forget(arrival, "the source could not prove that it was running the task", now, out)
             else:
                 news = {"epoch": max(1, handoff.epoch), "usage": handoff.usage, "token": handoff.token}
                 self._take(arrival, msgspec.structs.replace(arrival.staged, **news), now, out)

@@ -211,7 +211,7 @@ class Dependencies(Service):
         if not (turn.repo and turn.files and turn.result_files):
             return None
         if not self._store.has_files(turn, now):
-            raise Stopped(f"it needs the changes of {turn.label}, which are older than 7 days")
+            raise Stopped(f"it needs the changes from {turn.label}, which are older than 7 days")
         subject = turn.summary.strip().partition("\n")[0]
         checked = turn.check.passed_on if turn.check else ""
         return EarlierFiles(turn.id, subject or turn.label, turn.files, turn.result_files, checked)

@@ -17,7 +17,10 @@ def offer_text(window: Window, starts_in_ms: int) -> str:
 def yield_text(promised_ms: int) -> str:
     """Return the warning that a run may be restarted when another swarm's booking of its agent begins."""
     span = span_text(promised_ms)
-    return f"another swarm has booked the agent: if this attempt takes longer than {span}, it may be restarted"
+    return (
+        f"another swarm has booked the agent: if this attempt takes longer than {span}, it may be restarted to free"
+        " the agent"
+    )
 
 
 def span_text(ms: int) -> str:
