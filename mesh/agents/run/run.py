@@ -639,7 +639,7 @@ class Run:
         elif (
             in_chat and self.talk.has_undelivered_messages
         ):  # the user's message becomes the next turn, which includes these changes
-            self.note([f"the {what} was interrupted by your message, and will run after the next answer"])
+            self.note([f"your message interrupted the {what}; it will run again after the agent replies"])
             self.outcome = ended
         elif self._context.pool.mode is Mode.ACP and self._rounds < commands.check_rounds and not commands.trial:
             self._rounds += 1

@@ -26,16 +26,16 @@ from wire.types import MessageType
 class Sender(StrEnum):
     """The role that a message's sender must have in the request, lease, run or move that the message refers to."""
 
-    MEMBER = "any member, for itself"
-    BORROWER = "any member but a replaced queen, for itself"
-    ASKED = "the node that got the request"
+    MEMBER = "any member, on its own behalf"
+    BORROWER = "any member except a replaced queen, on its own behalf"
+    ASKED = "the node that received the request"
     LEASE_LENDER = "the lender of the lease"
     LEASE_BORROWER = "the borrower of the lease"
     RUN_LENDER = "a node that was given the run"
     RUN_BORROWER = "the borrower of the run"
-    PERMITTED = "a node that the borrower's permit admits"
-    REVIEW_LENDER = "the node that has the review"
-    REVIEW_BORROWER = "the borrower who asked for the change"
+    PERMITTED = "a node that the borrower's permit allows"
+    REVIEW_LENDER = "the lender that holds the review"
+    REVIEW_BORROWER = "the borrower that requested the change"
     SOURCE = "the source of the move"
     DESTINATION = "the destination of the move"
 

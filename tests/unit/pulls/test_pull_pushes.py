@@ -230,7 +230,7 @@ def user_pull(repo, script):
 def test_users_branch_replaces_only_commits_that_it_once_contained(repo):
     publish([user_pull(repo, "git switch -qc fix; echo 1 >> a; git commit -qam one; git push -q origin fix")])
     publish([amended := user_pull(repo, "echo 2 >> a; git commit -q --amend -am two")])
-    assert [one.text for one in amended.concerns] == ["it replaces 1 commit of the remote's branch"]
+    assert [one.text for one in amended.concerns] == ["it replaces 1 commit on the remote branch"]
     others_push(repo, "echo theirs >> b; git commit -qam theirs")
     with pytest.raises(OperationFailed, match="commits that you lack") as refused:
         user_pull(repo, "git fetch -q; echo 3 >> a; git commit -qam three")

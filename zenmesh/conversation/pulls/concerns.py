@@ -64,7 +64,7 @@ def concerns_of(push: Push, base: str, work: Work) -> Iterator[Concern]:
             "removed", f"its earlier commits contain lines that do not appear in the final diff: {names_of(lost)}"
         )
     if work.is_user_branch and push.replaced:
-        yield Concern("removed", f"it replaces {counted(len(push.replaced), 'commit')} of the remote's branch")
+        yield Concern("removed", f"it replaces {counted(len(push.replaced), 'commit')} on the remote branch")
     if ci := [clean(path) for path in paths if _CI.fullmatch(path)]:
         yield Concern("ci", f"it changes CI files, which a push may run with the project's secrets: {some(ci)}")
     if own := [clean(path) for path in paths if path in uncommitted]:
