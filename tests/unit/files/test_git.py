@@ -143,7 +143,13 @@ def test_other_peoples_branches_are_never_moved(talk):
     talk.turn(TWO_COMMITS)
     talk.branch()
     talk.at_home("git branch hers; git worktree add -q ../linked -b linked")
-    refusals = {"hers": "exists", "main": "checked out", "linked": "checked out", "fix/x": "beside", "a..b": "valid"}
+    refusals = {
+        "hers": "exists",
+        "main": "checked out",
+        "linked": "checked out",
+        "fix/x": "conflicts with branch fix",
+        "a..b": "valid",
+    }
     for name, why in refusals.items():
         with pytest.raises(files.DirectoryError, match=why):
             talk.branch(name)
