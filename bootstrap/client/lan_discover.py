@@ -26,7 +26,11 @@ from wire.rng import Rng
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Found:
-    """A libp2p peer on the LAN. `federation` is a hex ID or empty. `zenmesh` is False for other programs."""
+    """A libp2p peer that was found on the LAN.
+
+    `federation` is the hex ID of the peer's federation, or empty. `zenmesh` is False if the peer is not a zenmesh
+    node.
+    """
 
     peer: PeerId
     addresses: tuple[str, ...]
@@ -44,7 +48,7 @@ class Found:
 
 
 def switch_advice(member: Found, home: Path) -> str:
-    """Return a message that reports a member of another federation on the LAN and explains how to join it."""
+    """Return a message that tells the user that `member` belongs to another federation, and how to switch to it."""
     seen = (
         f"{member.swarm} is on this LAN but belongs to another federation, {member.federation_name}. To switch to it"
     )

@@ -48,7 +48,7 @@ def serialize_decision(document: Document, *, ascii_only: bool = False) -> str:
 
 
 def portable(document: Document) -> Document:
-    """Return a decision without its `votes` field, so that every release can verify it.
+    """Return a decision document without its `votes` field, so that every zenmesh release can verify it.
 
     No information is lost, because the decision's blocks also contain the votes.
     """
@@ -133,7 +133,7 @@ def _signers(chain: Chain, voters: ValidatorSet) -> tuple[str, ...]:
 
 
 def _difference(said: Document, proven: Document) -> str:
-    """Describe the first difference between a document and what its blocks prove."""
+    """Describe the first difference between the document's contents (`said`) and the values that its blocks prove."""
     for name, value in proven.items():
         if said.get(name) != value:
             return f"it claims {name} = {_short(said.get(name))}, but its blocks prove {_short(value)}"

@@ -52,7 +52,10 @@ _SILENT = (
 
 
 class PairingVisit:
-    """A pairing session with the member `peer`. It uses a fresh key, so only this process can receive the ticket."""
+    """A pairing session with the member `peer`.
+
+    The session connects with a newly generated key, so only this process can receive the ticket.
+    """
 
     def __init__(self, swarm: SwarmId, name: str, peer: PeerId, addresses: Sequence[str]) -> None:
         self._key = SigningKey(os.urandom(32))
@@ -61,7 +64,7 @@ class PairingVisit:
         self.newcomer = Newcomer(swarm, name, peer_id_of(self._key.public), peer, os.urandom(32))
 
     def until(self, done: Callable[[Newcomer], object]) -> None:
-        """Repeat the request until `done` returns true.
+        """Send the pairing request repeatedly until the `done` callback returns true.
 
         Raises Rejected, or Unavailable if the member does not respond.
         """
@@ -87,7 +90,10 @@ class PairingVisit:
 
 
 def federation_of(peer: PeerId, addresses: Sequence[str]) -> Genesis:
-    """Fetch the genesis of a member's federation. Raises Rejected, or Unavailable after one failed dial."""
+    """Fetch the genesis of a member's federation.
+
+    Raises Rejected, or Unavailable if the first attempt to connect fails.
+    """
     told: list[Genesis] = []
 
     def request() -> bytes | None:
@@ -238,7 +244,7 @@ def _carry_out(effects: list[Effect], network: Libp2pNetwork) -> bool:
 
 
 async def _visit(key: SigningKey, talk: Callable[[Libp2pNetwork], Awaitable[None]]) -> None:
-    """Run `talk` on a temporary network that does not listen on any port."""
+    """Start a temporary network that does not listen on any port, and run the `talk` function on it."""
     import_libp2p_lean()
     from mesh.runtime.network import NetworkConfig, open_network
 

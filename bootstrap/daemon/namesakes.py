@@ -25,7 +25,7 @@ _KEPT = int(2 * RECALL_S) * SECOND
 
 
 class Namesakes:
-    """Tracks members of other federations that have the same name as this node's federation."""
+    """Tracks LAN peers that belong to a different federation with the same name as this node's federation."""
 
     def __init__(self, home: Path) -> None:
         self._home = home

@@ -301,7 +301,10 @@ def pools_of(home: Home, config: Config, sandbox: Sandbox) -> tuple[Pool, ...]:
 
 
 def _located(word: str, home: Home, *, needed: bool) -> str:
-    """Resolve a command argument that may name a file. If `needed` is true, the file does not have to exist."""
+    """Convert a command argument that may be a file name to that file's path. Other arguments are unchanged.
+
+    If `needed` is true, a relative name is resolved in the home's `agents/` directory even if no such file exists.
+    """
     if word.startswith("~/"):
         return os.path.expanduser(word)
     inside = home.agents / word
@@ -320,7 +323,11 @@ def _readable(path: str, pool: Pool, home: Home, field: str = "readable") -> str
 
 
 def _to_show(word: str, home: Home) -> str:
-    """Return the path to mount in the sandbox for a command argument: the file, or its directory in `agents/`."""
+    """Return the path that the sandbox must expose for a command argument, or "" if there is none.
+
+    This is normally the file that the argument names. For a file under the home's `agents/` directory, it is the
+    entry directly inside `agents/` that contains the file.
+    """
     path = Path(os.path.normpath(word))
     if home.agents in path.parents:  # the file may not exist yet
         return str(home.agents / path.relative_to(home.agents).parts[0])

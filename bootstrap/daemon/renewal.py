@@ -1,8 +1,8 @@
 """Renews an expired certificate automatically, if the root key is in the node's home.
 
-Normally the user runs `zenmesh renew`, and `status` warns well before expiry. Automatic renewal covers the case where
-there is no warning: if a home was created while the system clock was years behind, its certificate expires as soon as
-the clock is corrected.
+Normally `status` warns well before the certificate expires, and the user runs `zenmesh renew`. But a certificate can
+also expire without warning: if a home was created while the system clock was years behind, its certificate expires as
+soon as the clock is corrected. Automatic renewal handles that case.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""Executes review orders (`mesh.protocol.work.review_io`) and sends notifications to the owner.
+"""Performs the I/O that the node requests for reviews (`mesh.protocol.work.review_io`), and notifies the owner.
 
-The git code is imported on first use, because it costs memory and most nodes have no reviews.
+The git code is imported on first use, because it uses extra memory and most nodes have no reviews.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ COMPARE_S = 5.0  # timeout for comparing all bases of one request
 class ReviewWorker:
     """Creates review branches and sends notifications.
 
-    `pools` returns the current pools, and `notify` returns the node's notify command.
+    The `pools` callback returns the current pools, and the `notify` callback returns the node's notify command.
     """
 
     def __init__(

@@ -35,9 +35,9 @@ Order = WriteArchive | ExecuteCall | CombineResults | MeasureResult | FindUnreso
 
 
 class TaskWorker:
-    """Executes the node's task I/O orders, and reports the outcome of each order in one notice.
+    """Performs the task-related I/O that the node requests, and reports each outcome back to the node.
 
-    The worker has no concurrency limit of its own, because the node limits the number of orders.
+    The worker has no concurrency limit of its own, because the node limits the number of outstanding requests.
     """
 
     def __init__(

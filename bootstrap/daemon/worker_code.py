@@ -26,7 +26,7 @@ def function_of(command: Sequence[str]) -> tuple[str, Sequence[str]]:
 
 
 def importable_paths(command: Sequence[str]) -> list[str]:
-    """Return the paths that a closed sandbox must expose to run a lent Python function.
+    """Return the paths that a closed sandbox must expose to run a Python function that is lent as an agent.
 
     These are the modules and packages in the function's import directories, excluding hidden files, `.env` files and
     private keys.

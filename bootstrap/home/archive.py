@@ -95,7 +95,7 @@ def restore_home(file: Path, path: Path) -> Home:
 
 
 def _fit_to_config(unpacked: Home, home: Home) -> None:
-    """Rename the archive's config.toml, because `home` already has one.
+    """Set the archive's config.toml aside under another name, because `home` already has a config.toml.
 
     The archived swarm and project names are preserved in `config.defaults`.
     """

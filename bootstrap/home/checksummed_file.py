@@ -75,7 +75,7 @@ def read(path: Path, kind: str, remedy: str) -> dict[str, str]:
 
 
 def _as_written(raw: bytes) -> bytes:
-    """Convert a file that an editor or shell has re-encoded back to the encoding that `render` produces."""
+    """Undo any change of encoding that an editor or shell made to a file, restoring the bytes that `render` wrote."""
     try:
         return saved_text(raw).encode()
     except UnicodeError:

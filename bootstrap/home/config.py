@@ -694,7 +694,7 @@ def _implied(table: Mapping[str, object]) -> dict[str, object]:
 
 
 def _conflicts(pool: Pool) -> Iterator[tuple[str, str]]:
-    """Yield each field that conflicts with another field of the pool, and the rule that it breaks."""
+    """Yield a (field, rule) pair for each field of the pool that conflicts with another of the pool's fields."""
     confined = pool.mode is Mode.ACP or pool.model_api or pool.allow_hosts or pool.knows or pool.works_on
     if pool.standby and (pool.mode is not Mode.LINES or pool.runs_code):
         yield (

@@ -61,10 +61,10 @@ def format_of(home: Path) -> int:
 
 
 def mark_unfinished(home: Path, unpacked: Iterable[str] = ()) -> None:
-    """Mark the home as unfinished.
+    """Mark the home as unfinished while it is being created or restored.
 
-    A restore passes the names of the entries that it adds as `unpacked`, so that they can be removed if it is
-    interrupted.
+    When restoring an archive, `unpacked` lists the entries that will be added to the home, so that they can be
+    removed if the restore is interrupted.
     """
     checksummed_file.write(home / FILE, "home format", {"version": str(UNFINISHED), "unpacked": "/".join(unpacked)})
 
@@ -120,7 +120,8 @@ def check_format(home: Path) -> int:
 def holder_of(home: Path) -> int | None:
     """Return the ID of the process that holds the home's lock, if /proc/locks shows it.
 
-    This does not test the lock by acquiring it, because a node that is starting at the same moment could then fail.
+    This function does not try to acquire the lock, because that could make a node fail if it is starting at the same
+    moment.
     """
     try:
         lock = home / LOCK

@@ -130,9 +130,10 @@ class Home:
         keys: Mapping[KeyName, SigningKey],
         keep: Callable[[Home], None] | None = None,
     ) -> Home:
-        """Create a home. `settings` are the non-default config.toml fields. `keep` is called to write extra files.
+        """Create a home. `settings` contains the config.toml fields that differ from their defaults.
 
-        If a config.toml already exists, `settings` only apply to the fields that it does not set.
+        If given, the `keep` callback is called with the new home to write additional files. If a config.toml already
+        exists, `settings` only apply to the fields that the file does not set.
 
         Raises:
             ConfigError: a setting is invalid, or `path` is not empty; nothing was written.
@@ -407,7 +408,10 @@ class Home:
             POSIX.sync_directory(self.path)
 
     def copies(self) -> list[Path]:
-        """Return the backups that format migrations created next to the home. Backups contain the node's keys."""
+        """Return the backup copies of the home that format migrations created next to it.
+
+        They contain the node's keys.
+        """
         return list(filter(Path.exists, map(self._beside, range(1, FORMAT))))
 
     def _beside(self, version: int) -> Path:

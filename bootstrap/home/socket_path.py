@@ -30,15 +30,15 @@ def socket_directory(home: Path) -> Path:
 
 
 def prepare_socket(home: Path, place: Path | None = None) -> Path:
-    """Prepare and return the socket path for the daemon of `home`, which must be an absolute path.
+    """Prepare and return the control socket's path for the daemon of `home`, which must be an absolute path.
 
     `place` is the directory that `socket_directory` returned when the daemon started. The socket must be created
     there, because that is the directory that the sandbox hides from agents. Only the node's user can access it.
 
     Raises:
-        ConfigError: the short directory belongs to another user.
+        ConfigError: the socket directory is outside the home and belongs to another user.
         StoreError: the path cannot be recorded in the home.
-        OSError: the short directory cannot be created.
+        OSError: the socket directory cannot be created.
     """
     place = place or socket_directory(home)
     if place == home:

@@ -88,7 +88,10 @@ def named(row: Row, federation: str, request: Request, rank: int | None, until_m
 
 
 def without(row: Row, peer: str) -> list[Backup]:
-    """Return a member's backups without the one whose peer ID starts or ends with `peer`. Raises UsageError."""
+    """Return a member's list of backups, omitting the backup whose peer ID starts or ends with `peer`.
+
+    Raises UsageError.
+    """
     backups = backups_of(row)
     found = [one for one in backups if one.peer.startswith(peer) or one.peer.endswith(peer)]
     if len(found) != 1:

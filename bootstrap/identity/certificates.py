@@ -37,7 +37,7 @@ JOINING = "joining requires the root key to sign this swarm's certificate: put i
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Claims:
-    """The claims of a certificate other than its keys. They carry over unchanged to a new term."""
+    """The fields of a certificate other than its keys. They are copied unchanged into the next term's certificate."""
 
     name: str
     project: str
@@ -146,6 +146,6 @@ def _held(home: Home, federation: FederationId) -> MemberCert | None:
 
 
 def _replaced(held: MemberCert, member: Member) -> bool:
-    """Return True if another queen has replaced the one in this certificate."""
+    """Return True if the chain shows that the queen named in the certificate `held` has been replaced."""
     same = (held.queen_key, held.peer) == (member.queen_key, member.peer)
     return held.term < member.term or (held.term == member.term and not same)

@@ -44,7 +44,7 @@ INVITES = Params().max_unvouched_per_inviter
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NewTerm:
-    """The term that a home will use from its next start.
+    """The term in which a home's queen will run the next time that its node starts.
 
     `waiting` is true if an earlier attempt had already prepared the term. `ordered` is true if the term has already
     begun. `confirmable` is true if this home knows of another member that can confirm the term.
@@ -200,9 +200,9 @@ def begin_new_term(home: Home, root_file: Path | None, wall_ms: int, *, alone: b
 
 
 def _adopt_root_key(home: Home, file: Path) -> NewTerm:
-    """Install the root key of an earlier home in a new home, and set the new home's own root key aside.
+    """Make a new home use an existing swarm's root key, read from `file`. The home's own root key is set aside.
 
-    When the new home joins the federation, it starts the swarm's next term.
+    When the new home joins the federation, it starts that swarm's next term.
     """
     if home.backup_file.exists():
         raise NotMember("this backup has not joined a federation yet, so there is nothing to recover")
@@ -239,7 +239,7 @@ def rename_swarm(home: Home, name: str) -> None:
 
 
 def _claims(home: Home, held: MemberCert | None, member: Member | None, chain: Chain) -> Claims:
-    """Return the claims of the next certificate. Raises ConfigError if the history is unknown."""
+    """Return the `Claims` for the swarm's next certificate. Raises ConfigError if the swarm's history is unknown."""
     if member is not None and (held is not None or chain.height > 0):
         return Claims.of_member(member)
     if held is not None:
@@ -259,7 +259,7 @@ def genesis_of(home: Home) -> Genesis | None:
 
 
 def _fresh_start(home: Home) -> NewTerm:
-    """Create a new queen key and remove the certificate, in a home that was archived before it had joined."""
+    """Create a new queen key and remove the certificate, for a home archived before it joined a federation."""
     if not home.restored:
         raise NotMember(
             "this home does not belong to a federation, so there is nothing to recover. To rejoin as a previous"

@@ -40,7 +40,7 @@ class Member:
 
 @dataclass(frozen=True, slots=True)
 class Outsider:
-    """A home without a federation; `intent` is the join that the user asked for."""
+    """A home that does not belong to a federation yet. `intent` is the user's pending join request, if any."""
 
     applicant: Applicant
     intent: JoinIntent | None
@@ -114,7 +114,10 @@ def _backup_identity(home: Home) -> Identity:
 
 
 def names_of(member: Member, config: Config) -> tuple[tuple[str, str], list[str]]:
-    """Return the swarm and project names in the certificate, and a warning for each that config.toml contradicts."""
+    """Return the swarm and project names from the certificate.
+
+    Also return a warning for each name that is different in config.toml.
+    """
     names = member.identity.name, member.identity.project
     said = {"swarm": (config.swarm, names[0]), "project": (config.project, names[1])}
     return names, [

@@ -29,7 +29,10 @@ from wire.keys import SigningKey
 
 
 def order_alone(home: Home, genesis: Genesis, cert: MemberCert, root: SigningKey, wall_ms: int) -> None:
-    """Start the term of this home's certificate `cert`. The stored chain must list its swarm as the only voter."""
+    """Start the term of this home's certificate `cert` without confirmation from other members.
+
+    The stored chain must list this swarm as the only voter.
+    """
     store, found = Store.open(home.state, expected=True)
     mark = found.clean_body if found.clean else None
     try:

@@ -148,7 +148,9 @@ def memory_file(home: Home, genesis: Genesis) -> Path:
 
 
 def finish_switch(home: Home) -> None:
-    """Complete a pending switch, if any, by removing the old federation. The caller must hold the home's lock.
+    """Complete a pending federation switch, if any, by removing the old federation's data from the home.
+
+    The caller must hold the home's lock.
 
     Raises:
         Rejected: the swarm is no longer the only member. It stays in its federation, and the pending join is dropped.

@@ -72,7 +72,7 @@ class Request:
 
 @dataclass(frozen=True)
 class Signature:
-    """One member's signature of a request."""
+    """One member's signature on a takeover request."""
 
     request: Request
     swarm: SwarmId
@@ -100,7 +100,10 @@ def read_request(path: Path) -> Request:
 
 
 def sign(request: Request, root: SigningKey) -> Signature:
-    """Sign a request deterministically with a root key. Raises UsageError if the key does not belong to a member."""
+    """Sign a takeover request with a root key. The signature is deterministic.
+
+    Raises UsageError if the key does not belong to a member.
+    """
     swarm = swarm_id_of(root.public)
     if swarm.hex() not in request.names:
         raise UsageError(f"this is not the root key of a member of {request.federation_name}: nothing was signed")

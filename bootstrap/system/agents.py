@@ -99,7 +99,7 @@ def provisional_install(preset: Preset, tell: Tell) -> Iterator[None]:
 
 
 def installed_command(preset: Preset) -> list[str] | None:
-    """Return the command of an agent that `install_agent` has fetched, or None if it is missing or cannot run."""
+    """Return the command for an agent that `install_agent` downloaded, or None if it is missing or cannot run."""
     place = _agent_directory(preset)
     if not (place / _COMPLETE).exists():
         return None
@@ -128,9 +128,10 @@ def installation_of(preset: Preset, command: Sequence[str]) -> Installation | No
 
 
 def newest_of(preset: Preset, command: Sequence[str]) -> Preset:
-    """Return `preset`, updated to the agent version that `command` runs.
+    """Return `preset` with its version updated to the agent version that `command` runs.
 
-    The preset is returned unchanged unless zenmesh installed that version and it is newer than the preset's.
+    The version is only updated if zenmesh installed that agent version, and it is newer than the version in the
+    preset.
     """
     found = installation_of(preset, command)
     if found is None or not is_newer(found.version, preset.version):
@@ -194,9 +195,10 @@ def _node_directory() -> Path:
 
 
 def _node_for(preset: Preset) -> Path | None:
-    """Return the path of the Node.js to use, or None if there is no suitable one.
+    """Return the path of the Node.js executable to use, or None if no suitable version is installed.
 
-    Prefers the copy that zenmesh downloaded. The one on the PATH is used only if it is recent enough and has npm.
+    The copy that zenmesh downloaded is preferred. The Node.js on the PATH is used only if it is recent enough and
+    includes npm.
     """
     if (_node_directory() / _COMPLETE).exists():
         return _node_directory() / "bin" / "node"
@@ -277,9 +279,10 @@ def _npm_variables(node: Path, cache: Path) -> dict[str, str]:
 
 
 def _index_for(program: str, variable: str, kind: str) -> dict[str, str]:
-    """Return an environment variable that points `program` to another package manager's index.
+    """Return an environment variable that makes `program` use the package index configured for a similar tool.
 
-    Returns an empty dict if `program` has its own index configured, or if no other package manager has one.
+    Returns an empty dict if `program` has its own index configured, or if no other package manager of this `kind` has
+    an index configured.
     """
     others = values_of("index", *PROGRAMS[kind])
     return {variable: others[0]} if others and not values_of("index", program) else {}

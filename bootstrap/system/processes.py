@@ -17,7 +17,10 @@ from bootstrap.system.versions import environment_of
 
 @dataclass(frozen=True, slots=True)
 class Running:
-    """A process and the Python environment that it runs from. `home` is set if it is one of this user's nodes."""
+    """A process and the Python environment that it runs from.
+
+    If the process is one of this user's nodes, `home` is that node's home.
+    """
 
     process: psutil.Process
     environment: Path

@@ -149,15 +149,18 @@ class Service(ABC):
 
     @abstractmethod
     def log_command(self, lines: int, follow: bool) -> list[str]:
-        """Return the command that prints the last `lines` lines of the log."""
+        """Return the shell command that prints the end of the service's log, limited to `lines` lines."""
 
     def log(self, lines: int) -> list[str]:
-        """Return the last `lines` lines of the log, or an empty list if it cannot be read."""
+        """Return the end of the service's log, limited to `lines` lines.
+
+        Return an empty list if it cannot be read.
+        """
         return manage(self.log_command(lines, follow=False), check=False).stdout.splitlines()
 
 
 def manage(command: Sequence[str], *, check: bool = True) -> subprocess.CompletedProcess[str]:
-    """Run a command of the service manager. Raises ZenmeshError."""
+    """Run a service manager command. Raises ZenmeshError."""
     try:
         ran = subprocess.run(
             command, stdin=subprocess.DEVNULL, capture_output=True, text=True, errors="replace", timeout=MANAGER_S

@@ -129,7 +129,10 @@ class Installation:
 
 
 def _name(running: Running) -> str:
-    """Describe a node by its home, and any other process by its command, omitting arguments that may be secret."""
+    """Return a display name for a process: a node's home, or otherwise the process's command.
+
+    Arguments that may be secret are omitted from the command.
+    """
     if running.home:
         return f"The node in {running.home}"
     words = [Path(word).name for word in running.command[1:3] if word.isprintable()]

@@ -54,7 +54,7 @@ class Router(ABC):
 
     @abstractmethod
     async def outside_address(self) -> IPv4Address:
-        """Return the router's external address, or 0.0.0.0 if it reports none."""
+        """Return the router's external address, or 0.0.0.0 if the router does not report one."""
 
     @abstractmethod
     async def map(self, wanted: int) -> Mapping:

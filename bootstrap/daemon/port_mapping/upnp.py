@@ -66,7 +66,10 @@ class Upnp(Router):
         self._renew_at = 0.0
 
     async def outside_address(self) -> IPv4Address:
-        """Return the router's external address. If it has several connections, prefer a public address."""
+        """Return the router's external address.
+
+        If the router has several WAN connections, prefer a public address.
+        """
         self._services = self._services or await self._discover()
         addresses: list[IPv4Address] = []
         failures: list[RouterError] = []
