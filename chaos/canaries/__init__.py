@@ -207,9 +207,10 @@ class Canary:
     fleet: bool = False  # use the `founding` scenario instead of random faults
 
     def scenario(self, seed: int) -> Scenario | None:
-        """Return the scenario for a seed.
+        """Return the scenario that tests this bug with the given seed.
 
-        Returns None if the seed makes a host hostile that this bug's scenario requires to converge (see `core`).
+        Returns None if the seed is unusable because it makes a host hostile that the scenario requires to converge
+        (see `core`).
         """
         if self.fleet:
             return replace(fleet.founding(seed, self.swarms), canary=self.name)
@@ -228,7 +229,7 @@ class Canary:
 
 
 def cheating(trick: Trick) -> tuple[AnyAction, ...]:
-    """Return the actions that make s4 forge one kind of message for the whole run."""
+    """Return the actions that make host s4 forge one kind of message for the whole run."""
     return (Cheat(at_ms=0, host="s4", trick=trick, for_ms=60_000),)
 
 

@@ -9,7 +9,7 @@ from mesh.protocol.work.lender.lending import Lending
 
 
 class BookedTwice(Rules):
-    """A lender offers a time window without checking its existing bookings."""
+    """Injected bug: a lender offers a time window without checking its existing bookings."""
 
     def booted(self, process: Running) -> None:
         calendar = process.node.services.find(Lending)._calendar
@@ -17,7 +17,7 @@ class BookedTwice(Rules):
 
 
 class BookedAgentLent(Rules):
-    """A lender does not reserve agents when a booking's time window begins."""
+    """Injected bug: a lender does not reserve agents when a booking's time window begins."""
 
     def booted(self, process: Running) -> None:
         plant(process.node.services.find(Lending)._calendar.set_aside, lambda calendar, now: None)

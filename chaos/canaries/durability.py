@@ -12,7 +12,7 @@ from mesh.storage.store import Doubt, Recovered
 
 
 class SendBeforePersist(Rules):
-    """Every effect is released before the records of its commit are written."""
+    """Injected bug: a node releases effects, such as messages, before writing the records they depend on."""
 
     def commits(self, effects: Sequence[Effect]) -> Iterator[Commit]:
         for commit in super().commits(effects):
@@ -21,7 +21,7 @@ class SendBeforePersist(Rules):
 
 
 class UnwrittenRecords(Rules):
-    """Records are never written."""
+    """Injected bug: a node never writes its records to disk."""
 
     def commits(self, effects: Sequence[Effect]) -> Iterator[Commit]:
         for commit in super().commits(effects):
@@ -29,7 +29,7 @@ class UnwrittenRecords(Rules):
 
 
 class TornTailAccepted(Rules):
-    """A damaged journal is treated as complete, so the node does not fetch the lost records from its peers."""
+    """Injected bug: a node treats a damaged journal as complete, and never refetches the lost records."""
 
     def opened(self, found: Recovered) -> Recovered:
         return replace(found, clean=True, cut=False, doubt=Doubt.NONE)

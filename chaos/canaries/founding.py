@@ -20,7 +20,7 @@ def _is_silent(election: Election, heard: Mapping[PeerId, Heard]) -> bool:
 
 
 class PledgeEndsWithTheLink(Rules):
-    """A machine withdraws its support for a candidate founder as soon as that candidate becomes unreachable."""
+    """Injected bug: a machine stops supporting a candidate founder as soon as that candidate becomes unreachable."""
 
     def booted(self, process: Running) -> None:
         if isinstance(process, FleetProcess) and process.newcomer is not None:

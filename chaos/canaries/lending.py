@@ -21,7 +21,7 @@ from wire.time import Instant
 
 
 class AgentLentTwice(Rules):
-    """A lender forgets that an agent is lent, and lends it to a second borrower."""
+    """Injected bug: a lender forgets that an agent is lent, and lends it to a second borrower."""
 
     def booted(self, process: Running) -> None:
         def forgetful(lending: Lending, *asked: Any) -> object:
@@ -33,21 +33,21 @@ class AgentLentTwice(Rules):
 
 
 class GrantedAgain(Rules):
-    """Effect grants are lost on restart."""
+    """Injected bug: a restarted node forgets which once-only effects it has granted, so it can grant them again."""
 
     def booted(self, process: Running) -> None:
         process.node.services.find(TaskStore)._effects.clear()
 
 
 class RetryIgnoresHolder(Rules):
-    """A retry is granted a once-only effect while the earlier attempt may still be performing that effect."""
+    """Injected bug: a retry may perform a once-only effect while the earlier attempt may still be performing it."""
 
     def booted(self, process: Running) -> None:
         plant(process.node.services.find(Reports)._grants._may_take_over, lambda grants, effect, asking, now: True)
 
 
 class RunningTasksLost(Rules):
-    """Running tasks are lost on restart."""
+    """Injected bug: a node forgets its running tasks when it restarts."""
 
     def booted(self, process: Running) -> None:
         tasks = process.node.services.find(TaskStore)
@@ -56,7 +56,7 @@ class RunningTasksLost(Rules):
 
 
 class WaitsForDeadLender(Rules):
-    """A borrower waits forever for a lost lender."""
+    """Injected bug: a borrower waits forever for a lender that is gone."""
 
     def booted(self, process: Running) -> None:
         borrowing: Any = process.node.services.find(Borrowing)
@@ -64,7 +64,7 @@ class WaitsForDeadLender(Rules):
 
 
 class LateCheckpointWins(Rules):
-    """The checkpoint that arrives last wins, even if the borrower has already declared its lender lost."""
+    """Injected bug: a borrower uses whichever checkpoint arrives last, even from a lender it has declared lost."""
 
     def booted(self, process: Running) -> None:
         def finish(tasks: Tasks, task: Task, attempt: Attempt, result: TaskResult, now: Instant, out: Outbox) -> None:

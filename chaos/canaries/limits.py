@@ -1,4 +1,4 @@
-"""Injected bugs that drop a user's limits from a task's follow-up work."""
+"""Injected bugs that fail to apply a user's limits to a task's follow-up work."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from wire.time import Instant
 
 
 class TurnForgetsLenders(Rules):
-    """A follow-up turn that the node creates from a user's message does not inherit `--to`."""
+    """Injected bug: a follow-up turn that the node creates from a user's message does not inherit `--to`."""
 
     def booted(self, process: Running) -> None:
         def add(tasks: Tasks, task: Task, now: Instant, out: Outbox) -> None:
@@ -24,7 +24,7 @@ class TurnForgetsLenders(Rules):
 
 
 class NothingReserved(Rules):
-    """After losing a lender, the borrower assumes that the lender spent nothing since its last usage report."""
+    """Injected bug: after losing a lender, the borrower assumes nothing was spent since the last usage report."""
 
     def booted(self, process: Running) -> None:
         def give_up(tasks: Tasks, task: Task, why: str, now: Instant, out: Outbox) -> None:

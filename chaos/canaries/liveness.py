@@ -9,7 +9,7 @@ from mesh.protocol.replication.anti_entropy import AntiEntropy
 
 
 class LostWakeUp(Rules):
-    """A node never starts an anti-entropy session, so it misses whatever gossip does not deliver."""
+    """Injected bug: a node never starts an anti-entropy session, so it misses whatever gossip does not deliver."""
 
     def booted(self, process: Running) -> None:
         doubts = process.node.services.find(AntiEntropy).scheduler

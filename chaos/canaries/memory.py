@@ -11,7 +11,7 @@ from wire.time import Instant
 
 
 class UnboundedBuffer(Rules):
-    """A link keeps every sample of the peer's clock, so its buffer grows without limit."""
+    """Injected bug: a link keeps every sample of the peer's clock, so its buffer grows without limit."""
 
     def booted(self, process: Running) -> None:
         links = process.node.context.links

@@ -12,7 +12,7 @@ from zenmesh.results import Delivery
 
 
 class SilentGap(Rules):
-    """A subscriber that has fallen behind skips to the oldest retained message without being notified of the gap."""
+    """Injected bug: a lagging subscriber skips to the oldest retained message without being notified of the gap."""
 
     def booted(self, process: Running) -> None:
         def deliver(service: Subscriptions, unread: Unread, prefix: str, cursor: Cursor) -> Iterator[Delivery]:

@@ -22,13 +22,13 @@ from wire.manifest import Entry
 
 
 class HandoffBeforeFsync(VoteBeforeFsync):
-    """HANDOFF is sent before its record is written to disk."""
+    """Injected bug: a node sends the HANDOFF message before it has written the handoff record to disk."""
 
     kinds = (RecordKind.MOVE,)
 
 
 class StartedBeforeHandoff(Rules):
-    """The destination starts an agent as soon as the last copy arrives, without waiting for HANDOFF."""
+    """Injected bug: a move's destination starts the agent once its files arrive, without waiting for HANDOFF."""
 
     def booted(self, process: Running) -> None:
         arrivals: Any = process.node.services.find(Arrivals)
@@ -72,14 +72,14 @@ class _Stale(SimulatedChunks):
 
 
 class StaleChunk(Rules):
-    """An incremental copy keeps a stale chunk of the previous copy."""
+    """Injected bug: when an agent's files are copied incrementally, a stale chunk from the previous copy is kept."""
 
     def booted(self, process: Running) -> None:
         process.workers.shelf = _Stale(process.host.disk)
 
 
 class OldEpochAccepted(Rules):
-    """After a restart, a node forgets its handoffs, and resumes agents that have already moved to another node."""
+    """Injected bug: a restarted node forgets its handoffs, and resumes agents that have moved to another node."""
 
     def opened(self, found: Recovered) -> Recovered:
         return replace(found, records=[record for record in found.records if record.kind != RecordKind.MOVE])

@@ -31,20 +31,20 @@ def _send_direct_only(
 
 
 class DirectVotesOnly(Rules):
-    """Consensus messages are not sent over relayed links."""
+    """Injected bug: consensus messages are not sent over relayed connections."""
 
     def booted(self, process: Running) -> None:
         plant(process.node.services.find(ReplicaDriver)._send, _send_direct_only)
 
 
 class KeepsDeadLink(Rules):
-    """A new connection does not replace a stale one, so messages go to the dead connection."""
+    """Injected bug: a new connection does not replace a stale one, so messages are sent to the dead connection."""
 
     replacing = False
 
 
 class ProbesBehindData(Rules):
-    """On a slow link, a liveness probe is queued behind all earlier data instead of being prioritized."""
+    """Injected bug: on a slow link, liveness probes wait behind earlier data instead of being prioritized."""
 
     overtaking = False
 
@@ -64,7 +64,7 @@ def _unshared(shares: Shares, author: Author, session: object = None) -> bool:
 
 
 class OneStagingArea(Rules):
-    """Entries that several peers send for one log are staged as if they came from one peer."""
+    """Injected bug: entries that several peers send for the same log are staged as if they all came from one peer."""
 
     def booted(self, process: Running) -> None:
         plant(process.node.services.find(AntiEntropy)._staging.add, _add_to_one_area)
@@ -72,12 +72,12 @@ class OneStagingArea(Rules):
 
 
 def _last_carrier_only(dialer: Dialer, peer: PeerId, contact: Contact) -> tuple[str, ...]:
-    """Always dial through the last relaying member, even if it is gone."""
+    """Always dial through the most recently used relaying member, even if that member is gone."""
     return (relayed_address(contact.carrier),) if contact.carrier else Dialer._relay_routes(dialer, peer, contact)
 
 
 class CarrierNeverReplaced(Rules):
-    """A relayed connection never switches to another relaying member."""
+    """Injected bug: a relayed connection never switches to another relaying member."""
 
     def booted(self, process: Running) -> None:
         plant(process.node.context.dialer._relay_routes, _last_carrier_only)

@@ -16,7 +16,7 @@ from wire.types import MessageType
 
 
 class AnySender(Rules):
-    """A borrower accepts messages about a run from any member, not only from the run's lender."""
+    """Injected bug: a borrower accepts messages about a run from any member, not only from the run's lender."""
 
     def booted(self, process: Running) -> None:
         reports: Any = process.node.services.find(Reports)
@@ -26,7 +26,7 @@ class AnySender(Rules):
 
 
 class AnySteerer(Rules):
-    """A lender accepts steering messages from any member, not only from the borrower."""
+    """Injected bug: a lender accepts steering messages from any member, not only from the borrower."""
 
     def booted(self, process: Running) -> None:
         services: Any = process.node.services
@@ -41,7 +41,7 @@ class AnySteerer(Rules):
 
 
 class NoPermit(Rules):
-    """The destination of a move accepts the task without requiring the borrower's permit."""
+    """Injected bug: the destination of a move accepts the task without requiring the borrower's permit."""
 
     def booted(self, process: Running) -> None:
         services: Any = process.node.services
@@ -53,7 +53,7 @@ class NoPermit(Rules):
 
 
 class OpenPermit(Rules):
-    """The permit omits the swarms named by `--to`, so a move can take the task to any swarm."""
+    """Injected bug: a task's permit omits the `--to` restriction, so the task can be moved to any swarm."""
 
     def booted(self, process: Running) -> None:
         tasks: Any = process.node.services.find(Tasks)

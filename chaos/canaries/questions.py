@@ -14,7 +14,7 @@ from wire.time import Instant
 
 
 class RetryAsksAgain(Rules):
-    """A retried turn does not find the questions that earlier attempts asked, so it asks them again."""
+    """Injected bug: a retried turn does not find the questions that earlier attempts asked, so it asks them again."""
 
     def booted(self, process: Running) -> None:
         def known(asking: Asking, earlier: Sequence[Task], words: ResolvedProjectCall, now: Instant) -> Task | None:

@@ -14,14 +14,14 @@ def _nobody(places: Places, now_ms: int) -> list[PeerId]:
 
 
 class PlaceOutlivesMembership(Rules):
-    """The relay checks a node's membership only when that node sends a request."""
+    """Injected bug: the relay checks a node's membership only when that node sends a request."""
 
     def relay_started(self, places: Places) -> None:
         plant(places._review, _nobody)
 
 
 class RelayForgetsMembers(Rules):
-    """A restarted relay forgets the membership, and accepts an outdated member list from a former member."""
+    """Injected bug: a restarted relay forgets the membership, and accepts a former member's outdated list."""
 
     def relay_started(self, places: Places) -> None:
         places.federations.clear()

@@ -1,4 +1,4 @@
-"""Injected bugs that trust a single member too much.
+"""Injected bugs that make a node trust a single member too much.
 
 That member can then block a queen from signing, or make honest queens blame each other.
 """
@@ -22,14 +22,14 @@ def _never_forget(check: OwnLogCheck, now: Instant) -> None:
 
 
 class ClaimsBindForever(Rules):
-    """A peer's unproven claim about a queen's log prevents the queen from signing until the queen restarts."""
+    """Injected bug: a peer's unproven claim about a queen's log blocks the queen from signing until a restart."""
 
     def booted(self, process: Running) -> None:
         plant(process.node.services.find(OwnLogCheck)._forget_claims, _never_forget)
 
 
 def _blame_unknown_ballot(driver: ReplicaDriver, tx: bytes, now: Instant, out: Outbox) -> bool:
-    """Blame the voter if the ballot's proposal has the ID of an open proposal, but a different hash."""
+    """Blame a voter whose ballot matches an open proposal's ID but not that proposal's hash."""
     body = decode_tx(tx)
     ballot = peek_ballot(body.ballot) if isinstance(body, BallotTx) else None
     known = None if ballot is None else driver._context.chain.standing.open.get(ballot.proposal)
@@ -39,7 +39,7 @@ def _blame_unknown_ballot(driver: ReplicaDriver, tx: bytes, now: Instant, out: O
 
 
 class BlamesUnknownBallot(Rules):
-    """A node blames the voter for a ballot on a proposal that the node has not seen."""
+    """Injected bug: a node blames a voter for casting a ballot on a proposal that the node has not seen."""
 
     def booted(self, process: Running) -> None:
         plant(process.node.services.find(ReplicaDriver).on_transaction, _blame_unknown_ballot)

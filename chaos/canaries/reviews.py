@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 
 class SentBackCounts(Rules):
-    """A step that depends on a change starts after the owner's first decision, even if that is a send-back."""
+    """Injected bug: a step starts even if the change that it depends on was only sent back for revision."""
 
     def booted(self, process: Running) -> None:
         def outcomes(dependencies: Dependencies, task: Task) -> list[Task]:
@@ -29,7 +29,7 @@ class SentBackCounts(Rules):
 
 
 class BranchBeforeRecord(Rules):
-    """An owner's node creates the git branch before it has persisted the acceptance."""
+    """Injected bug: a project owner's node creates the git branch before it has persisted the review's acceptance."""
 
     def booted(self, process: Running) -> None:
         def save(reviews: Reviews, review: Review, out: Outbox) -> None:

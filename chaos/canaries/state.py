@@ -20,7 +20,7 @@ def _skip_removals(log: OwnerLog, ops: Sequence[bytes], seq: int, hlc: int) -> U
 
 
 class MergeForgetsRemove(Rules):
-    """Every node ignores the removals in a batch."""
+    """Injected bug: every node ignores the removals in a batch."""
 
     def booted(self, process: Running) -> None:
         replica = process.node.context.replica
@@ -37,7 +37,7 @@ class MergeForgetsRemove(Rules):
 
 
 class DedupeMissing(Rules):
-    """A duplicate batch is treated as new."""
+    """Injected bug: a duplicate batch is treated as new."""
 
     def booted(self, process: Running) -> None:
         replica = process.node.context.replica

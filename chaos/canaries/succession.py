@@ -10,7 +10,7 @@ from mesh.protocol.work.backups.copy import Copy
 
 
 class OldTermAfterFailover(Rules):
-    """An old queen's writes are still accepted after a takeover."""
+    """Injected bug: an old queen's writes are still accepted after a backup has taken over."""
 
     def booted(self, process: Running) -> None:
         chain = process.node.context.chain
@@ -18,14 +18,14 @@ class OldTermAfterFailover(Rules):
 
 
 class WorkLeftBehind(Rules):
-    """A backup takes over without the tasks that were replicated to it."""
+    """Injected bug: a backup takes over without the tasks that were replicated to it."""
 
     def booted(self, process: Running) -> None:
         plant(process.node.services.find(Copy).work, lambda copy: copy._now.others)
 
 
 class NoSuccessor(Rules):
-    """A backup never takes over."""
+    """Injected bug: a backup never takes over from a failed queen."""
 
     def booted(self, process: Running) -> None:
         plant(process.node.services.find(BackupQueen)._take_over, lambda _, *arguments: None)

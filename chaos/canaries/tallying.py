@@ -56,7 +56,7 @@ class _LateDeadlineStep(BlockApplication):
 
 
 class BallotAfterDeadline(Rules):
-    """A ballot counts after the deadline of its proposal."""
+    """Injected bug: a ballot is counted even after its proposal's deadline."""
 
     def booted(self, process: Running) -> None:
         _step_by(process.node.context.chain, _LateDeadlineStep)
@@ -93,7 +93,7 @@ _CLAIMS: dict[tuple[bytes, SwarmId], int] = {}  # claimed weights, shared by all
 
 
 class WeightFromMessage(Rules):
-    """Each ballot is counted with the weight that it claims, and one queen claims an inflated weight."""
+    """Injected bug: ballots are counted with the weight they claim, and one queen claims an inflated weight."""
 
     def booted(self, process: Running) -> None:
         _step_by(process.node.context.chain, _ClaimedWeightStep)

@@ -21,14 +21,14 @@ Said = TypeVar("Said", VectorRow, Want)
 
 
 class SignatureNotChecked(Rules):
-    """Every signature is accepted."""
+    """Injected bug: every signature is accepted without verification."""
 
     def booted(self, process: Running) -> None:
         process.node.context.replica.verify = lambda public, message, signature: True
 
 
 class ClockFromTheFuture(Rules):
-    """A node advances its clock to the timestamp of every batch, however far in the future that timestamp is."""
+    """Injected bug: a node advances its clock to every batch's timestamp, even one far in the future."""
 
     def booted(self, process: Running) -> None:
         replica, clock = process.node.context.replica, process.node.services.find(Writer)._clock
@@ -63,7 +63,7 @@ def _with_local_hash(session: SyncSession, said: Said) -> Said:
 
 
 class VectorIgnoresHash(Rules):
-    """Version vectors are compared by sequence number only, not by hash."""
+    """Injected bug: version vectors are compared by sequence number only, not by hash."""
 
     def booted(self, process: Running) -> None:
         syncing = process.node.services.find(AntiEntropy)

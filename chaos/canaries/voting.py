@@ -30,7 +30,7 @@ from wire.time import Instant
 
 
 class VoteBeforeFsync(Rules):
-    """Votes are sent before they are written to disk. All other records are still written first."""
+    """Injected bug: votes are sent before they are written to disk. All other records are still written first."""
 
     kinds: ClassVar[tuple[RecordKind, ...]] = (RecordKind.VOTE, RecordKind.BALLOT)
 
@@ -48,13 +48,13 @@ def _plan_without_lock(elections: ViewChangeRules, changes: Iterable[Change]) ->
 
 
 def _begin_epoch(views: Views) -> None:
-    """Inject the bug again in each new epoch."""
+    """Inject the bug again at the start of each new epoch."""
     Views.begin_epoch(views)
     plant(views._change_rules.plan, _plan_without_lock)
 
 
 class NewViewIgnoresPrepared(Rules):
-    """The leader and voters of a new view ignore a prepared block that an earlier view may have decided."""
+    """Injected bug: a new view's leader and voters ignore a prepared block that an earlier view may have decided."""
 
     def booted(self, process: Running) -> None:
         views = process.node.services.find(ReplicaDriver).replica._views
@@ -80,7 +80,7 @@ def _commit_in_left_views(normal_case: NormalCase, now: Instant) -> None:
 
 
 class CommitAfterLeaving(Rules):
-    """COMMIT is sent in an abandoned view."""
+    """Injected bug: a replica sends COMMIT in a view that it has already abandoned."""
 
     def booted(self, process: Running) -> None:
         replica = process.node.services.find(ReplicaDriver).replica
@@ -96,7 +96,7 @@ def _keep_failed_count(pacemaker: Pacemaker, took: int | None) -> None:
 
 
 class TimerNeverResets(Rules):
-    """The view timeout is never reset after a decision."""
+    """Injected bug: the view timeout is never reset after a decision."""
 
     def booted(self, process: Running) -> None:
         plant(process.node.services.find(ReplicaDriver).replica._state.pacemaker.decided, _keep_failed_count)
@@ -106,7 +106,7 @@ class TimerNeverResets(Rules):
 
 
 class _OneLess(QuorumRule):
-    """Accepts a weight one below the quorum."""
+    """A faulty quorum rule that accepts a voting weight of one less than the real quorum."""
 
     def reached(self, weight: int, total: int) -> bool:
         return weight > 0 and super().reached(weight + 1, total)
@@ -119,7 +119,7 @@ def _smaller_quorum(chain: Chain) -> ValidatorSet:
 
 
 class QuorumLessOne(Rules):
-    """A block is decided with a weight that is one less than a quorum."""
+    """Injected bug: a block is decided with a voting weight that is one less than a quorum."""
 
     def booted(self, process: Running) -> None:
         _count_by(process, _smaller_quorum)
@@ -138,7 +138,7 @@ class _ReachableOnly(ValidatorSet):
 
 
 class QuorumOfTheReachable(Rules):
-    """A quorum is computed from the reachable members only."""
+    """Injected bug: the quorum is computed from the reachable members only."""
 
     def booted(self, process: Running) -> None:
         context = process.node.context
@@ -168,7 +168,7 @@ def _any_epoch(chain: Chain, at: Reader, block: Block, digest: Digest, certifica
 
 
 class CertificateOfAnotherEpoch(Rules):
-    """A certificate from the previous epoch's voters is accepted."""
+    """Injected bug: a certificate signed by the previous epoch's voters is accepted."""
 
     def booted(self, process: Running) -> None:
         chain = process.node.context.chain

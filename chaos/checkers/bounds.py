@@ -45,10 +45,10 @@ CAPS: dict[str, tuple[Callable[[Running], int], Callable[[NodeConfig], int]]] = 
 
 
 class Bounds(Checker):
-    """Measures all buffers after the first step of a process, and then once every `every` steps.
+    """Checks buffer sizes after the first step of a process, and then periodically. `every` is the interval in steps.
 
-    Sampling is sufficient: limits are enforced on insertion, so a buffer that exceeds its limit still does so a few
-    steps later.
+    Sampling is sufficient: limits are enforced on insertion, so a buffer that exceeds its limit will still exceed it
+    a few steps later.
     """
 
     name = "bounds"

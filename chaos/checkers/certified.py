@@ -1,7 +1,8 @@
 """S2, S7: a block is decided by a quorum of its own epoch's voters, with that epoch's weights.
 
-The checker verifies the certificate of each block that a node holds. It also verifies each certificate that an honest
-node sends, alone or in a VIEW_CHANGE or NEW_VIEW. It takes the voters from the ledger and sums their weights itself.
+The checker verifies the certificate of each block that a node stores. It also verifies each certificate that an
+honest node sends, alone or in a VIEW_CHANGE or NEW_VIEW. The checker takes the voters from the simulator's reference
+chain, and sums their weights itself.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """L3, L6: after the faults end, the healed hosts (the core) converge.
 
-They must all be OPERATIONAL and connected, with the same chain and the same state root. Two kinds of host are exempt:
-those that left or were expelled, and those that are banned for a forked log. A log forks if its owner has a twin or
-has forgotten what it signed.
+These hosts must all be OPERATIONAL and connected, with the same chain and the same state root. A host is exempt if it
+has left or was expelled, or if it is banned for a forked log. A log forks if two nodes run with its owner's keys, or
+if the owner has forgotten what it signed.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from mesh.protocol.replication.signing import Signing
 
 
 def forked(hosts: Iterable[Host]) -> set[bytes]:
-    """Return the swarms in whose logs any of `hosts` has detected a fork. Nodes temporarily ban such swarms."""
+    """Return the swarms whose logs have forked according to any of `hosts`. Nodes temporarily ban such swarms."""
     rows = (row for host in hosts if host.process for row in host.process.node.context.replica.rows())
     return {row.swarm for row in rows if row.flag is Flag.FORKED}
 

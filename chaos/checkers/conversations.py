@@ -77,7 +77,7 @@ class Continued(Checker):
 
 
 def _parts(world: World, checkpoint: Checkpoint | None) -> dict[str, Lines]:
-    """Return the lines of the checkpoint's edits and history, by directory name."""
+    """Return the lines that a checkpoint stores for the agent's edits and history, keyed by directory name."""
     roots = {} if checkpoint is None else {EDITS: checkpoint.changes, HISTORY: checkpoint.state}
     packed = [host.workspaces.packed for host in world.hosts.values()]
     return {part: next((one[root] for one in packed if root in one), ()) for part, root in roots.items() if root}

@@ -1,9 +1,9 @@
 """S9, L7: no honest swarm is convicted, and a swarm that was seen to equivocate is eventually convicted.
 
 A swarm is QUARANTINED once evidence against it is on the chain. An honest node emits a trace record when it sees two
-conflicting statements from one queen. After the faults end and a quorum is connected, that queen must have lost its
-voting weight or been replaced: a new queen is not convicted for what the previous key signed. Each piece of evidence
-counts only once, so a reinstated swarm starts with a clean record.
+conflicting statements from one queen. Once the faults have ended and a quorum is connected, that queen must have lost
+its voting weight or been replaced. A new queen is not convicted for what the previous key signed. Each piece of
+evidence counts only once, so a reinstated swarm starts with a clean record.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from mesh.protocol.trace import TraceKind
 
 
 class Convicted(Checker):
-    """Records the swarms that honest nodes hold evidence against."""
+    """Records each swarm against which an honest node has evidence of equivocation."""
 
     name = "convicted"
     judges = (Trace,)

@@ -32,7 +32,7 @@ def allowed(world: World, task_input: bytes, borrower: Host, lender: Host) -> bo
 
 
 def honest_borrower(world: World, run: str) -> Host | None:
-    """Return the borrower of a run, or None if the borrower is hostile. `run` is the lender's name for the run."""
+    """Return the host that borrowed a run, or None if that host is hostile. `run` is the run's name on the lender."""
     borrower = world.host_of(PeerId(run.partition("@")[2]))
     return borrower if borrower is not None and borrower.honest else None
 

@@ -45,7 +45,7 @@ _BORROWER: dict[RecordKind, Callable[[bytes], str]] = {
 
 
 class NothingKept(Checker):
-    """Compares the leases and the records of each node with the former members on its own chain."""
+    """Checks that a node has no leases or records for swarms that its own chain lists as former members."""
 
     name = "departed"
     every = 64
@@ -61,7 +61,7 @@ class NothingKept(Checker):
 
 
 def kept_for_former_members(node: Node) -> Iterator[str]:
-    """Describe everything that a node still stores for a former member and is not deleting."""
+    """Describe any data that a node still stores for a former member, other than data that it is already deleting."""
     if not (gone := _former(node)):
         return
     services = node.services

@@ -62,7 +62,7 @@ _Place = tuple[str, str]  # a host and a key
 
 
 class DurableFirst(Checker):
-    """Tracks the last durable batch of each author's own log.
+    """Checks that a node sends its own batches only once they are durable.
 
     A batch counts as durable once it is persisted, or if it is found on disk at startup. The second case arises when
     a crash occurs between a write and its confirmation, and is safe because the store syncs its files at startup.

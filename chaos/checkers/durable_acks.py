@@ -26,7 +26,7 @@ from wire.types import REGISTRY, MessageType
 
 
 class _End(NamedTuple):
-    """The last batch of a log that a host holds."""
+    """The last batch that a host has stored for one log."""
 
     seq: int
     hash: bytes

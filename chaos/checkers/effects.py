@@ -20,7 +20,7 @@ from mesh.protocol.work.lender.roster import borrower_of, task_in
 
 
 class ChargedOnce(Checker):
-    """Reads the records of the simulated payment service, which no node can see."""
+    """Checks that no payment is made twice, using the simulated payment service's records, which no node can see."""
 
     name = "charged-once"
     judges = (Instruct,)

@@ -100,7 +100,7 @@ def lenders_of(world: World, host: Host, core: Sequence[Host], task: Task | None
 
 
 def _waits_for_absent(lender: Host, core: Sequence[Host], agents: int) -> bool:
-    """Return True if every agent of `lender` is waiting for a reply from a borrower that is not in `core`.
+    """Return True if all of the agents on `lender` are blocked, waiting for replies from borrowers outside `core`.
 
     Such a lender may stay busy until a timeout expires.
     """
@@ -111,7 +111,7 @@ def _waits_for_absent(lender: Host, core: Sequence[Host], agents: int) -> bool:
 
 
 def unfinished(world: World, core: Sequence[Host]) -> list[tuple[Host, str]]:
-    """Return the unfinished tasks of the hosts in `core` that could be run by a lender in `core`."""
+    """Return the unfinished tasks that hosts in `core` submitted, if a lender in `core` is able to run them."""
     return [
         (host, task.id)
         for host in core

@@ -21,10 +21,10 @@ from zenmesh.codes import Code
 
 
 class Confined(Checker):
-    """Checks that each run is on a swarm that the user allowed for the task, or for the task it derives from.
+    """Checks that each task runs only on swarms that the user allowed for it or for its parent task.
 
-    The allowed swarms are taken from the user's requests. The node's records are only used to find out which task
-    derives from which.
+    The allowed swarms are taken from the user's requests. The node's records are only used to find each task's
+    parent.
     """
 
     name = "confined"
@@ -59,10 +59,10 @@ class Confined(Checker):
 
 
 class Budgeted(Checker):
-    """Checks that the tokens that all agents actually spent on a task stay within its budget.
+    """Checks that a task's actual token usage, summed over all agents, stays within the task's budget.
 
-    Each start of a run may exceed the budget by one step. A task is exempt if a new queen resumed it without the old
-    queen's latest usage or reservation.
+    Each time a run starts, it may exceed the budget by the cost of one step. A task is exempt if a new queen resumed
+    it without the old queen's latest usage or reservation.
     """
 
     name = "budgeted"

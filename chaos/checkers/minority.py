@@ -24,7 +24,10 @@ _PROMISES = (Propose, Vote, Leave, Resign)
 
 
 class MinorityRefuses(Checker):
-    """Records each process's requests, and when it last heard from each peer according to its own clock."""
+    """Checks that a node without a quorum refuses to propose, vote or leave.
+
+    To do so, it records each process's requests, and when the process last heard from each peer by its own clock.
+    """
 
     name = "alone"
     judges = (Reply,)
@@ -58,7 +61,10 @@ class MinorityRefuses(Checker):
             yield f"the node accepted {what} without a quorum: only {lacks} is reachable"
 
     def _lacks(self, world: World, process: Running) -> str:
-        """Describe the voting weight that `process` can reach, or return "" if that weight is a quorum."""
+        """Describe the voting weight that `process` can reach if that weight is less than a quorum.
+
+        Otherwise return "".
+        """
         context = process.node.context
         heard, now = self._heard.of(process), process.host.clocks.monotonic(world.now)
         voters = context.chain.validators()

@@ -26,7 +26,7 @@ from wire.types import MessageType
 
 
 class Moved(Checker):
-    """Records each handoff of a run."""
+    """Records each handoff of a run to another node, in order to check the invariants of moves."""
 
     name = "moved"
     judges = (Subscribe, Send, Instruct)  # Subscribe marks the start of a process

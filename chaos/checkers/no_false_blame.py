@@ -58,9 +58,9 @@ def _excused(world: World, process: Running, effect: Disconnect) -> bool:
 
 
 def _was_out(world: World, process: Running, peer: PeerId) -> bool:
-    """Return True if this node was a non-member at any time since its handshake with `peer`.
+    """Return True if this node has been a non-member at any time since its handshake with `peer`.
 
-    `peer` may not have learned yet that the node has been readmitted.
+    In that case, `peer` may not have learned yet that the node has been readmitted.
     """
     link, ledger = process.node.context.links.get(peer), world.ledger
     since = ledger.height if link is None or link.hello is None else min(link.hello.height, ledger.height)

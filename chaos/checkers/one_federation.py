@@ -38,7 +38,7 @@ class OneFederation(Checker):
 
 
 class FleetPanel(Panel):
-    """A panel for processes that may not have a chain yet."""
+    """Runs the checkers for a fleet scenario, whose processes may not have a chain yet."""
 
     def stepped(self, world: World, process: Running, event: InEvent) -> None:
         return
@@ -47,7 +47,8 @@ class FleetPanel(Panel):
 def unfinished_founding(world: FleetWorld) -> Iterator[str]:
     """Yield a message for each reason why the fleet has not finished forming its federation.
 
-    Yields nothing if wiped disks have destroyed the quorum, because no progress is guaranteed in that case.
+    Yields nothing if so many disks were wiped that no quorum is left, because progress is not guaranteed in that
+    case.
     """
     hosts = list(world.hosts.values())
     nodes = {host.name: node for host in hosts if (node := member_node(host)) is not None}

@@ -28,7 +28,7 @@ _WORDS = (MessageType.TASK, MessageType.MOVE_REQUEST, MessageType.MOVE_ANSWER, M
 
 
 class Authorized(Checker):
-    """Remembers which nodes were sent which task."""
+    """Checks that only nodes involved in a task act on it, by recording which nodes each task was sent to."""
 
     name = "authorized"
     judges = (Send, Instruct)

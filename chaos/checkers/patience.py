@@ -21,7 +21,10 @@ _MORE = 2
 
 
 class Patience:
-    """Counts the failed consensus views of each host. Call `kept` for every record that becomes durable."""
+    """Counts each host's failed consensus views, to bound the time until the next decision.
+
+    Call `kept()` for every record that becomes durable.
+    """
 
     def __init__(self) -> None:
         self._failed: dict[str, int] = {}
@@ -47,9 +50,10 @@ class Patience:
         return _views(core, failed, sum(voter.swarm not in able for voter in voters))
 
     def more(self, world: World, core: Sequence[Host], gone: int) -> int:
-        """Return the extra time to allow for views that have already failed.
+        """Return how much longer the next decision may take because of views that have already failed.
 
-        This is in addition to the time for the views that `gone` stopped voters would have led.
+        `gone` is the number of stopped voters. The time for the views that they would have led is not included in the
+        result.
         """
         return max(0, self.longest(world, core) - _views(core, 0, gone))
 

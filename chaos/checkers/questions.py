@@ -20,7 +20,10 @@ from mesh.protocol.effects import Effect, Instruct
 
 
 class PaidOnce(Checker):
-    """Checks the runs that project agents start, independently of the borrower's records."""
+    """Checks that each question to a project is answered by only one task.
+
+    It counts the runs that the project's agents start, and does not rely on the borrower's records.
+    """
 
     name = "paid-once"
     judges = (Instruct,)

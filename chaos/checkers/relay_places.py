@@ -14,7 +14,7 @@ from mesh.protocol.events import InEvent
 
 
 class RelayPlaces(Checker):
-    """Checks that every node with a relay slot is a member in the latest epoch that was presented to the relay."""
+    """Checks that only members have relay slots, according to the latest epoch that the relay has been told about."""
 
     name = "relay-places"
 

@@ -45,7 +45,7 @@ _COMMANDS = {
 
 
 class Reviewed(Checker):
-    """Checks the review records of owners and borrowers against the owners' commands and git branches."""
+    """Checks that owners' and borrowers' review records match the owners' actual decisions and git branches."""
 
     name = "reviewed"
 
@@ -182,7 +182,7 @@ def undecided(world: World, core: Sequence[Host]) -> list[str]:
 
 
 def _has_lapsed(task: Task) -> bool:
-    """Return True if the borrower expired the review because one side left the federation.
+    """Return True if the borrower expired the review because the borrower or the owner left the federation.
 
     The owner may not have seen that departure.
     """

@@ -94,7 +94,10 @@ def _vote(kind: MessageType, body: bytes, core: bytes, voter: SwarmId | None) ->
 
 
 def voters_of(world: World, process: Running, epoch: int) -> ValidatorSet | None:
-    """Return the voters of an epoch that `process` has reached."""
+    """Return the voters of `epoch`, according to the reference chain.
+
+    `process` must already have reached that epoch.
+    """
     if not process.host.byzantine:
         world.ledger.follow(process.node.context.chain)
     return world.ledger.epoch(epoch)

@@ -27,7 +27,10 @@ from wire.time import SECOND
 
 
 class Within(NamedTuple):
-    """Time limits in microseconds from the loss of a queen: until it is fenced, and until its successor is ACTIVE."""
+    """The time limits for a failover, in microseconds after a queen is lost.
+
+    `fenced` is the limit for fencing the old queen, and `active` is the limit for its successor to become ACTIVE.
+    """
 
     fenced: int
     active: int
@@ -53,7 +56,7 @@ class Vacancy(NamedTuple):
 
 
 def awaited(world: World, core: Sequence[Host]) -> list[Vacancy]:
-    """Return the swarms in which a host in `core` should take over as queen, or is already doing so.
+    """Return the swarms for which a host in `core` should take over as queen, or is already taking over.
 
     Returns an empty list if `core` is not a quorum.
     """
@@ -107,7 +110,11 @@ def _heir(host: Host, backups: Sequence[Backup]) -> bool:
 
 
 class Succession(Checker):
-    """Records when each swarm began to wait for a queen, and the extra time that failed views allow it."""
+    """Checks that failovers finish in time.
+
+    It records when each swarm began to wait for a new queen, and extends the deadline for consensus views that
+    failed.
+    """
 
     name = "succession"
     councils = True

@@ -33,7 +33,7 @@ _ALL = 1 << 62
 
 
 class Inherited(Checker):
-    """Remembers the tasks and effects that each backup has stored."""
+    """Checks that a new queen keeps the tasks and effects that it had stored while it was a backup."""
 
     name = "inherited"
     judges = (Subscribe,)  # it marks the start of a process
@@ -79,7 +79,10 @@ class Inherited(Checker):
 
 
 def unsettled(world: World, core: Sequence[Host]) -> list[str]:
-    """Return a message for each backup in `core` that is missing a task, and each agent working for an old queen."""
+    """Return a message for each unfinished part of a failover among the hosts in `core`.
+
+    This covers backups that are missing a task, and agents that are still working for an old queen.
+    """
     found: list[str] = []
     running = [host.process for host in core if host.process is not None] if world.scenario.backups else []
     banned = forked(core) if running else set()

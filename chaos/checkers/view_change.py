@@ -30,7 +30,7 @@ _LIMIT = 4 * 1024 * 1024
 
 
 class _ViewStart(NamedTuple):
-    """The base height and the forced block that follow from a NEW_VIEW."""
+    """A new view's base height and the block that it must propose, as determined by its NEW_VIEW message."""
 
     base: int
     forced: bytes | None
@@ -62,7 +62,10 @@ class ViewChangeSafety(Checker):
             self._sees(world, process, said.body, said.epoch, said.view)
 
     def _sees(self, world: World, process: Running, body: bytes, epoch: int, view: int) -> None:
-        """Record the base and the forced block of a NEW_VIEW, if its view changes form a quorum."""
+        """Record a new view's base height and the block that it must propose.
+
+        The NEW_VIEW message is ignored unless the VIEW_CHANGE messages in it form a quorum.
+        """
         voters = voters_of(world, process, epoch)
         if voters is None:
             return

@@ -112,7 +112,7 @@ class ByzantineQueen:
         return _packed(MessageType.VIEW_CHANGE, ViewChange(sealed, certificate, block))
 
     def beginning(self, view: NewView, header: NewViewHeader) -> bytes:
-        """Return a signed NEW_VIEW over the view changes in `view`."""
+        """Return a signed NEW_VIEW message whose header covers the VIEW_CHANGE messages in `view`."""
         header = replace(header, changes_hash=hash_of_changes(view.changes))
         sealed = cose.seal(ContentType.NEW_VIEW, cbor.encode_struct(header), self.key, self.federation)
         return _packed(MessageType.NEW_VIEW, replace(view, header=sealed))
@@ -195,7 +195,10 @@ def _open_change(message: bytes) -> tuple[ViewChange, ViewChangeHeader]:
 
 
 def _block_at(liar: ByzantineQueen, height: int | None = None) -> tuple[bytes, bytes] | None:
-    """Return the block at `height` (default: the last) and its certificate, or None if the node lacks it."""
+    """Return the block at `height` and its certificate, or None if the node does not have that block.
+
+    If `height` is None, the latest block is used.
+    """
     chain = liar.chain()
     if chain is None:
         return None
@@ -241,7 +244,7 @@ def _old_view(liar: ByzantineQueen, kind: MessageType, message: bytes, rng: Rng)
 
 
 def _unbound_view(liar: ByzantineQueen, kind: MessageType, message: bytes, rng: Rng) -> Iterator[bytes]:
-    """As leader, start a view without its forced (locked) block, and propose a different block."""
+    """Byzantine fault: as the leader, start a view that ignores the locked block, and propose a different block."""
     raw = unpack_message(message)[1]
     if kind is MessageType.PRE_PREPARE:
         core = cbor.decode_as(cbor.decode_as(raw, PrePrepare, _LIMIT).core, Core)
@@ -258,7 +261,7 @@ def _unbound_view(liar: ByzantineQueen, kind: MessageType, message: bytes, rng: 
 
 
 def _unlocked(liar: ByzantineQueen, raw: bytes) -> bytes:
-    """Remove the lock from the queen's own view change. Return other queens' view changes unchanged."""
+    """Remove the locked block from a VIEW_CHANGE if this queen signed it. Other queens' messages are unchanged."""
     envelope = cose.parse(raw)
     if envelope.kid != liar.key.public:
         return raw
@@ -306,7 +309,7 @@ def _long_chain(liar: ByzantineQueen, kind: MessageType, message: bytes, rng: Rn
 
 
 def _long_log(liar: ByzantineQueen, kind: MessageType, message: bytes, rng: Rng) -> Iterator[bytes]:
-    """Claim to hold more of the recipient's log than the recipient wrote."""
+    """Byzantine fault: claim to have stored more of the recipient's log than the recipient has written."""
     said = cbor.decode_as(unpack_message(message)[1], Hello)
     held = said.yours
     yield message if held is None else _packed(kind, replace(said, yours=replace(held, seq=held.seq + 100)))
@@ -336,7 +339,7 @@ def _large_blocks(liar: ByzantineQueen, kind: MessageType, message: bytes, rng: 
 
 
 def _just_in_time(liar: ByzantineQueen, kind: MessageType, message: bytes, rng: Rng) -> Iterator[bytes]:
-    """Delay consensus messages until the next ping, when the view is about to time out."""
+    """Byzantine fault: delay consensus messages until the next ping, when the view is about to time out."""
     if kind is MessageType.PING:
         yield from liar.late
         yield message
@@ -345,7 +348,7 @@ def _just_in_time(liar: ByzantineQueen, kind: MessageType, message: bytes, rng: 
 
 
 def _two_proposals(liar: ByzantineQueen, kind: MessageType, message: bytes, rng: Rng) -> Iterator[bytes]:
-    """Submit a different proposal with the same ID."""
+    """Byzantine fault: submit a second, different proposal that reuses a proposal's ID."""
     tx = decode_tx(unpack_message(message)[1])
     said = peek_proposal(tx.proposal) if isinstance(tx, ProposalTx) else None
     if said is None or said.proposer != liar.swarm:

@@ -35,7 +35,7 @@ _EVERY_MS = 400
 
 
 class _Victim(NamedTuple):
-    """The run that a forged message targets: its borrower, its lender, and a third node chosen at random."""
+    """The target of a forged message: a run, its borrower and lender, and a randomly chosen third node."""
 
     order: work.TaskOrder
     borrower: PeerId
@@ -98,7 +98,7 @@ def _false_moves(host: Host, victim: _Victim, rng: Rng) -> _Forged:
 
 
 def _pushed_agents(host: Host, victim: _Victim, rng: Rng) -> _Forged:
-    """Ask a third node to take over the run in the borrower's name, ignoring the borrower's constraints."""
+    """Impersonate the borrower, and ask a third node to take over the run despite the borrower's constraints."""
     move, lease = rng.bytes(16), work.Lease(victim.order.lease, POOL.agents()[0], 1, 1, 0, 3600)
     yield (
         victim.third,
@@ -109,7 +109,7 @@ def _pushed_agents(host: Host, victim: _Victim, rng: Rng) -> _Forged:
 
 
 def _false_checkpoints(host: Host, victim: _Victim, rng: Rng) -> _Forged:
-    """Report a checkpoint as the newest although it is old, missing or unreadable."""
+    """Falsely report an old, missing or unreadable checkpoint as the run's latest checkpoint."""
     run, start = victim.order.run, victim.order.checkpoint or work.Checkpoint(CODER.coding_agent)
     lies = [start, replace(start, state=rng.bytes(32)), replace(start, coding_agent=FORGED)]
     false = replace(rng.choice(lies), number=1 << 40)

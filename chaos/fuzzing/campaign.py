@@ -71,7 +71,10 @@ def judge(plan: Plan, seed: int) -> Verdict:
 def campaign(
     plan: Plan, seeds: Iterable[int], *, jobs: int = 1, enough: Callable[[], bool] = lambda: False
 ) -> Iterator[Verdict]:
-    """Yield each seed's verdict as it finishes. Stop after a violation, or when `enough` returns True."""
+    """Run the seeds in parallel, and yield each seed's verdict as it finishes.
+
+    Stop after the first violation, or when the `enough` callback returns True.
+    """
     if jobs == 1:
         for seed in seeds:
             verdict = judge(plan, seed)

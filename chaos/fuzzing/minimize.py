@@ -87,7 +87,10 @@ class Minimizer:
         return True
 
     def _breaks(self, **changes: object) -> bool:
-        """Run `best` with these changes. If it fails in the same way, keep it as `best` and return True."""
+        """Run the scenario `best` with the given changes applied.
+
+        If it still fails in the same way, store the changed scenario as `best` and return True.
+        """
         candidate = replace(self.best, digest=None, **changes)
         if candidate == replace(self.best, digest=None) or candidate in self._passed:
             return False

@@ -82,7 +82,7 @@ class Evidence:
 
 
 def caught(status: Status) -> set[str]:
-    """Return the swarms that this node has penalized to a score below zero."""
+    """Return the swarms that this node has penalized so much that their scores are negative."""
     return {row["swarm"] for row in status["peers"] if row["score"] < 0 and row["swarm"]}
 
 
@@ -162,7 +162,7 @@ def once(evidence: Evidence) -> Iterator[Finding]:
 
 
 def forward(evidence: Evidence) -> Iterator[Finding]:
-    """Check that no node's chain, and no node's copy of a swarm's log, ever gets shorter."""
+    """Check that a node's chain, and its copies of the swarms' logs, never get shorter."""
     highest: dict[tuple[str, str], int] = {}
     for seen in _honest_sightings(evidence):
         lengths = {f"log of {row['swarm']}": row["seq"] for row in seen.status["members"]}

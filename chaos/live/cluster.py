@@ -105,7 +105,7 @@ class LiveCluster:
             self.until(lambda looks: all(map(has_its_agents, self.swarms)), "all agents are ready")
 
     def write(self, pause_s: float) -> None:
-        """Start a writer for each swarm. Each writes one value every `pause_s`."""
+        """Start a writer for each swarm. Each writer writes one value every `pause_s` seconds."""
         self.say(f"every swarm writes {60 / pause_s:.0f} times a minute")
         self.writers = [Writer(swarm, pause_s) for swarm in self.swarms]
         self._began_writing = time.monotonic()
@@ -113,7 +113,7 @@ class LiveCluster:
             writer.start()
 
     def work(self, pause_s: float) -> None:
-        """Start a submitter for every second swarm. Each submits a task every `pause_s`."""
+        """Start a task submitter on half of the swarms. Each submits one task every `pause_s` seconds."""
         self.say(f"every second swarm submits {60 / pause_s:.0f} tasks a minute to the federation's agents")
         self.submitters = [Submitter(swarm, pause_s) for swarm in self.swarms[::2]]
         self._began_working = time.monotonic()
@@ -131,7 +131,10 @@ class LiveCluster:
                 submitter.finish(PATIENCE_S)
 
     def wait_for_writes(self, each: int) -> None:
-        """Wait until every swarm has acknowledged `each` more writes."""
+        """Wait until every swarm has acknowledged more writes.
+
+        `each` is the number of new writes required per swarm.
+        """
         for writer in self.writers:
             if not writer.wait_for(each, PATIENCE_S):
                 raise Stuck(f"{writer.name} did not acknowledge {each} writes within {PATIENCE_S:.0f} s")
@@ -172,7 +175,7 @@ class LiveCluster:
         self._network.heal()
 
     def lacks(self, way: LinkConditions) -> str:
-        """Return why this network cannot provide these conditions, or "" if it can."""
+        """Return the reason why the network cannot provide the link conditions in `way`, or "" if it can."""
         return self._network.lacks(way)
 
     def leave_out(self, deeds: Mapping[str, str]) -> None:
@@ -182,9 +185,9 @@ class LiveCluster:
             self.say(f"skipped on {self._network.name}: {text}")
 
     def find_neighbours(self, lans: Sequence[Sequence[int]]) -> None:
-        """Wait until mDNS on each LAN finds exactly that LAN's swarms.
+        """Wait until mDNS discovery on each LAN finds exactly the swarms on that LAN.
 
-        Raises Stuck if it finds one from another LAN.
+        Raises Stuck if discovery finds a swarm from another LAN.
         """
         for number, lan in enumerate(lans, 1):
             names = {self.swarms[member].name for member in lan}
@@ -241,7 +244,7 @@ class LiveCluster:
     # observing
 
     def say(self, text: str, **deed: Any) -> None:
-        """Record and print one step of the run. `deed` contains additional `StoryStep` fields."""
+        """Record and print one step of the run. Keyword arguments are stored as additional `StoryStep` fields."""
         self._did(text, **deed)
         self._tell(text)
 
@@ -285,7 +288,7 @@ class LiveCluster:
             time.sleep(poll_s)
 
     def close(self, stuck: str | None) -> Evidence:
-        """Stop the writers, collect the final state, end all processes, and return the evidence."""
+        """Stop the writers, collect the final state, stop all processes, and return the run's evidence."""
         self.finish_writing()
         self.finish_working()
         self.evidence.stuck = [] if stuck is None else [("", stuck)]
@@ -325,7 +328,7 @@ class LiveCluster:
         return self.directory / f"{name}.trace"
 
     def _uncaught(self, looks: Mapping[str, Status]) -> list[str]:
-        """Return the nodes in `looks` that have not penalized every hostile swarm yet."""
+        """Return the nodes that have not penalized every hostile swarm yet, given each node's status in `looks`."""
         hostile = set(self.evidence.hostile)
         return [name for name, look in looks.items() if hostile - caught(look)]
 
@@ -347,7 +350,10 @@ def _has_learner(look: Status) -> bool:
 
 
 def has_its_agents(swarm: Swarm, type_: str = "") -> bool:
-    """Return True if all agents of a swarm, or those of one type, are ready. Raises Stuck if one cannot start."""
+    """Return True if all of a swarm's agents are ready. If `type_` is given, only agents of that type are checked.
+
+    Raises Stuck if an agent cannot start.
+    """
     rows = swarm.ask("agents").get("agents")
     rows = rows and [row for row in rows if type_ in ("", row["type"])]
     for row in rows or ():

@@ -61,7 +61,10 @@ class Line:
         self._last = 0.0  # when the previous segment is delivered
 
     def due(self, size: int, arrived: float, way: LinkConditions) -> float | None:
-        """Return the delivery time of a segment received at `arrived`, or None if the connection must be reset."""
+        """Return the time at which to deliver a segment, or None if the connection must be reset.
+
+        `arrived` is the time at which the relay received the segment, and `way` gives the link's conditions.
+        """
         lost = 0
         while self._random.random() < way.loss:
             lost += 1
@@ -83,11 +86,11 @@ def segments(data: bytes, way: LinkConditions) -> list[bytes]:
 
 @dataclass(frozen=True, slots=True)
 class Network:
-    """The conditions of all links.
+    """The network conditions of every link in a live run.
 
-    Links between nodes in different `sides` are cut. A node that is not in any of the `sides` can reach all nodes.
-    Links to and from the nodes in `worse` have the conditions `way`. An entry in `links` overrides these rules for
-    one direction of one link.
+    `sides` lists the groups of a partition: links between nodes in different groups are cut, and a node that is not
+    in any group can reach all nodes. `worse` lists the nodes whose links are degraded, and `way` gives the conditions
+    of those links. An entry in `links` overrides these rules for one direction of one link.
     """
 
     sides: tuple[frozenset[int], ...] = ()
@@ -96,7 +99,7 @@ class Network:
     links: Links = field(default_factory=dict)
 
     def between(self, one: int, other: int) -> LinkConditions:
-        """Return the conditions from one node to another."""
+        """Return the conditions of the link from the node `one` to the node `other`."""
         if (one, other) in self.links:
             return self.links[one, other]
         found = [side for side, group in enumerate(self.sides) for node in (one, other) if node in group]

@@ -74,7 +74,7 @@ class Lans:
         return self._lans[site].ipv4(index), self._lans[site].ipv6(index)
 
     def exec(self, node: int, argv: Sequence[str], **options: Any) -> subprocess.Popen[Any]:
-        """Start `argv` in the namespace of a node; `options` are those of `subprocess.Popen`."""
+        """Start `argv` in a node's network namespace. Keyword arguments are passed to `subprocess.Popen`."""
         site, index = self._places[node]
         return self._lans[site].exec(index, argv, **options)
 
@@ -88,11 +88,14 @@ class Lans:
         self._route(rules.table("inet", "cut", rules.cut(groups, self._hops)))
 
     def worsen(self, nodes: Collection[int], way: LinkConditions) -> None:
-        """Apply the conditions `way` to all links of these nodes, replacing any earlier degradation."""
+        """Degrade all links to and from `nodes`, using the link conditions in `way`.
+
+        This replaces any earlier degradation.
+        """
         self.set_links({ends: way for ends in itertools.permutations(self._places, 2) if set(ends) & set(nodes)})
 
     def set_links(self, links: Links) -> None:
-        """Set the conditions of these links, replacing any earlier degradation."""
+        """Set the conditions of each link in `links`, replacing any earlier degradation."""
         for site, lan in enumerate(self._lans):
             here = {ends: way for ends, way in links.items() if all(self._at(node, site) for node in ends)}
             lan.set_links({(self._places[one][1], self._places[other][1]): way for (one, other), way in here.items()})

@@ -59,7 +59,7 @@ class Board:
             return CLEAR if self._is_closed else self._network.between(one, other)
 
     def hold(self, one: int, other: int, way: LinkConditions, seconds: float) -> None:
-        """Wait for `seconds`, or until the link's conditions differ from `way`."""
+        """Wait for `seconds`, but return early if the link's conditions change from those in `way`."""
         with self._changed:
             self._changed.wait_for(
                 lambda: self._is_closed or self._network.between(one, other) != way, max(0.0, seconds)

@@ -81,7 +81,7 @@ def _recovery(plan: Plan, length: int) -> list[AnyAction]:
 
 
 def _leader(plan: Plan, length: int) -> list[AnyAction]:
-    """Isolate the leader, and submit proposals on two swarms, so that at least one of them is in the majority."""
+    """Isolate the leader, and submit proposals on two swarms, so that at least one proposer is in the majority."""
     cut = Cut(at_ms=0, sources=(LEADER,), targets=(OTHERS,), for_ms=length)
     return [cut, *(Decide(at_ms=length // 4, host=host, for_ms=length + 60_000) for host in plan.names[:2])]
 

@@ -79,12 +79,16 @@ def sweep(run: int | None = None) -> None:
 
 
 class Lan:
-    """`count` namespaces on one bridge, each with an IPv4 address (10.77.0.0/16) and an IPv6 one (fd77::/64).
+    """A LAN of `count` network namespaces on one bridge, each with an IPv4 and an IPv6 address.
 
-    The LAN at another `site` has 10.78.0.0/16 and fd78::/64, and so on: `Lans` joins several LANs.
-    With `ipv4=False` only IPv6 is configured; with `ipv6=False` the kernel's IPv6 is off, link-local included. With
-    `dhcp=False` nodes have only link-local IPv6 addresses, as on a cable between two laptops.
-    Processes started by `exec` are ended, and everything is removed, on leaving the context.
+    The default subnets are 10.77.0.0/16 and fd77::/64. Each `site` has its own subnets, so that `Lans` can join
+    several LANs. For example, site 1 uses 10.78.0.0/16 and fd78::/64.
+
+    With `ipv4=False`, only IPv6 is configured. With `ipv6=False`, IPv6 is disabled in the kernel, including
+    link-local addresses. With `dhcp=False`, nodes have only link-local IPv6 addresses, as on a cable between two
+    laptops.
+
+    Leaving the `with` block stops the processes that `exec` started, and removes the namespaces.
     """
 
     def __init__(self, count: int, *, ipv4: bool = True, ipv6: bool = True, dhcp: bool = True, site: int = 0) -> None:
@@ -154,7 +158,7 @@ class Lan:
         return ["ip", "netns", "exec", self.names[index], *argv]
 
     def exec(self, index: int, argv: Sequence[str], **options: Any) -> subprocess.Popen[Any]:
-        """Start `argv` in node `index`; `options` are those of `subprocess.Popen`."""
+        """Start `argv` in the namespace of node `index`. Keyword arguments are passed to `subprocess.Popen`."""
         process = subprocess.Popen(self.argv(index, argv), **options)
         self._processes.append(process)
         return process
@@ -171,11 +175,14 @@ class Lan:
         self._nft(rules.table("bridge", "cut", rules.cut(groups, rules.ports)))
 
     def worsen(self, pairs: Iterable[tuple[int, int]], way: LinkConditions) -> None:
-        """Apply the conditions `way` to the links between these pairs of nodes, replacing any earlier degradation."""
+        """Degrade the links between the given pairs of nodes, using the link conditions in `way`.
+
+        This replaces any earlier degradation.
+        """
         self._nft(rules.table("bridge", "worse", rules.worse(pairs, way, rules.ports)))
 
     def set_links(self, links: Links) -> None:
-        """Set the conditions of these links, replacing any earlier degradation."""
+        """Set the conditions of each link in `links`, replacing any earlier degradation."""
         self._nft(rules.table("bridge", "worse", rules.links(links, rules.ports)))
 
     def isolate(self, index: int) -> None:

@@ -32,7 +32,7 @@ class FaultyNetwork(Protocol):
     name: str
 
     def lacks(self, way: LinkConditions) -> str:
-        """Return why this network cannot provide these conditions, or "" if it can."""
+        """Return the reason why this network cannot provide the link conditions in `way`, or "" if it can."""
 
     def settle(self, number: int, swarm: Swarm) -> None:
         """Configure the new home of swarm `number` for this network."""
@@ -44,10 +44,13 @@ class FaultyNetwork(Protocol):
         """Partition the network into groups."""
 
     def worsen(self, nodes: Collection[int], way: LinkConditions) -> None:
-        """Apply the conditions `way` to all links of these swarms, replacing any earlier degradation."""
+        """Degrade all links to and from the swarms in `nodes`, using the link conditions in `way`.
+
+        This replaces any earlier degradation.
+        """
 
     def set_links(self, links: Links) -> None:
-        """Set the conditions of these links, replacing any earlier degradation."""
+        """Set the conditions of each link in `links`, replacing any earlier degradation."""
 
     def heal(self) -> None:
         """Remove the partition and all other link faults."""
@@ -78,7 +81,7 @@ def make_network(count: int, *, root: bool | None, lans: Sequence[Sequence[int]]
 
 
 class LanNetwork:
-    """A namespace per swarm, on one LAN or on several that a router joins."""
+    """A network with one namespace per swarm. The swarms are on one LAN, or on several LANs joined by a router."""
 
     name = "network namespaces"
 
@@ -89,7 +92,10 @@ class LanNetwork:
         self.set_links, self.close = self._lans.set_links, self._lans.close
 
     def lacks(self, way: LinkConditions) -> str:
-        """Return a reason if the conditions include a delay, else "". nftables can only drop frames."""
+        """Return the reason why the link conditions in `way` are unsupported, or "" if they are supported.
+
+        Only delays are unsupported, because nftables can drop frames but cannot delay them.
+        """
         return "delay and jitter are not supported (use --no-root)" if way.delay_ms or way.jitter_ms else ""
 
     def settle(self, number: int, swarm: Swarm) -> None:
@@ -113,7 +119,7 @@ class DirectNetwork:
         return "direct connections cannot be degraded"
 
     def settle(self, number: int, swarm: Swarm) -> None:
-        """Configure the node to listen on a free port and to connect to the nodes that were configured before it.
+        """Configure the node to listen on a free port and to connect to all previously configured nodes.
 
         This is repeated for every run, because the ports change.
         """

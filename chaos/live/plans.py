@@ -33,7 +33,10 @@ LAN_SIZE = 2  # the fewest swarms on one LAN
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Fault:
-    """One fault, applied to the swarms with these numbers. `quiet_s` is the pause before it."""
+    """One fault in a live run, and the numbers of the swarms that it affects.
+
+    `quiet_s` is the pause before the fault.
+    """
 
     trouble: FaultKind
     swarms: tuple[int, ...]
@@ -90,7 +93,7 @@ def no_faults(random: Random, count: int, seconds: float) -> tuple[Fault, ...]:
 
 
 def spread(order: list[int]) -> tuple[tuple[int, ...], ...]:
-    """Distribute the swarms over two or three LANs."""
+    """Distribute the swarms listed in `order` over two or three LANs."""
     lans = min(3, len(order) // LAN_SIZE)
     return tuple(tuple(sorted(order[lan::lans])) for lan in range(lans))
 

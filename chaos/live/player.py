@@ -221,7 +221,10 @@ class Player:
         self._spoil(action, True, f"bad links: {sides(action)}, {way}", worse=action.sources, way=way)
 
     def _spoil(self, action: Cut | Clog | Link, both: bool, text: str, **step: Any) -> None:
-        """Cut or degrade the links of an action for its duration. `step` has fields of `StoryStep`."""
+        """Cut or degrade the links that `action` specifies, and schedule their repair for when the action ends.
+
+        If `both` is true, the reverse direction is affected too. Keyword arguments are stored as `StoryStep` fields.
+        """
         pairs = [(source, target) for source in action.sources for target in action.targets if source != target]
         if not pairs:
             raise NoEffect(NO_LINK)

@@ -50,7 +50,10 @@ class Relays:
         self._board.show(replace(self._board.network, sides=tuple(map(frozenset, groups))))
 
     def worsen(self, nodes: Collection[int], way: LinkConditions) -> None:
-        """Apply the conditions `way` to all links of these nodes, replacing any earlier degradation."""
+        """Degrade all links to and from `nodes`, using the link conditions in `way`.
+
+        This replaces any earlier degradation.
+        """
         self._board.show(replace(self._board.network, worse=frozenset(nodes), way=way))
 
     def set_links(self, links: Links) -> None:
@@ -89,7 +92,7 @@ class Relays:
                     Link(self._board, (dialer, connection), (target, node)).carry()
 
     def _node_at(self, port: int, relay_port: int) -> int | None:
-        """Return the node that owns the socket from `port` to a relay, or None if there is none."""
+        """Return the node that connected to a relay from the local port `port`, or None if there is none."""
         for _ in range(_LOOKS):
             inode = _inode_of(port, relay_port)
             for number, pid in list(self.pids.items()):

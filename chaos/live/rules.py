@@ -41,12 +41,15 @@ def cut(groups: Sequence[Sequence[int]], match: Match) -> Iterator[str]:
 
 
 def worse(pairs: Iterable[tuple[int, int]], way: LinkConditions, match: Match) -> Iterator[str]:
-    """Yield the rules that apply the conditions `way` between the pairs, in both directions."""
+    """Yield the nftables rules that degrade the link between each pair of nodes, in both directions.
+
+    `way` gives the link conditions to apply.
+    """
     return links({ends: way for one, other in pairs for ends in ((one, other), (other, one))}, match)
 
 
 def links(conditions: Links, match: Match) -> Iterator[str]:
-    """Yield the rules that give each link its conditions."""
+    """Yield the nftables rules that apply each link's conditions."""
     for ends, way in conditions.items():
         for frames in match(*ends):
             if not way.is_open:

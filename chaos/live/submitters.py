@@ -74,7 +74,10 @@ class Submitter:
             self.tasks.append(Task(swarm=self.name, number=number, row=row))
 
     def _insist(self, operation: str, **fields: object) -> dict[str, Any]:
-        """Retry a call until the node responds. Return {} if `finish` stops waiting first."""
+        """Retry an API call until the node responds.
+
+        Return {} if the `finish()` method stops waiting before that happens.
+        """
         while not self._over.is_set():
             try:
                 return self._swarm.call(operation, **fields)

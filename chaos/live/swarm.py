@@ -38,7 +38,11 @@ Launch = Callable[..., "subprocess.Popen[bytes]"]
 
 @dataclass(slots=True)
 class Swarm:
-    """One home and its process. `command` and `arguments` start the node, and `launch` replaces Popen."""
+    """One swarm in a live run: its home and its node process.
+
+    The node is started by passing `command` and `arguments` to the `launch` function, which defaults to
+    `subprocess.Popen`.
+    """
 
     name: str
     path: Path
@@ -104,7 +108,7 @@ class Swarm:
         return {row["swarm"] for row in json.loads(out or b'{"found": []}')["found"] if row["swarm"]}
 
     def send(self, number: signal.Signals) -> None:
-        """Send the process a signal, if there is one."""
+        """Send the signal `number` to the node's process, if the process exists."""
         if self.process is not None:
             self.process.send_signal(number)
 

@@ -17,10 +17,10 @@ from chaos.timeline.node_traces import MILLISECOND, Line
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StoryStep:
-    """One step that a live run applied to the federation.
+    """One step of a live run, as shown on its timeline.
 
-    `cut` lists the sides of a partition. `worse` lists the swarms whose links are degraded to the conditions `way`.
-    Both faults last until a later step has `healed` set.
+    For a partition, `cut` lists the groups of swarms. For degraded links, `worse` lists the affected swarms and `way`
+    gives the link conditions. Both kinds of fault last until a later step has `healed` set.
     """
 
     wall_ms: int

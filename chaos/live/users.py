@@ -108,7 +108,7 @@ class Users:
         raise NoEffect(f"{host} is not responding")
 
     def _polls(self, seconds: float) -> Iterator[None]:
-        """Yield immediately, and then at regular intervals for `seconds`."""
+        """Drive a polling loop: yield immediately, and then at regular intervals until `seconds` have passed."""
         end = time.monotonic() + seconds
         yield
         while time.monotonic() < end and not self._closed.wait(POLL_S):

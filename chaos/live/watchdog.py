@@ -25,7 +25,10 @@ _DONE = b"done"
 
 @contextlib.contextmanager
 def kept_clean(directory: Path, *, keep: bool) -> Iterator[None]:
-    """Clean up after this process if it dies inside the block. With `keep`, the directory stays."""
+    """Use a watchdog process to clean up if this process dies inside the block.
+
+    If `keep` is true, the watchdog does not delete `directory`.
+    """
     command = launch.command(__name__, str(directory), str(os.getpid()), "keep" if keep else "remove")
     watchdog = subprocess.Popen(command, stdin=subprocess.PIPE, start_new_session=True)
     try:

@@ -39,9 +39,10 @@ class Left(StrEnum):
 
 
 class Crash(Action, frozen=True, kw_only=True, tag="crash"):
-    """Crash a process after `steps` more disk calls or released effects (0: immediately).
+    """Crash a host's process.
 
-    With `for_ms`, the process restarts after that time.
+    `steps` is the number of disk calls and effects that the process performs before it crashes, so 0 crashes it
+    immediately. If `for_ms` is set, the process restarts after that time.
     """
 
     host: str
@@ -70,7 +71,7 @@ class Pause(Action, frozen=True, kw_only=True, tag="pause"):
 
 
 class Lag(Action, frozen=True, kw_only=True, tag="lag"):
-    """Simulate a busy machine: the host handles every event `ms` later."""
+    """Simulate a busy machine by delaying every event on the host by `ms` milliseconds."""
 
     host: str
     ms: Millis
@@ -163,7 +164,7 @@ class Clock(Action, frozen=True, kw_only=True, tag="clock"):
 
 
 class Twin(Action, frozen=True, kw_only=True, tag="twin"):
-    """Start a second host with the keys and a copy of the disk of `host`, as if its home was copied."""
+    """Start a twin: a second host with the keys of `host` and a copy of its disk, as if its home were copied."""
 
     host: str
 
@@ -177,7 +178,7 @@ class Silence(Action, frozen=True, kw_only=True, tag="silence"):
 
 
 class Lie(Action, frozen=True, kw_only=True, tag="lie"):
-    """A host corrupts, replays or inflates its outgoing messages, each with the probability `rate`."""
+    """A host corrupts, replays or inflates its outgoing messages. `rate` is the probability for each message."""
 
     host: str
     rate: Probability
@@ -208,7 +209,10 @@ class ByzantineFault(StrEnum):
 
 
 class Deceive(Action, frozen=True, kw_only=True, tag="deceive"):
-    """A queen sends false but validly signed messages of one kind. `rate` applies to each recipient separately."""
+    """A queen sends false but validly signed messages of one kind.
+
+    `rate` is the probability that a message is falsified, and applies to each recipient separately.
+    """
 
     host: str
     lie: ByzantineFault
@@ -237,7 +241,7 @@ class Cheat(Action, frozen=True, kw_only=True, tag="cheat"):
 
 
 class Write(Action, frozen=True, kw_only=True, tag="write"):
-    """A user writes a value of `size` bytes."""
+    """A user writes a value of `size` bytes to the federation's memory."""
 
     host: str
     key: str
@@ -245,7 +249,7 @@ class Write(Action, frozen=True, kw_only=True, tag="write"):
 
 
 class Remove(Action, frozen=True, kw_only=True, tag="remove"):
-    """A user removes a key."""
+    """A user removes a key from the federation's memory."""
 
     host: str
     key: str
@@ -291,7 +295,10 @@ class Task(Action, frozen=True, kw_only=True, tag="task"):
 
 
 class Batch(Task, frozen=True, kw_only=True, tag="batch"):
-    """A user submits `count` tasks in one call. Most take only milliseconds, so they are queued on the lenders."""
+    """A user submits `count` tasks in one call.
+
+    Most of the tasks take only milliseconds, so they are queued on the lenders.
+    """
 
     count: Annotated[int, Meta(ge=1, le=1_000)] = 50
 
@@ -350,7 +357,7 @@ class Step(Action, frozen=True, kw_only=True, tag="step"):
 
 
 class Amend(Action, frozen=True, kw_only=True, tag="amend"):
-    """A user sends a message to the agent of a step, possibly while the step's change already waits for review."""
+    """A user sends a message to a step's agent. The step's change may already be waiting for review."""
 
     host: str
     name: Name = "step"
@@ -372,9 +379,10 @@ class Judge(Action, frozen=True, kw_only=True, tag="judge"):
 
 
 class Book(Action, frozen=True, kw_only=True, tag="book"):
-    """A user books agents for a time window that starts in `in_ms`, or up to `within_s` later.
+    """A user books agents for a time window.
 
-    If `other` is set, the agents must be booked on that host.
+    The window starts `in_ms` milliseconds from now, or up to `within_s` seconds after that. If `other` is set, the
+    agents must be booked on that host.
     """
 
     host: str
@@ -392,7 +400,10 @@ class Unbook(Action, frozen=True, kw_only=True, tag="unbook"):
 
 
 class Move(Action, frozen=True, kw_only=True, tag="move"):
-    """An operator moves an agent away from `host`, to `other` if set. The move waits until an agent is busy."""
+    """An operator moves an agent away from `host`, as soon as one of the host's agents is busy.
+
+    If `other` is set, that host is the destination.
+    """
 
     host: str
     other: str | None = None
@@ -415,7 +426,7 @@ class Propose(Action, frozen=True, kw_only=True, tag="propose"):
 
 
 class Ballot(StrEnum):
-    """How an operator may vote."""
+    """The choices that an operator has when voting on a proposal."""
 
     APPROVE = "approve"
     REJECT = "reject"
@@ -423,7 +434,7 @@ class Ballot(StrEnum):
 
 
 class Vote(Action, frozen=True, kw_only=True, tag="vote"):
-    """An operator votes on the oldest open proposal on which its queen has not voted."""
+    """An operator votes on the oldest open proposal that the operator's swarm has not voted on yet."""
 
     host: str
     choice: Ballot = Ballot.APPROVE

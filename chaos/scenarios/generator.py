@@ -206,7 +206,7 @@ def generate(
 
 
 def with_questions(scenario: Scenario) -> Scenario:
-    """Extend a generated scenario with projects, and with conversations whose agents ask those projects questions.
+    """Extend a generated scenario with projects, and with conversations whose agents send questions to the projects.
 
     The scenario must have agents.
     """
@@ -227,11 +227,12 @@ def with_questions(scenario: Scenario) -> Scenario:
 
 
 def few(rng: Rng, hosts: list[str], members: int) -> dict[str, list[str]]:
-    """Randomly choose the hosts that may be hostile, have corrupted disks ("frail") or lose their disks ("robbed").
+    """Randomly choose the hosts that may misbehave, and return them in three groups.
 
-    The groups are small enough that the other members keep a quorum, and that forgotten votes cannot cause
-    conflicting decisions. In a small federation two majorities may share only one queen, so no queen may be hostile
-    or forget its votes.
+    The "hostile" hosts may be Byzantine, the "frail" hosts may have corrupted disks, and the "robbed" hosts may lose
+    their disks. The groups are small enough that the other members keep a quorum, and that forgotten votes cannot
+    cause conflicting decisions. In a small federation two majorities may share only one queen, so no queen may be
+    hostile or forget its votes.
     """
     small = members <= SMALL_FEDERATION
     spare = (members - 1) // 2 if small else (members - 1) // _HOSTILE_SHARE
@@ -370,7 +371,10 @@ def steered(rng: Rng, actions: list[AnyAction], hostile: list[str], faults_s: in
 
 
 def cheats(rng: Rng, hostile: list[str], faults_s: int) -> list[AnyAction]:
-    """Generate forged task messages for each hostile member. FALSE_WORDS is left to `steered`."""
+    """Generate forged task messages for each hostile member.
+
+    Forged steering messages (FALSE_WORDS) are not included, because `steered()` generates them.
+    """
     tricks = [trick for trick in Trick if trick is not Trick.FALSE_WORDS]
     return [
         Cheat(at_ms=rng.randbelow(faults_s * 1_000), host=host, trick=trick, for_ms=rng.randbelow(30_000))

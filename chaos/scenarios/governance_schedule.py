@@ -66,7 +66,10 @@ def governance_fields(rng: Rng, hosts: list[str]) -> GovernanceFields:
 
 
 def _ends(rng: Rng, hosts: list[str]) -> tuple[tuple[str, int], ...]:
-    """Randomly choose the certificates that expire within a minute. Three out of four seeds have none."""
+    """Randomly choose which swarms have certificates that expire within a minute.
+
+    For three out of four seeds, no certificate expires.
+    """
     few = rng.sample(hosts, 1 + rng.randbelow(len(hosts))) if rng.random() < 0.25 else []
     return tuple((host, 1 + rng.randbelow(60)) for host in sorted(few))
 

@@ -28,7 +28,10 @@ _AWAY, _OVERTIME = 0.15, 0.3  # the chances that a laptop stays closed, and that
 
 
 def month(rng: Rng, hosts: list[str], length: int) -> list[AnyAction]:
-    """Return the actions of the first `length` milliseconds. The second and third hosts leave permanently."""
+    """Return the actions for the first `length` milliseconds of the simulated month.
+
+    During the month, the second and third hosts leave permanently.
+    """
     server, reinstalled, leaver, *_ = hosts
     newcomer, successor = hosts[-LATE:]
     first_day, gone_from = (

@@ -130,7 +130,10 @@ def _scripted(name: str, seed: int, count: int, faults_s: int) -> Scenario:
 
 
 def _month(name: str, seed: int, count: int, faults_s: int) -> Scenario:
-    """Return the `month` scenario. User actions are part of its script, because they require an open laptop."""
+    """Return the `month` scenario.
+
+    Its user actions are scripted rather than random, because a user can only act while their laptop is online.
+    """
     hosts, length = [f"s{number}" for number in range(1, count + 1)], faults_s * 1_000
     return Scenario(
         name=name,
@@ -147,7 +150,7 @@ def _month(name: str, seed: int, count: int, faults_s: int) -> Scenario:
 
 
 def exchange(hosts: Sequence[str], at_ms: int) -> list[AnyAction]:
-    """Return one task per host, each addressed to an agent on the next host."""
+    """Return one task for each host. Each task must run on the next host in the list."""
     lenders = [*hosts[1:], hosts[0]]
     return [Task(at_ms=at_ms, host=host, targets=(lender,)) for host, lender in zip(hosts, lenders, strict=True)]
 

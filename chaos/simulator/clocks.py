@@ -1,6 +1,6 @@
 """A host's simulated clocks. The monotonic clock may drift; the wall clock may also be offset, jump or freeze.
 
-`World.now` is true time. `monotonic(now)` drives a host's timers, while `wall_ms(now)` only provides timestamps.
+`World.now` is the true time. `monotonic(now)` drives a host's timers, while `wall_ms(now)` only provides timestamps.
 Drift changes the speed of both clocks from the moment it is set. The monotonic clock never goes backwards.
 """
 
@@ -37,7 +37,7 @@ class Clocks:
         return WALL_START_MS + self.wall_offset_ms + (self.monotonic(now) - 1_000_000) // 1_000
 
     def drift(self, now: int, ppm: int) -> None:
-        """Run `ppm` parts per million too fast from now on."""
+        """Make the clocks run too fast from now on, by `ppm` parts per million."""
         self._since, self._then = now, self.monotonic(now)
         self.drift_ppm = ppm
 

@@ -35,9 +35,11 @@ class Crash(BaseException):
 
 @dataclass(slots=True)
 class Inode:
-    """One simulated file. `data` is its content in the page cache, and `platter` is what survives a power cut.
+    """One simulated file.
 
-    The next sync writes from offset `dirty`. If the file was `emptied`, the sync first truncates `platter`.
+    `data` is the file's content in the page cache, and `platter` is the content that would survive a power cut.
+    `dirty` is the offset at which the next sync starts writing. If `emptied` is true, that sync first truncates
+    `platter`.
     """
 
     data: bytearray = field(default_factory=bytearray)
@@ -54,7 +56,10 @@ class Inode:
         self.data, self.dirty, self.emptied = bytearray(), 0, True
 
     def settle(self) -> None:
-        """Write the dirty data to the platter. Data skipped after a failed sync leaves a hole."""
+        """Write the file's unsynced data to durable storage.
+
+        Any data that an earlier failed sync skipped leaves a hole.
+        """
         if self.emptied:
             self.platter = bytearray()
         if self.dirty < len(self.data):
@@ -94,7 +99,7 @@ class SimulatedDisk:
 
     @classmethod
     def from_files(cls, files: Mapping[str, bytes], rng: Rng) -> SimulatedDisk:
-        """Return a healthy disk with these files on the platter."""
+        """Return a healthy disk on which `files` are already durably stored."""
         entries = {name: Inode(bytearray(data), bytearray(data), len(data)) for name, data in files.items()}
         return cls(rng=rng, entries=entries, durable_entries=dict(entries))
 
@@ -230,7 +235,10 @@ class SimulatedDisk:
         return SimulatedDisk.from_files(files, self.rng)
 
     def after_tear(self, rng: Rng) -> SimulatedDisk:
-        """Return the disk after torn writes. Each unsynced name change, and part of each append, may survive."""
+        """Return the disk as it would be after torn writes.
+
+        Each unsynced change to a file name may or may not survive, and each unsynced append may survive only in part.
+        """
         files = {}
         for name in sorted({**self.durable_entries, **self.entries}):
             inode = rng.choice([self.durable_entries, self.entries]).get(name)
@@ -248,7 +256,7 @@ class SimulatedDisk:
                 return self.after_tear(rng)
 
     def rot(self, rng: Rng) -> str | None:
-        """Flip one random bit in a random file, both in the cache and on the platter.
+        """Flip one random bit in a random file, both in the page cache and in durable storage.
 
         Returns the file's name, or None if all files are empty.
         """

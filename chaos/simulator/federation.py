@@ -37,7 +37,7 @@ _FOUNDED_MS = WALL_START_MS - 3_600_000
 
 @dataclass(frozen=True)
 class Home:
-    """One swarm: its keys and its certificate. Two hosts with one home are twins."""
+    """The keys and certificate of one simulated swarm. Two hosts that share a `Home` are twins."""
 
     name: str
     root: SigningKey
@@ -79,9 +79,9 @@ class SimulatedFederation:
     verified: Chain  # the chain built from these records; each node extends its own copy
 
     def chain_of(self, found: Recovered) -> Chain | None:
-        """Return the pre-verified initial chain if the disk contains exactly its blocks.
+        """Return the already verified initial chain if a host's disk contains exactly that chain's blocks.
 
-        Otherwise return None, and the node must verify the chain on its disk itself.
+        Otherwise return None, in which case the node must verify the blocks on its disk itself.
         """
         blocks = tuple(record for record in found.records if record.kind == RecordKind.BLOCK)
         return self.verified if blocks == self.chain and CHAIN_FILE not in found.snapshots else None

@@ -44,7 +44,10 @@ _REMIND_S = 30  # mDNS reports an unchanged advertisement again after this time
 
 
 class FleetProcess(Process):
-    """A process that may start without a federation. Until it has joined one, `node` refers to `newcomer`."""
+    """A fleet host's process, which may start without a federation.
+
+    Until the process has joined a federation, its `node` attribute refers to the `newcomer` state machine.
+    """
 
     world: FleetWorld
 

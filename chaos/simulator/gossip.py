@@ -170,6 +170,6 @@ class Gossip:
                     self._pass(subscriber.host, other, letter)
 
     def _listeners(self, subscriber: _Subscriber) -> Iterator[Host]:
-        """Return a few linked hosts outside the mesh, to announce recent messages to."""
+        """Return a few connected hosts outside the subscriber's mesh, to which it announces its recent messages."""
         drawn = self._links.some_ends(subscriber.host, self._rng, LAZY + len(subscriber.mesh))
         return islice((other for other in drawn if other.name not in subscriber.mesh), LAZY)

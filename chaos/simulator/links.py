@@ -41,7 +41,10 @@ _LOSSLESS = (Channel.SYNC, Channel.BULK, Channel.JOIN)
 
 @dataclass(slots=True)
 class Conditions:
-    """The conditions of one direction between two hosts. Times are microseconds, probabilities are per message."""
+    """The network conditions for one direction between two hosts.
+
+    Times are in microseconds, and probabilities are per message.
+    """
 
     delay: int = 300
     jitter: int = 400
@@ -111,7 +114,7 @@ class Links:
     # reading
 
     def conditions(self, source: Host, target: Host) -> Conditions:
-        """Return the conditions from `source` to `target`. Change them to inject a fault."""
+        """Return the mutable conditions of the link from `source` to `target`. Modify them to inject a fault."""
         pair = (source.name, target.name)
         found = self._conditions.get(pair)
         if found is None:
@@ -126,7 +129,10 @@ class Links:
         return other.peer in self._trusted[host.name]
 
     def neighbours(self, host: Host) -> Iterator[Host]:
-        """Yield the hosts that `host` can gossip with: they are linked, and both ends trust each other."""
+        """Yield the hosts that `host` can gossip with.
+
+        Two hosts can gossip if they are connected and trust each other.
+        """
         for connection in self.of(host).values():
             other = connection.other(host)
             if other is not None and self.trusts(host, other) and self.trusts(other, host):
@@ -157,7 +163,10 @@ class Links:
             connection.disturbed = self._world.now
 
     def delay(self, way: Conditions, size: int, urgent: bool = False) -> int | None:
-        """Return the time that `size` bytes take to arrive under the conditions `way`, or None if they are lost."""
+        """Return how long a message of `size` bytes takes to arrive, or None if the message is lost.
+
+        `way` gives the link's conditions.
+        """
         if not way.open or (way.loss and self._rng.random() < way.loss):
             return None
         delay = way.delay + (self._rng.randbelow(way.jitter) if way.jitter else 0)
@@ -257,7 +266,10 @@ class Links:
             self._world.later(wait, lambda: self._try(host, peer, relayed))
 
     def _lacks(self, host: Host, peer: PeerId, address: str) -> bool:
-        """Return True if there is no link yet, or if `address` is direct and the current link is relayed."""
+        """Return True if `host` should dial `peer` at `address`.
+
+        That is the case if the two are not connected yet, or if a direct connection could replace a relayed one.
+        """
         link = self.of(host).get(peer)
         return link is None or (bool(link.below) and carrier_of(address) is None)
 
@@ -276,7 +288,11 @@ class Links:
         world.later(pause, lambda: self._failed(host, peer, address, cause, addresses))
 
     def _leads(self, host: Host, target: Host, carrier: PeerId | None) -> bool:
-        """Return True if `target` accepts direct connections, or if `carrier` has direct links to both hosts."""
+        """Return True if a dial from `host` can reach `target`.
+
+        A direct dial requires `target` to accept connections. A dial through the relaying member `carrier` requires
+        that member to have direct links to both hosts.
+        """
         if carrier is None:
             return target.name not in self._world.scenario.closed
         return bool(self._below(host, target, carrier))
@@ -361,7 +377,10 @@ class Links:
             self._broken(host, connection, "the connection broke")
 
     def gone(self, host: Host, silently: bool) -> None:
-        """Drop the links of an ended process. With `silently` (a power cut), the other ends are not notified."""
+        """Drop the connections of a host whose process has ended.
+
+        If `silently` is true, as after a power cut, the host's peers are not notified.
+        """
         for connection in list(self.of(host).values()):
             connection.standing.discard(host.name)
             other = connection.other(host)
@@ -425,7 +444,10 @@ class Links:
             self._world.later(way.delay, lambda: self._end(target, connection, reason))
 
     def _close_relayed(self, carrier: Host, carried: Connection, end: Host) -> None:
-        """Tell the host `end` that a relayed connection closed because `carrier` lost the other host."""
+        """Notify the host `end` that its relayed connection has closed.
+
+        The cause is that the relaying member, `carrier`, lost its connection to the other host.
+        """
         way, link = self.conditions(carrier, end), self.of(carrier).get(end.peer)
         if way.open and link in carried.below and link.other(carrier) is end:
             self._world.later(way.delay, lambda: self._end(end, carried, "its carrier lost the other end"))

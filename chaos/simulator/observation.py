@@ -67,7 +67,7 @@ def _nodes(world: World) -> Iterator[Node]:
 
 
 def obstacle(world: World, action: AnyAction) -> str:
-    """Return why an action cannot be performed in the current state of its hosts, or "" if it can."""
+    """Return the reason why an action cannot be performed in its hosts' current state, or "" if it can."""
     if isinstance(action, Cut | Clog | Link):
         ends = [{host for host in side if host in world.hosts} for side in (action.sources, action.targets)]
         return "" if all(ends) and len(ends[0] | ends[1]) > 1 else NO_LINK

@@ -111,7 +111,10 @@ def _pools(scenario: Scenario, host: str) -> tuple[Pool, ...]:
 
 
 def _config(world: Environment, host: Host) -> NodeConfig:
-    """Return the node's configuration. A voting policy drawn by the seed stays the same across restarts."""
+    """Return the node's configuration.
+
+    If the seed chooses the voting policy, it chooses the same one at every restart.
+    """
     scenario = world.scenario
     choice = world.rng.split(f"{host.name}/policy").choice(_CHOICES[scenario.policy])
     return NodeConfig(
@@ -128,7 +131,10 @@ def _config(world: Environment, host: Host) -> NodeConfig:
 
 
 class Process:
-    """A running node, created by `boot`. It is alive until its host's `process` attribute stops referring to it."""
+    """A running node, created by `boot`.
+
+    The process counts as alive for as long as its host's `process` attribute refers to it.
+    """
 
     def __init__(self, world: Environment, host: Host, store: Store, node: Node) -> None:
         self.world = world
@@ -250,7 +256,10 @@ class Process:
             self._ended_by(end)
 
     def attempt(self, act: Callable[[], None]) -> None:
-        """Call `act` if the process is alive. If `act` raises a crash or disk failure, the process ends."""
+        """Call the function `act` if the process is alive.
+
+        If it raises a simulated crash or disk failure, the process ends.
+        """
         if self.alive:
             try:
                 act()

@@ -56,7 +56,7 @@ class Ledger:
         return self._states[height]
 
     def voters(self, height: int) -> ValidatorSet:
-        """Return the voters for the block at `height`, which must not be beyond the next block."""
+        """Return the voters for the block at `height`, which must be at most one greater than the chain's height."""
         return self._voters[height - 1] if height <= len(self._voters) else self.chain.validators()
 
     def epoch(self, number: int) -> ValidatorSet | None:
@@ -127,5 +127,8 @@ def quorum(voters: ValidatorSet) -> int:
 
 
 def least(rule: QuorumName, total: int) -> int:
-    """Return the least weight out of `total` that satisfies `rule`, computed independently of the node."""
+    """Return the minimum voting weight that satisfies the quorum rule `rule`, given the `total` weight.
+
+    This is computed independently of the node's code.
+    """
     return total // 2 + 1 if rule is QuorumName.MAJORITY else 2 * total // 3 + 1

@@ -40,7 +40,10 @@ def alias_of(host: Host) -> PeerId:
 
 @dataclass(slots=True)
 class _Client:
-    """The relay client of one process. `as_member` is the last chain on which its swarm was still a member."""
+    """The relay client of one process.
+
+    `as_member` is the latest version of the chain in which the process's swarm was still a member.
+    """
 
     process: Running
     order: UseRelays
@@ -114,7 +117,7 @@ class SimulatedRelay:
         self._attack(client)
 
     def _attack(self, client: _Client) -> None:
-        """Request a slot under a new peer ID, if the host knows that its swarm is no longer a member."""
+        """Request a relay slot under a new peer ID, if the host knows that its swarm is no longer a member."""
         host, chain, me = client.process.host, client.as_member, client.process.node.context.me
         if chain is None or client.process.node.context.chain.member(me.swarm):
             return

@@ -71,7 +71,10 @@ class Rules:
         return commits(effects)
 
     def opened(self, found: Recovered) -> Recovered:
-        """Return what a starting node sees of the data on its disk."""
+        """Return the stored data that a node sees at startup.
+
+        By default, this is exactly what was `found` on its disk.
+        """
         return found
 
     def booted(self, process: Running) -> None:

@@ -132,7 +132,10 @@ def rare_collections() -> Iterator[None]:
 
 
 def _unforeseen(world: World, error: Exception) -> Violation:
-    """Turn an uncaught exception, which would end a daemon, into a violation that names its location."""
+    """Convert an uncaught exception into a violation that reports where it was raised.
+
+    Such an exception would terminate a real daemon.
+    """
     place = traceback.extract_tb(error.__traceback__)[-1]
     what = f"{error} (in {place.name}, {PurePath(place.filename).name}:{place.lineno})"
     return Violation(type(error).__name__, world.now, "", what)
@@ -169,7 +172,7 @@ def _drawn_core(world: World) -> tuple[list[Host], list[Host]]:
 
 
 def _core_with_a_quorum(world: World, rng: Rng, able: list[Host]) -> list[Host]:
-    """Return a random subset of `able` that forms a quorum.
+    """Return a random subset of the hosts in `able` that forms a quorum.
 
     Returns [] if there is no such subset, or if so many voters were Byzantine that the chain may have forked.
     """

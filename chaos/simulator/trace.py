@@ -65,7 +65,7 @@ class TraceRecord(NamedTuple):
 
 
 class Trace:
-    """The trace of one run. With `keep` it holds every record, for the timeline page."""
+    """The trace of one run. If `keep` is true, every record is retained for the timeline page."""
 
     def __init__(self, keep: bool = False) -> None:
         self._records: deque[_Raw] = deque(maxlen=None if keep else RING)

@@ -150,7 +150,7 @@ class World(Simulation):
         return [host for host in self.hosts.values() if host.peer == peer]
 
     def owner(self, swarm: bytes) -> Host:
-        """Return the first host of a swarm (not its twin or backup)."""
+        """Return a swarm's original host, as opposed to its twin or backup."""
         return self._owners[swarm]
 
     def bootstrap(self, host: Host) -> list[Host]:
@@ -212,10 +212,10 @@ class World(Simulation):
         return may_decide(queens, state.membership)
 
     def crashed(self, host: Host, why: str, leaves: Left | None = None) -> None:
-        """End the process of `host`.
+        """End the process of `host` as if it had crashed.
 
-        `leaves` determines what happens to unsynced writes. After a power cut, peers are not notified that the
-        connections have closed.
+        The `leaves` argument determines what happens to unsynced writes. After a power cut, peers are not notified
+        that the connections have closed.
         """
         left, host.leaves = leaves or host.leaves, Left.KILL
         self.trace.note(self.now, host.name, Kind.STATE, "down", why)
@@ -246,7 +246,10 @@ class World(Simulation):
         return request
 
     def ask_for(self, action: AnyAction, host: Host, operation: Operation) -> None:
-        """Send the request for a scenario action. If the node is down or refuses, the run's summary reports that."""
+        """Send the user request for a scenario action.
+
+        If the node is down or refuses the request, the action is reported in the run's summary.
+        """
         if host.process is None:
             self.summary.skip(action, f"{host.name} is down")
         else:

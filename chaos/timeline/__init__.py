@@ -85,7 +85,7 @@ def _html(data: dict[str, Any]) -> str:
 
 
 def with_violations(records: Iterable[TraceRecord], violations: Sequence[Violation]) -> list[TraceRecord]:
-    """Return the records sorted by time, with a record added for each violation that has none."""
+    """Return the trace records sorted by time, adding a record for each violation that is not in the trace yet."""
     known = list(records)
     told = {record.values for record in known if record.kind is Kind.VIOLATION}
     extra = [

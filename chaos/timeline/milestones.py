@@ -1,7 +1,8 @@
 """Finds the key events of a run: leader changes, decisions, moves and failures.
 
 These milestones come from the nodes' own trace records, so they work for both simulated and real runs. Each milestone
-includes the time range of its messages, which the page shows when the milestone is clicked.
+includes the time range of the messages that led to it. The timeline page shows that range when the milestone is
+clicked.
 """
 
 from __future__ import annotations
@@ -93,7 +94,10 @@ def _block(step: _Event) -> tuple[str | None, ...]:
 
 
 def _decisions(events: Sequence[_Event], steps: Sequence[_Event]) -> Iterator[Milestone]:
-    """Yield one milestone per decided proposal, spanning the PBFT round of the block that contains the decision."""
+    """Yield one milestone for each decided proposal.
+
+    The milestone spans the PBFT round that committed the block containing the decision.
+    """
     decided = _decided(steps)
     rounds: dict[str | None, list[int]] = {}
     for step in steps:

@@ -88,7 +88,10 @@ def lasting(records: Sequence[TraceRecord], scenario: Scenario, places: Mapping[
 
 
 def _by_start(scenario: Scenario) -> dict[tuple[int, str], list[Lasting]]:
-    """Index the actions that have a duration by the time and name of their trace record."""
+    """Index the scenario's actions by start time and name, so that trace records can be matched to them.
+
+    Only actions that have a duration are included.
+    """
     found: dict[tuple[int, str], list[Lasting]] = {}
     for action in scenario.actions:
         if isinstance(action, Lasting):

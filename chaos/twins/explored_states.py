@@ -41,7 +41,7 @@ class Word:
 
 @dataclass(frozen=True, slots=True)
 class Ask:
-    """A request for the blocks starting at `height`."""
+    """A request from one replica to another for the decided blocks starting at `height`."""
 
     height: int
 
@@ -77,7 +77,7 @@ Input = tuple[int, int]  # the sender, and the number of the content
 
 @dataclass(frozen=True, slots=True)
 class ProcessState:
-    """One state of one process."""
+    """One explored state of one process in a Twins search."""
 
     process: int
     raw: bytes
@@ -136,9 +136,9 @@ class ExploredStates:
         return number
 
     def react(self, mind: int, inputs: tuple[Input, ...], now: Instant) -> tuple[int, tuple[Letter, ...]]:
-        """Apply `inputs` to the state with the number `mind`. Return the new state's number and the messages sent.
+        """Apply `inputs` to a process state, and return the new state's number and the messages sent.
 
-        Raises Broken if an invariant is violated.
+        `mind` is the number of the starting state. Raises Broken if an invariant is violated.
         """
         key = mind, inputs, now
         known = self._memo.get(key)
@@ -171,7 +171,10 @@ class ExploredStates:
         now: Instant,
         said: dict[object, bytes],
     ) -> list[tuple[Content, SwarmId | None]]:
-        """Deliver one input to a replica. Return its messages and their recipients (None: all)."""
+        """Deliver one input to a replica, and return the messages that it sends, each with its recipient.
+
+        A recipient of None means that the message is broadcast.
+        """
         wall_ms = self.council.wall_ms(now)
         sender = self.council.swarm(source)
         effects: list[Effect] = []
@@ -230,7 +233,7 @@ class ExploredStates:
         return replica
 
     def _shared(self, process: int, chain: Chain) -> dict[str, object]:
-        """Return the objects that are omitted from a pickled state, because the process and chain determine them."""
+        """Return the objects to omit when pickling a state. They can be derived from the process and chain."""
         return {
             "chain": chain,
             "genesis": chain.genesis,

@@ -37,9 +37,10 @@ State = tuple[tuple[int, ...], tuple[Letter, ...]]  # each process's state, and 
 
 
 class Step(NamedTuple):
-    """One step of the search: `exchanges` rounds of message delivery, tried under each pattern in `ways`.
+    """One step of the search, which is tried once with each delivery pattern.
 
-    If `up` is true, all timers expire before the step.
+    `exchanges` is the number of rounds of message delivery in the step, and `ways` lists the patterns to try. If `up`
+    is true, all timers expire before the step.
     """
 
     up: bool
@@ -58,7 +59,10 @@ class Grain(StrEnum):
     EXCHANGE = "exchange"
 
     def steps(self, exchanges: int) -> list[tuple[int, tuple[DeliveryPattern, ...]]]:
-        """Split a view's exchanges into groups. Return each group's length and its possible patterns."""
+        """Split a view's message exchanges into groups that each use a single delivery pattern.
+
+        Return each group's length and the patterns to try for it.
+        """
         match self:
             case Grain.VIEW:
                 return [(exchanges, PATTERNS)]
@@ -107,10 +111,10 @@ class Found:
 
 @dataclass(slots=True)
 class _Trail:
-    """Records how a state was reached.
+    """Records how the search reached a state.
 
-    `count` is the number of schedules that lead to the state. The first of them came from the state `parent` under
-    the delivery pattern `pattern`.
+    `count` is the number of schedules that lead to the state. `parent` and `pattern` are the previous state and the
+    delivery pattern in the first such schedule.
     """
 
     count: int
@@ -178,7 +182,7 @@ class _Exploration:
         self._layers.append(following)
 
     def _end(self) -> None:
-        """Check liveness: reconnect all processes in each final state, and run views until they decide."""
+        """Check liveness: in each final state, reconnect all processes and run views until a block is decided."""
         meet = self._states.content(Meet())
         states = {self._local_inputs(state, [meet] * PROCESSES): state for state in self._layers[-1]}
         for _ in range(_MOST_VIEWS):
@@ -254,7 +258,10 @@ class _Exploration:
 
 
 class _BrokenAt(Exception):
-    """Raised when an invariant is violated in the step from `state` under `pattern`."""
+    """Raised when a search step violates an invariant.
+
+    It records the step's starting `state` and delivery `pattern`.
+    """
 
     def __init__(self, broken: Broken, state: State, pattern: DeliveryPattern) -> None:
         super().__init__(str(broken))

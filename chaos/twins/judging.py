@@ -45,7 +45,10 @@ class Judge:
         self._least = quorum(self._voters)
 
     def said(self, process: int, kind: MessageType, body: bytes, said: dict[object, bytes]) -> None:
-        """Check a sent message. `said` holds the process's earlier messages, by slot."""
+        """Check a message that a process has sent.
+
+        `said` contains the process's earlier messages, keyed by consensus slot.
+        """
         statement = read(kind, body)
         me = self._queens.homes[process]
         if statement.voter not in (None, me.swarm) or statement.key not in (None, me.queen.public):
@@ -73,7 +76,7 @@ class Judge:
                 raise Broken("honour", f"{self._name(process)} blames {self._name(accused[0])}: {why}")
 
     def agree(self, chains: Iterable[Chain]) -> None:
-        """Check that, for any two of these honest chains, one is a prefix of the other."""
+        """Check that the honest chains in `chains` agree: of any two, one must be a prefix of the other."""
         longest: list[bytes] = []
         for chain in chains:
             blocks = [block for block, _ in chain.all_blocks()]

@@ -116,6 +116,6 @@ class TwinQueens:
 
     @staticmethod
     def _stand_in(replica: Replica, chain: Chain) -> Any:
-        """Return a minimal stand-in for a process, into which a bug can be injected."""
+        """Wrap a replica and its chain in a minimal fake process, so that a bug can be injected into them."""
         services = SimpleNamespace(find=lambda kind: SimpleNamespace(replica=replica))
         return SimpleNamespace(node=SimpleNamespace(services=services, context=SimpleNamespace(chain=chain)))

@@ -75,7 +75,7 @@ class Workspaces:
         return edits, history
 
     def close(self, work: Work, ended: RunEnded, shelf: SimulatedChunks) -> RunEnded:
-        """Store the run's edits and history, and return its final report with their root hashes added.
+        """Store the run's edits and history, and return the run's final report with the root hashes of both added.
 
         Root hashes that are already in the report are kept.
         """
@@ -99,7 +99,7 @@ class Workspaces:
 
 
 def step_at(host: str, now: int) -> str:
-    """Return the line that an agent adds to its work in one step."""
+    """Return the line that a simulated coding agent appends to its history and edits in one step."""
     return f"{host} at {now}"
 
 

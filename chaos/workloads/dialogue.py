@@ -33,7 +33,7 @@ def question_of(run: str) -> str:
 
 @dataclass(slots=True)
 class Listener:
-    """The messages that one run has received, and its open question."""
+    """Tracks the user messages that one run has received, and the question that it is waiting on, if any."""
 
     order: RunTask
     tell: Callable[[msgspec.Struct], None]
@@ -63,7 +63,7 @@ class Listener:
         return True
 
     def listen(self, work: Work) -> None:
-        """Add the messages received since the last call to the history."""
+        """Append the user messages that have arrived since the last call to the run's history."""
         unheard, self._unheard = self._unheard, []
         for words in unheard:
             self._hear(words, work)

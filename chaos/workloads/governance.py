@@ -40,7 +40,10 @@ def proposal_of(action: Propose, id_of: Callable[[str], str]) -> commands.Propos
 
 
 def routine_proposal(action: Decide) -> Propose:
-    """Return the proposal that a `decide` action submits. It is a no-op that queens approve by default."""
+    """Return the proposal that a `decide` action submits.
+
+    The proposal changes nothing, and queens approve it by default.
+    """
     return Propose(
         at_ms=action.at_ms, host=action.host, action="set_priority", other=action.host, details={"priority": "normal"}
     )

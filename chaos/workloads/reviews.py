@@ -29,9 +29,9 @@ _LOOK_MS, _PATIENCE_MS = 200, 5_000  # the poll interval and timeout of an owner
 
 
 def steps(rng: Rng, hosts: Sequence[str], owners: Sequence[str], faults: Sequence[int], end: int) -> list[AnyAction]:
-    """Generate one user's steps and the owners' review decisions.
+    """Generate one user's dependent steps, and the project owners' decisions on the resulting reviews.
 
-    About half the decisions closely precede a fault.
+    About half of the decisions are scheduled just before a fault.
     """
     host, at = rng.choice(hosts), rng.randbelow(end // 3 + 1)
     actions: list[AnyAction] = []

@@ -147,10 +147,13 @@ class Behaviour(Protocol):
     load: int  # time until a new process is ready
 
     def plan(self, run: Run) -> None:
-        """Set `takes`, `effects` and `breaks` of a new run. A checkpoint overrides the first two."""
+        """Decide how a new run behaves, by setting its `takes`, `effects` and `breaks` attributes.
+
+        If the run resumes from a checkpoint, the checkpoint overrides `takes` and `effects`.
+        """
 
     def last_step(self) -> int:
-        """Return the time that an agent needs to stop for a move."""
+        """Return how long an agent takes to finish its current step and stop when it is being moved."""
 
     def outcome(self, run: Run) -> RunEnded:
         """Return the final report of a run that has done all its work."""
@@ -336,7 +339,7 @@ class Workers:
     # work
 
     def _work(self, run: Run) -> None:
-        """Start or resume the work."""
+        """Start or resume a run's simulated work."""
         name, half, tell = run.order.run, run.takes // 2, self._site.tell
         run.began, run.works = self._site.now(), True
         if run.work is not None:
@@ -445,7 +448,10 @@ class Workers:
         self._site.later(delay, partial(self._site.tell, AgentReady(agent=agent, type=agent.rpartition("-")[0])))
 
     def _after(self, delay: int, run: Run, act: Callable[[], None]) -> None:
-        """Call `act` after `delay`, if the run's process is still alive."""
+        """Schedule the function `act` to be called after `delay`.
+
+        The call is skipped if the run's process has ended by then.
+        """
         life = run.life
 
         def due() -> None:
@@ -496,7 +502,7 @@ class Workers:
         return True
 
     def _recover(self, agent: str) -> None:
-        """Report the agent's last run again after a restart, because the node may not have persisted its end."""
+        """After a restart, resend the outcome of the agent's last run, which the node may not have persisted."""
         workspaces = self._site.workspaces
         work = workspaces.last[agent]
         lost = RunEnded(run=work.run, error="its node ended", lost=True)
@@ -514,7 +520,7 @@ class Workers:
             self._site.tell(answer)
 
     def _freeze(self, name: str) -> None:
-        """Stop the run's process after its current step, and make the final copy of its files for the move."""
+        """Stop a run that is being moved after its current step, and make the final copy of its files."""
         for run in self._of(name):
             if run.order.checkpoint is not None and not run.takes:  # it moves again before it has started
                 self._restore(run, run.order.checkpoint)
