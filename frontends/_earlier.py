@@ -1,4 +1,7 @@
-"""Legacy functions that have no replacement with the same signature. `zenmesh._renamed` maps old names to them."""
+"""Legacy functions that are kept because their replacements have different signatures.
+
+`zenmesh._renamed` maps the old names to these functions.
+"""
 
 from __future__ import annotations
 
@@ -65,7 +68,7 @@ class User(Protocol):
 
 
 def may_have_agents(world: World, host: Host) -> bool:
-    """Return True if the host has agents, or may borrow some."""
+    """Return True if the host has agents of its own, or if the federation's policy allows it to borrow agents."""
     assert host.process is not None, "the host is running"
     policy = host.process.node.context.chain.standing.policy_of(host.home.swarm)
     return host.name in world.scenario.agents or policy.max_agents != 0
@@ -136,7 +139,7 @@ DepthOption = annotation("subtask_depth")
 
 
 def expire(attempts: Interrupted, *, everything: bool = False) -> None:
-    """Remove the interrupted attempts that have expired, or all of them."""
+    """Remove the interrupted attempts that have expired. If `everything` is true, remove all interrupted attempts."""
     attempts.load()
     for path in list(attempts._directory.glob("*")) if everything else ():
         if (entry := attempts._cache.get(path)) is not None:

@@ -46,5 +46,8 @@ def command_of(blocks: list[object]) -> tuple[str, str] | None:
 async def run(
     name: str, argument: str, editor: Editor, conversation: Conversation, directory: Path
 ) -> UserMessage | None:
-    """Run a shared slash command, and return the prompt for the next turn, if any. Raises ZenmeshError."""
+    """Run a slash command that the editor shares with the chat.
+
+    Return the prompt for the next turn, if the command produces one. Raises ZenmeshError.
+    """
     return await shared.COMMANDS[name].run(EditorUser(editor, conversation, directory), conversation, argument)

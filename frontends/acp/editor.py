@@ -22,7 +22,7 @@ Status = Literal["pending", "in_progress", "completed", "failed"]
 
 
 def text_content(text: str) -> schema.ContentToolCallContent:
-    """Wrap Markdown that is already escaped as the content of a tool call."""
+    """Wrap already escaped Markdown so that it can be sent as a tool call's content."""
     return schema.ContentToolCallContent(content=schema.TextContentBlock(text=text))
 
 
@@ -55,7 +55,10 @@ class Editor:
         self.end_message()
 
     def user_said(self, text: str) -> None:
-        """Add a user message from the conversation's history. It is escaped, since it may quote untrusted text."""
+        """Add a user message from the conversation's history.
+
+        The text is escaped, since it may quote untrusted input.
+        """
         self.end_message()
         self.update(schema.UserMessageChunk(content=schema.TextContentBlock(text=markdown.document(text))))
 

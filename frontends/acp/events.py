@@ -63,9 +63,10 @@ class TurnView:
         self._reason = ""
 
     def take(self, event: TaskEvent, *, replay: bool = False) -> None:
-        """Show the next event.
+        """Show the next event in the editor.
 
-        If `replay` is true, also show the user's own messages, which the editor does not have.
+        If `replay` is true, the event comes from the conversation's history. The user's own messages are then shown
+        too, because the editor does not already display them.
         """
         editor, text, self.after = self._editor, event["text"], event["seq"]
         match event["kind"]:
@@ -112,7 +113,7 @@ class TurnView:
             self._wait("agent", reason, over=not reason)
 
     def end(self, info: TaskInfo) -> None:
-        """Close the turn, and show its answer unless an event has already shown it."""
+        """Finish displaying the turn, and show the agent's reply unless an earlier event already showed it."""
         self.close()
         passed = (check := info.get("check")) is not None and check["status"] == "passed"
         for call in self._checks[: -1 if passed else None]:
@@ -122,7 +123,7 @@ class TurnView:
         self._editor.end_message()
 
     def close(self) -> None:
-        """Mark all open tool calls and waits as failed."""
+        """Mark every tool call and wait indicator that is still in progress as failed."""
         for call in (*(one.id for one in self._calls.values()), *(one.id for one in self._waits.values())):
             self._editor.change_call(call, "failed")
         self._calls, self._waits, self.question = {}, {}, None

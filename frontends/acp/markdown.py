@@ -23,7 +23,7 @@ _ESCAPES = {"`": "&#96;", "<": "&lt;", "&": "&amp;", "(": "\\(", ":": "\\:", "~"
 
 
 class Message:
-    """Rewrites one Markdown message that arrives line by line."""
+    """Sanitizes one Markdown message that arrives line by line."""
 
     def __init__(self) -> None:
         self._fence, self._indent = "", 0

@@ -19,10 +19,10 @@ from zenmesh.files.borrower import origins
 
 @dataclass(slots=True)
 class Note:
-    """The stored state of one session.
+    """The stored state of one editor session.
 
-    `turn` is the ID of the last turn that the session sent, and `chosen` contains the option values selected since
-    then.
+    `turn` is the ID of the last turn that the session sent. `chosen` contains the option values that the user has
+    selected since that turn.
     """
 
     conversation: str | None = None

@@ -28,7 +28,10 @@ _DOLLARS = ("0.5", "1", "2", "5", "10", "20", "50", "100")  # editors only suppo
 
 
 class Options:
-    """A session's options, with their values in `chosen`. `lender` is `TYPE@SWARM`, or `TYPE` for any swarm."""
+    """The options of an editor session. `chosen` maps each option's name to its selected value.
+
+    The value of the `lender` option is `TYPE@SWARM`, or just `TYPE` to allow any swarm.
+    """
 
     def __init__(self, chosen: dict[str, str]) -> None:
         self.chosen = chosen

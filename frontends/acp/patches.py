@@ -42,7 +42,10 @@ class Review:
 
 
 def review_of(work: Task, directory: Path, paths: Sequence[str] = ()) -> Review:
-    """Preview an apply, including as many diffs as the size limits allow. Raises ZenmeshError."""
+    """Preview the changes that applying a task's result would make, with as many diffs as the size limits allow.
+
+    Raises ZenmeshError.
+    """
     diffs, room = list[Content](), MAX_SHOWN
     with previewed(work, directory, paths) as preview:
         for path, (old, new) in list(preview.writes.items())[:MAX_FILES]:

@@ -102,7 +102,10 @@ async def _may_send(editor: Editor, path: Path) -> bool:
 
 
 def _sends(block: object, path: Path) -> bool:
-    """Return whether to send a mentioned path. Directories are only named, unless the editor embeds their text."""
+    """Return whether the contents of a path that the prompt mentions should be sent.
+
+    A directory is only mentioned by name, unless the editor has embedded its text in the prompt.
+    """
     return isinstance(block, schema.EmbeddedResourceContentBlock) or not os.path.isdir(path)
 
 
@@ -141,7 +144,7 @@ def _decoded(data: str) -> bytes:
 
 
 def _joined(words: Sequence[str]) -> str:
-    """Join the text blocks of a prompt, adding a newline between blocks not separated by a space or punctuation."""
+    """Join the text blocks of a prompt. A newline is inserted where no space or punctuation separates two blocks."""
     text = ""
     for word in words:
         text += "\n" * bool(text and word and not text[-1].isspace() and word[0] not in " \t\n.,;:!?)") + word

@@ -33,7 +33,7 @@ async def ask(editor: Editor, event: TaskEvent) -> Answer:
 
 
 def consent_parts(event: TaskEvent) -> tuple[str, str]:
-    """Split a consent request from the user's node into its question and the agent text that it quotes.
+    """Split a consent request from the user's node into two parts: the question, and the text quoted from the agent.
 
     The quoted text is returned as a Markdown code block.
     """

@@ -94,7 +94,10 @@ class Session:
             self.editor.update(schema.ConfigOptionUpdate(config_options=listed))
 
     async def prompt(self, blocks: list[object]) -> bool:
-        """Run a prompt to completion. Return False if cancelled. If the editor disconnects, the turn continues."""
+        """Run a prompt to completion, and return False if it was cancelled.
+
+        The turn keeps running even if the editor disconnects.
+        """
         self._warned = set(self._lasting)
         work = asyncio.create_task(self._prompt(blocks))
         self._prompts.add(work)
@@ -180,10 +183,10 @@ class Session:
         return self._listed
 
     def _follow_mode(self, plans: bool) -> None:
-        """Update the session's mode to match the turn's, and notify the editor.
+        """Switch the session into or out of plan mode to match the current turn, and notify the editor.
 
-        The repository's settings or the agent may enter plan mode. Without this update, the user's next message would
-        leave it again.
+        A turn can enter plan mode because of the repository's settings or the agent's own decision. If the session
+        were not updated, the user's next message would turn plan mode off again.
         """
         if self.options.mode != (mode := PLAN if plans else DEFAULT):
             self.options.choose("mode", mode)

@@ -93,7 +93,8 @@ class Turns:
     async def _recount(self, turn: Task) -> None:
         """Refresh the cost of earlier turns.
 
-        A finished turn's cost can still grow, because drafting a commit or pull request description is billed to it.
+        A finished turn's cost can still grow, because generating a commit message or pull request description is
+        billed to that turn.
         """
         if any(self._usd.values()):
             with suppress(ZenmeshError):

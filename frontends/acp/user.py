@@ -1,4 +1,4 @@
-"""Presents the output and prompts of the shared slash commands in the editor."""
+"""Presents the output and questions of slash commands in the editor. The commands are shared with the chat."""
 
 from __future__ import annotations
 

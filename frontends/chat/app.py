@@ -43,8 +43,8 @@ Connect = Callable[..., Client]  # takes `on_transfer` and `on_warning`
 class Chat:
     """One run of `zenmesh chat`.
 
-    `client` is a client or a function that creates one. With a function, the chat can register callbacks to display
-    transfer progress and warnings.
+    `client` is either a client or a function that creates a client. Passing a function lets the chat register
+    callbacks that display transfer progress and warnings.
     """
 
     def __init__(self, client: Client | Connect, wishes: ConversationOptions) -> None:

@@ -25,9 +25,9 @@ class Option(NamedTuple):
 class Choice:
     """A selection menu.
 
-    `answer` is a future for the selected indexes or the typed text. Free text is only accepted if `other` is set,
-    which also provides its hint. If `of_agent` is set, the menu belongs to the conversation rather than to a slash
-    command, so slash commands may run while it is open.
+    `answer` is a future that resolves to the selected indexes or to the typed text. To accept free text, set `other`
+    to the hint that should be shown for it. `of_agent` is true if the menu was opened by the conversation rather than
+    by a slash command. The user can run slash commands while such a menu is open.
     """
 
     def __init__(
@@ -86,7 +86,7 @@ class Choice:
         return " · ".join(filter(None, [*keys, self.other and f"{'or ' * bool(keys)}type {self.other}"]))
 
     def parts(self, most: int) -> Iterator[RenderableType]:
-        """Yield the title and up to `most` options around the highlighted option.
+        """Yield the menu's title and the options around the highlighted one. `most` limits the number of options.
 
         Only the highlighted option wraps. The other options are truncated to one line.
         """

@@ -82,7 +82,10 @@ def _paths(completer: Completer, beginning: str, event: CompleteEvent) -> Iterat
 
 
 def _matches(files: list[str], part: str, listed: str) -> Iterator[Completion]:
-    """Yield the paths that contain `part` and do not start with `listed`. Matches in the file name come first."""
+    """Yield the paths that contain the substring `part`, except for paths that start with the prefix `listed`.
+
+    Paths that match in the file name come first.
+    """
     wanted = part.lower()
     found = (path for path in files if wanted in path.lower() and not (listed and path.startswith(listed)))
     for path in heapq.nsmallest(MATCHES, found, lambda one: (wanted not in os.path.basename(one).lower(), len(one))):

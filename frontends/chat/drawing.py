@@ -96,7 +96,7 @@ def note(text: str, style: str = "dim") -> Marked:
 
 
 def prompt(text: str, most: int = 30) -> Marked:
-    """Render the user's message, truncated to `most` lines."""
+    """Render the user's message, truncated to a maximum of `most` lines."""
     lines = as_typed(text).strip("\n").split("\n")
     body = plain("\n".join(lines[:most]), "bold")
     if len(lines) > most:

@@ -129,7 +129,10 @@ def _row(title: str, of: Turn | ConversationInfo) -> tuple[str, str, str, str, s
 
 
 def _table(rows: Iterable[Sequence[str]], numbers: int = 0) -> Marked:
-    """Build a table whose rows are a name and a text, or a name and `numbers` numeric columns."""
+    """Build a table in which each row starts with a name.
+
+    The name is followed by one text column or, if `numbers` is not zero, by that many numeric columns.
+    """
     table = Table.grid(padding=(0, 2))
     table.add_column(style="dim", overflow="fold")
     for _ in range(numbers or 1):

@@ -71,7 +71,7 @@ class Follower:
         return sum(tokens for tokens, _ in self._spent.values()), sum(dollars) if dollars else None
 
     def expect(self, task: Task, text: str) -> None:
-        """Record that `task` has received the user's message, and poll for updates immediately."""
+        """Record that the user's message was sent to `task`, and poll for updates immediately."""
         if task.id not in self._spent and all(task.id != id_ for id_, _ in self.sent):
             self.sent.append((task.id, text))
         elif self.turn is not None and self.turn["id"] == task.id and not self.turn["ended_ms"]:
@@ -157,8 +157,8 @@ class Follower:
     async def _poll_turns(self) -> list[Turn]:
         """Return the conversation's new turns.
 
-        If a pending review has been decided, show the decision first, because it may have started one of the new
-        turns.
+        If the project's owner has decided on a pending review, that decision is shown first, because it may have
+        started one of the new turns.
         """
         turns = await self._later_turns()
         if (asked := self._in_review) is not None:
@@ -284,8 +284,8 @@ class Follower:
     def _show_end(self, turn: TaskInfo, *, with_result: bool, ran: bool = True) -> None:
         """Show a turn's outcome.
 
-        If `ran` is false, the check did not run in this turn: a passed result was reused from an earlier turn with
-        the same files, and is not shown.
+        `ran` is false if the turn reused a passing check result from an earlier turn with the same files. A reused
+        result is not shown.
         """
         view, result, check = self._view, turn["result"], turn.get("check")
         if is_rewind(turn):  # the result comes from the node, and the check from an earlier turn
@@ -311,7 +311,10 @@ class Follower:
 
 
 def change_rows(changes: list[Change], most: int) -> list[Marked]:
-    """Return one line for each of the first `most` changes, with a status letter as in `git status`."""
+    """Return one line per changed file, with a status letter as in `git status`.
+
+    `most` limits the number of lines.
+    """
     rows = []
     for change in changes[:most]:
         letter, style = _LETTERS.get(change.status, ("M", "yellow"))

@@ -17,7 +17,10 @@ _YES, _NO = ("y", "yes", "ok", "approve"), ("n", "no", "reject")
 
 
 async def ask(view: View, task: Task, event: TaskEvent) -> None:
-    """Present a question or plan. Return once the node has the answer or the user dismisses the menu."""
+    """Present the agent's question or plan to the user.
+
+    Return once the user's answer has been sent to the node, or the user has dismissed the menu.
+    """
     if event["kind"] == "plan":
         given = await view.choose(Choice("Carry out this plan?", _VERDICTS, other="what to change", of_agent=True))
         if not given:

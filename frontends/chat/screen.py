@@ -67,7 +67,10 @@ class _Output(Vt100_Output):
 
 
 class Screen:
-    """Draws the chat in the terminal, calling `above` and `footer` for each frame. It is not thread-safe."""
+    """Draws the chat in the terminal. This class is not thread-safe.
+
+    For each frame, the `above` and `footer` callbacks provide the content above and below the input field.
+    """
 
     def __init__(self, above: Parts, footer: Parts, history: History, completer: Completer) -> None:
         self._above, self._footer = above, footer

@@ -114,7 +114,7 @@ class ChatController:
     async def begin_again(self) -> None:
         """Redisplay the conversation after all its turns have been rewound.
 
-        Its agent, directory and options are kept.
+        The conversation keeps its agent, directory and options.
         """
         directory = self.directory or self.wishes.directory
         branch = await in_thread(lambda: branch_in(directory))
@@ -173,7 +173,7 @@ class ChatController:
         return None
 
     async def _switch_choices(self, switch: Switch) -> dict[Option, Way]:
-        """Return the menu options to offer after a branch switch, each mapped to the function that carries it out."""
+        """Return the choices to offer after the user has switched git branches, each mapped to its handler."""
         work = f" with {counted(len(self.follower.changes), 'file')} to apply" * bool(self.follower.changes)
         stays, here = f"the current one stays on {branch_text(switch.was)}{work}", self.wishes.directory
         ways: dict[Option, Way] = {}

@@ -103,7 +103,7 @@ class Transcript:
         return [*words, *[BLANK] * bool(rows and rows[0]), *(styled_row(row, one_line=True) for row in rows)]
 
     def waits_for(self) -> str:
-        """Return what the lender is waiting for, if anything."""
+        """Return what the turn is currently waiting for on the lender, if anything."""
         return self._view.waits_for()
 
     def _words(self, text: str) -> list[RenderableType]:

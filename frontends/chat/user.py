@@ -1,4 +1,4 @@
-"""Presents the output and prompts of the shared slash commands in the terminal."""
+"""Presents the output and questions of slash commands in the terminal. The commands are shared with editors."""
 
 from __future__ import annotations
 

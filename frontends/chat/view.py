@@ -40,7 +40,7 @@ class Transfer:
 
 
 class View:
-    """Prints to the screen, and tracks the open menus. Only `soon` may be called from other threads."""
+    """Prints to the screen, and tracks the open menus. Only the `soon()` method may be called from other threads."""
 
     def __init__(self, screen: Screen) -> None:
         self.screen = screen
@@ -85,7 +85,7 @@ class View:
         self._of_files.clear()
 
     def give_back(self, text: str) -> None:
-        """Put an undelivered message back into the input field, before any text that is already there."""
+        """Put an undelivered message back into the input field, in front of any text that is already there."""
         typed = self.screen.input.text
         self.screen.input.document = Document(f"{text}\n{typed}" if typed else text)
 

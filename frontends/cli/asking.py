@@ -27,7 +27,7 @@ Result = Mapping[str, Any]
 
 
 class _HomeTransport(SocketTransport):
-    """Connects to the node of a validated home, and distinguishes a starting node from one that is not running."""
+    """Connects to the node of a validated home, and detects whether the node is still starting or not running."""
 
     def __init__(self, option: str | None) -> None:
         from bootstrap.home.format import check_format, locate
@@ -113,7 +113,7 @@ def ask(option: str | None, operation: str, fields: Mapping[str, object] | None 
 
 
 def print_result(result: Result, as_json: bool, show: Callable[[Result], None]) -> None:
-    """Print a command's result, either as one JSON object or, with `show`, in human-readable form."""
+    """Print a command's result: as a JSON object if `as_json` is true, otherwise with the `show` function."""
     if as_json:
         print_json(result)
     else:

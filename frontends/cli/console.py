@@ -1,8 +1,8 @@
 """Human-readable output: key-value lists, tables and lines.
 
-On a terminal, output is coloured and fitted to the window. Elsewhere it is never wrapped, truncated or coloured, so
-that a pipe receives complete addresses. Programs should use `--json`. Untrusted text is never interpreted as markup,
-and its control characters never reach the terminal.
+On a terminal, output is coloured and fitted to the window. Redirected output is never wrapped, truncated or coloured,
+so that a pipe receives complete addresses. Programs should use `--json`. Untrusted text is never interpreted as
+markup, and its control characters never reach the terminal.
 """
 
 from __future__ import annotations
@@ -52,7 +52,10 @@ def confirm(question: str) -> bool:
 
 
 def yes_or_no(question: str) -> bool:
-    """Repeat a yes/no question with no default until it is answered. Raises UsageError at end of input."""
+    """Ask a yes/no question that has no default, repeating it until the user answers.
+
+    Raises UsageError at end of input.
+    """
     while True:
         print(f"{clean(question)} [y/n] ", end="", flush=True)
         line = sys.stdin.readline()

@@ -246,14 +246,17 @@ def _no_command() -> None:
 
 
 def _asked(given: Sequence[str]) -> str | None:
-    """Return the command that the arguments select, or None if all commands must be loaded, for example for help."""
+    """Return the command that the arguments select.
+
+    Return None if all commands must be loaded, for example for `--help`.
+    """
     if COMPLETE in os.environ:
         return None
     return next((path for path in (" ".join(given[:2]), *given[:1]) if path in COMMANDS), None)
 
 
 def renamed(given: Sequence[str]) -> list[str]:
-    """Return the arguments, with a former command name replaced by the current one."""
+    """Return the command-line arguments, with a deprecated command name replaced by its current name."""
     for former, name in FORMER_NAMES.items():
         words = former.split()
         if list(given[: len(words)]) == words:

@@ -32,7 +32,7 @@ CRASH = "crash.txt"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Order:
-    """The options of the node's process. If `log_format` is None, the start screen uses standard output."""
+    """The options for the node's process. If `log_format` is None, the start screen is shown on standard output."""
 
     home: str
     options: RunOptions

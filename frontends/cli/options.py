@@ -80,7 +80,10 @@ def duration(text: str) -> float:
 
 
 def between(option: str, text: str, low: str, high: str) -> float:
-    """Parse the duration `text` of `option` into seconds. Raises UsageError if it is invalid or out of range."""
+    """Parse `text`, the value of the command-line option `option`, as a duration in seconds.
+
+    Raises UsageError if it is invalid or outside the range from `low` to `high`.
+    """
     try:
         seconds = duration(text)
     except ValueError as error:

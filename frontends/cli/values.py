@@ -1,4 +1,4 @@
-"""Skips Pydantic for options that need no validation: plain strings, defaults and missing values.
+"""Avoids importing Pydantic for options that need no validation: plain strings, defaults and missing values.
 
 Typer passes every value to Pydantic, which takes longer to import than most commands take to run.
 """

@@ -47,7 +47,10 @@ class _Cancelled(Exception):
 
 
 def answer(prompt: str) -> None:
-    """Run one turn of the script. The user's request is the last line of `prompt`, after any notes from the node."""
+    """Run one scripted turn.
+
+    The user's request is the last line of `prompt`, because notes from the node may precede it.
+    """
     request = prompt.splitlines()[-1]
     earlier = HISTORY.read_text().splitlines() if HISTORY.exists() else []
     with HISTORY.open("a") as history:
@@ -100,7 +103,10 @@ def _keep_discount() -> None:
 
 
 def _change_service() -> None:
-    """Add the field `currency` to the orders. If the review sends the change back, document the field."""
+    """Add a `currency` field to the service's orders.
+
+    If the reviewer sends the change back, also document the field.
+    """
     if "currency" not in Path("orders.py").read_text():
         _say(GREETING)
         _edit("orders.py", "    total: int\n", '    total: int\n    currency: str = "EUR"\n')

@@ -20,7 +20,7 @@ from zenmesh.common import launch
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _Variant:
-    """The captions and options that depend on what is installed on this machine."""
+    """The demo's captions and options, which vary with the software that is installed on this machine."""
 
     agent: str
     lend: str  # options of `lend`
@@ -117,7 +117,7 @@ def _offer_project(story: Story, alice: Swarm, bob: Swarm) -> None:
 
 
 def _fix_and_move(story: Story, variant: _Variant, bob: Swarm, first: Swarm, second: Swarm) -> None:
-    """Run the first task, and migrate its agent halfway through. Bob's command keeps running throughout."""
+    """Run the demo's first task, and migrate its agent halfway through, without interrupting Bob's command."""
     submit = f'zenmesh task submit --text "make the failing test pass" --type coder {variant.first}'
     with contextlib.closing(story.start(bob, submit)) as output:
         with story.step("bob sends it to the agent"):

@@ -1,4 +1,4 @@
-"""The repositories of the demo: a shopping cart with a bug and its test, and the project that its agent asks."""
+"""The demo's repositories: a shopping cart with a bug and a test, and a second project that the agent consults."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The demo's nodes, its directory, and the commands that it shows and runs."""
+"""Manages the demo's nodes and its directory, and displays and runs its commands."""
 
 from __future__ import annotations
 
@@ -36,13 +36,13 @@ NO_GIT = f"git is not installed: {how_to_install('git')}"
 
 @dataclass(slots=True)
 class Story:
-    """Records the steps of the demo, and prints them if `aloud`."""
+    """Records the steps of the demo. If `aloud` is true, it also prints them."""
 
     aloud: bool
     steps: list[dict[str, Any]] = field(default_factory=list)
 
     def say(self, text: str, **style: Any) -> None:
-        """Print one line if `aloud`."""
+        """Print one line if `aloud` is true."""
         if self.aloud:
             typer.secho(text, **style)
 

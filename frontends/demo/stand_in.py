@@ -37,7 +37,7 @@ def stand_in(task: Task) -> str:
 
 
 def is_demo_project(directory: Path) -> bool:
-    """Return True if `directory` holds exactly the demo's files, before or after one of the script's edits."""
+    """Return True if `directory` contains exactly the demo's files, with or without the scripted edits."""
     paths = [path for path in directory.iterdir() if path.name != ".git"]
     if any(path.name not in shop.FILES or path.is_symlink() or not path.is_file() for path in paths):
         return False

@@ -26,7 +26,10 @@ _RUN_PLAN = f"zenmesh plan run {projects.PLAN}.toml"
 
 
 def run_demo(count: int, keep: bool, *, aloud: bool) -> dict[str, Any]:
-    """Run the demo, printing it if `aloud`, and return its summary. Raises Unavailable if a step fails."""
+    """Run the demo and return its summary.
+
+    Its steps are printed if `aloud` is true. Raises Unavailable if a step fails.
+    """
     story = Story(aloud)
     with temporary_swarms(story, count, keep) as (swarms, directory):
         _form(story, swarms, lambda _: None)
@@ -68,7 +71,10 @@ def run_web_demo(count: int, keep: bool, *, aloud: bool, ready: Callable[[dict[s
 
 
 def _prepare_plan(story: Story, swarms: list[Swarm]) -> bool:
-    """Create the three projects and lend their agents. Return False if coding agents cannot run here."""
+    """Create the demo's three projects and lend their agents.
+
+    Return False if coding agents cannot run on this machine.
+    """
     bob, alice, *others = swarms
     if lacks := missing():
         with story.step(
@@ -90,9 +96,9 @@ def _prepare_plan(story: Story, swarms: list[Swarm]) -> bool:
 
 
 def _follow_plan(story: Story, bob: Swarm, alice: Swarm) -> Iterator[None]:
-    """Poll the plan once per iteration, and rerun it if it fails or is cancelled.
+    """Poll the demo's plan once per iteration, and rerun the plan if it fails or is cancelled.
 
-    When it is done, show its branches.
+    When the plan has finished, show its branches.
     """
     while (state := bob.ask("plan/show", name=projects.PLAN).get("state")) != "DONE":
         if state in ("FAILED", "CANCELLED"):

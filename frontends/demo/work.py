@@ -23,7 +23,10 @@ _MAX_OPEN = 3  # limit on the first swarm's unfinished tasks; each other swarm h
 
 
 def lend(swarms: list[Swarm]) -> None:
-    """Configure the swarms' agents before the nodes start. The first swarm gets too few, so that it has to borrow."""
+    """Configure the swarms' agents before the nodes start.
+
+    The first swarm gets too few agents, so that it has to borrow.
+    """
     for index, swarm in enumerate(swarms):
         for kind in PROMPTS if index else ["reviewer"]:
             swarm.lend(kind, launch.command("frontends.demo.editor", kind))

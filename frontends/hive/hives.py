@@ -28,7 +28,7 @@ _GONE = ("offline", "terminated", "stopped")
 
 
 class Worker(NamedTuple):
-    """An agent of the hive, or of the node."""
+    """An agent that belongs either to the hive or to the node."""
 
     type: str
     busy: bool
@@ -57,7 +57,7 @@ class Hive(ABC):
         return [entry for entry in found if not newest[entry.place].gone]
 
     def token(self) -> str:
-        """Return the secret that lets a caller vote in this hive, if it has one."""
+        """Return the hive's secret voting token, if it has one."""
         return ""
 
     @abstractmethod

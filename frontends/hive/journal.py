@@ -19,7 +19,7 @@ KEEP_S = 90 * 24 * 3600  # how long a deleted request is kept: the hive may stil
 
 
 class Journal:
-    """A durable map from request IDs to their answers."""
+    """A durable map from the ID of each hive request to the response that the bridge gave."""
 
     def __init__(self, path: Path) -> None:
         self._path = path
@@ -36,19 +36,19 @@ class Journal:
             raise
 
     def get(self, id_: str) -> Answer | None:
-        """Return the stored answer of a request, or None for a new request."""
+        """Return the stored response to a request, or None if the request is new."""
         rows = self._execute("SELECT answer FROM answers WHERE id = ?", id_)
         return json.loads(rows[0][0]) if rows else None
 
     def put(self, id_: str, answer: Answer) -> None:
-        """Store the answer of a request. It is on disk when this returns."""
+        """Store the response to a request. The response is on disk when this method returns."""
         self._execute("INSERT OR REPLACE INTO answers VALUES (?, ?)", id_, json.dumps(answer))
 
     def prune(self, stored: Iterable[str], now: float) -> None:
-        """Delete the answers to requests that have been absent from `stored` for KEEP_S.
+        """Delete the responses to requests that the hive has not stored for at least `KEEP_S` seconds.
 
-        Answers to requests that the hive still stores are kept, because those requests would otherwise be executed
-        again.
+        `stored` lists the requests that are still in the hive's memory. Their responses are kept, because those
+        requests would otherwise be executed again.
         """
         self._execute("INSERT OR IGNORE INTO deleted SELECT id, ? FROM answers", now)
         self._execute("DELETE FROM deleted WHERE id IN (SELECT value FROM json_each(?))", json.dumps(list(stored)))

@@ -37,7 +37,7 @@ class _Request(msgspec.Struct, tag_field="op", tag=str.lower, forbid_unknown_fie
 
 
 class Submit(_Request):
-    """Submit a task to an agent."""
+    """A hive request that submits a task to an agent."""
 
     type: str | None = None
     text: str | None = None
@@ -57,7 +57,7 @@ class Submit(_Request):
 
 
 class Step(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):
-    """A step of a plan. Unlike a step in a plan file, it can send only the hive's own repository."""
+    """One step in a hive's plan request. Unlike a step in a plan file, it can send only the hive's own repository."""
 
     text: str
     type: str | None = None
@@ -120,7 +120,7 @@ class Requests:
         self._pruned = 0.0
 
     def answers(self, requests: Mapping[str, str]) -> dict[str, Answer]:
-        """Return the journal's answers to these requests, by key."""
+        """Return the responses that the journal has recorded for `requests`, by request key."""
         return {key: answer for key, text in requests.items() if (answer := self._journal.get(_id_of(key, text)))}
 
     def advance(self, key: str, text: str) -> None:
@@ -180,7 +180,10 @@ class Requests:
         return self._node.submit(key=id_, despite_block=(), **fields)  # only the user may override a block
 
     def _plan_file(self, id_: str, request: Plan) -> PlanFile:
-        """Build a plan that is named after the request, so that a hive cannot overwrite one of the user's plans."""
+        """Build the plan for a hive request.
+
+        The plan is named after the request, so it cannot overwrite a user's plan.
+        """
         steps = json.loads(msgspec.json.encode(request.steps))
         for step in steps.values():
             if step.get("repo"):

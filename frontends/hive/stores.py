@@ -97,9 +97,9 @@ class Store(ABC):
         return self._entries
 
     def mirror(self, wanted: Values, taken: Collection[Entry] = ()) -> None:
-        """Update the entries that the bridge owns to match `wanted`.
+        """Update the entries that the bridge has written to this store, so that they match `wanted`.
 
-        The hive's own entries are kept, except for those in `taken`, which are removed.
+        Entries that the hive wrote are kept, unless they are listed in `taken`.
         """
         entries = self.entries()
         if entries is not None and any(_changes(entries, wanted, taken)):

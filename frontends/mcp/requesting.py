@@ -28,7 +28,7 @@ FOLLOW_UP = (
 
 
 class Consent(BaseModel):
-    """The user's answer."""
+    """The user's response to a request for consent."""
 
     send: bool = Field(default=False, title="Send this request")
 

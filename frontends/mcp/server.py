@@ -88,9 +88,9 @@ def _call_for_user(node: Client, conversation: str, no_settings: bool, operation
 
 
 def _tool(method: Callable[..., str]) -> Callable[..., Awaitable[str]]:
-    """Wrap a tool so that it runs in a thread.
+    """Wrap an MCP tool so that it runs in a thread.
 
-    Errors and warnings are quoted in the same way as results, because they may contain untrusted names.
+    Errors and warnings may contain untrusted names, so they are marked as quoted data, just like the tool's results.
     """
 
     @functools.wraps(method)

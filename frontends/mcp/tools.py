@@ -291,9 +291,10 @@ class Tools:
         return "Done."
 
     def _own_turn(self, name: str) -> Task:
-        """Return a task, after checking that its files and those of its last turn were sent from this directory.
+        """Return the task `name`, after checking that it was sent from this directory.
 
-        A new turn would send the same files again, so it must not reach a repository outside this directory.
+        The last turn of the task's conversation is checked too. A new turn would resend the same repository, and the
+        tools must not send repositories from outside this directory.
         """
         task = self._node.task(name)
         turns = [task]

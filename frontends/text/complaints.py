@@ -83,6 +83,9 @@ def is_expected_error(error: Exception) -> bool:
 
 
 def internal_error_message(error: Exception, where: str) -> str:
-    """Return the message for an internal error. `where` explains how to get the traceback."""
+    """Return the error message for a bug in zenmesh.
+
+    `where` is a phrase that tells the user how to get the traceback.
+    """
     what = f"{type(error).__name__}: {error}".strip(": ")
     return f"unexpected error ({what}); {where}, and report this as a bug"

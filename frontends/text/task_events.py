@@ -66,7 +66,7 @@ class EventView:
         return rows
 
     def close(self) -> list[Row]:
-        """Return the final rows for the tool calls that have not ended, and forget those calls."""
+        """Return the final rows for any unfinished tool calls, and stop tracking those calls."""
         rows: list[Row] = []
         for name, call in self._calls.items():
             if self._live or call.output:
@@ -76,7 +76,7 @@ class EventView:
         return rows
 
     def running(self) -> list[Row]:
-        """Return the rows that are still changing: running calls with their latest output, and thoughts."""
+        """Return the rows that may still change: running tool calls with their output, and agent thoughts."""
         rows: list[Row] = []
         for call in list(self._calls.values())[-RUNNING_CALLS:]:
             rows += [(), (("● ", "dim"), (call.title, "bold")), *self._below(_output(call.output, OUTPUT_LINES))]
@@ -235,7 +235,7 @@ class EventView:
 
 
 class LatestResponse:
-    """Collects the lines of the agent's latest answer. Text after a tool call or a check starts a new answer."""
+    """Collects the lines of the agent's latest reply. Text that follows a tool call or a check starts a new reply."""
 
     def __init__(self) -> None:
         self.lines: deque[str] = deque(maxlen=1000)
@@ -254,7 +254,10 @@ class LatestResponse:
 
 
 def asked_title(event: TaskEvent) -> str:
-    """Return the heading for a question to another project, or for its answer, with the commit and the cost."""
+    """Return the heading to show above a question to another project, or above that project's answer.
+
+    The heading includes the project's commit and the cost.
+    """
     project, tokens = event["project"], event["input_tokens"] + event["output_tokens"]
     if event["state"] == "asked":
         return f"Question to {project}"

@@ -22,7 +22,7 @@ def last_turn_text(row: Mapping[str, Any]) -> str:
 
 
 def changes_text(row: Mapping[str, Any]) -> str | None:
-    """Return "applied" or "not applied", or None if the conversation has no changes."""
+    """Return "applied" or "not applied" for a conversation's changes, or None if the conversation has no changes."""
     return _APPLIED[row["applied"]]
 
 

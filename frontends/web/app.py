@@ -192,7 +192,7 @@ class App:
 
 
 def _restricted(node: Client, body: bytes) -> bytes:
-    """Add the user's restrictions to a task submitted from the web UI."""
+    """Apply the restrictions in the user's settings file to a task that is submitted from the web UI."""
     try:
         fields = msgspec.json.decode(body, type=dict[str, object])
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):

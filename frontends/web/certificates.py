@@ -1,8 +1,8 @@
 """The swarm's certificate authority for mutual TLS.
 
 The authority has its own key, so the swarm's root key can stay offline. Keys are P-256, because browsers do not
-support Ed25519 certificates. Each certificate is valid for either a client or a server, so no client can impersonate
-the server.
+support Ed25519 certificates. A certificate is valid for client use or for server use, but never both, so no client
+can impersonate the server.
 """
 
 from __future__ import annotations

@@ -55,7 +55,7 @@ def tls_context(grants: Grants, hosts: Iterable[str]) -> ssl.SSLContext:
 class _Connection(TCPServer):
     """A Hypercorn connection that ends as soon as the client disconnects.
 
-    Hypercorn's own class would keep occupying a connection slot until the idle timeout.
+    With Hypercorn's own class, a disconnected client would occupy a connection slot until the idle timeout.
     """
 
     async def _read_data(self) -> None:

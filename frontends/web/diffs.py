@@ -57,13 +57,13 @@ class GetReviewFiles(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class GetSize(msgspec.Struct, forbid_unknown_fields=True):
-    """Show the branch that a task was sent from, if this user sent it, and the size of its changes."""
+    """Show the size of a task's changes. If this user sent the task, also show the branch that it was sent from."""
 
     task: str
 
 
 class Size(TypedDict):
-    """The size of a task's changes. If `partial` is true, there may be more.
+    """The size of a task's changes. If `partial` is true, the changes may be larger than reported.
 
     While a task is running, only the edits that its agent has reported are counted.
     """
@@ -76,7 +76,10 @@ class Size(TypedDict):
 
 
 class FileVersions(TypedDict):
-    """A file's old and new lines, each a list of nodes as in `markdown`. Empty for missing, binary or large files."""
+    """The old and new lines of one file, each as a list of element nodes in the format of the `markdown` operation.
+
+    The lines are empty for a missing, binary or large file.
+    """
 
     before: list[Line]
     after: list[Line]

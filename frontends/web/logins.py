@@ -54,7 +54,10 @@ class Logins:
         self._cookie, self._page_key, self._process, self.code = (secrets.token_urlsafe(24) for _ in range(4))
 
     def log_in(self, request: Request) -> Response:
-        """Set the cookie and redirect to the web UI. Requires a certificate, the link's code or the cookie."""
+        """Set the login cookie and redirect to the web UI.
+
+        The request must include a client certificate, the code from a login link, or an existing login cookie.
+        """
         target = "/"
         if self._grant(request) is None:
             if _same(request.query_params.get("code", ""), self.code):
@@ -84,7 +87,10 @@ class Logins:
         return {"access_token": token, "token_type": "Bearer", "expires_in": self._token_s, "scope": scope}
 
     def require(self, request: Request, needed: Scope) -> Scope:
-        """Return the scope of the request's token. Raises HTTPException unless that scope includes `needed`."""
+        """Return the scope of the request's token.
+
+        Raises HTTPException if that scope does not include the `needed` scope.
+        """
         grant, claims = self._grant(request), self._claims(request)
         if claims["cnf"] != self._binding(grant):
             raise _unauthorized("this token belongs to another certificate or login")

@@ -11,7 +11,7 @@ from zenmesh import Client
 
 @dataclass(frozen=True, slots=True)
 class OwnOperation:
-    """An operation's request type and result type, and the blocking handler for a request's body."""
+    """An operation that the web server implements itself: its request type, result type and blocking handler."""
 
     request: type
     result: type

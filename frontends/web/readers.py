@@ -22,7 +22,10 @@ class Peeking:
         self._node = node
 
     def request(self, method: str, target: str, body: bytes = b"") -> tuple[int, bytes]:
-        """Forward a request without its side effects. An invalid body is replaced by one that the node refuses."""
+        """Forward a request to the node, with the options that cause side effects turned off.
+
+        An invalid body is replaced by a body that the node will reject.
+        """
         if target in _FETCHING or target == _ATTACHING:
             try:
                 fields = msgspec.json.decode(body or b"{}", type=dict[str, msgspec.Raw])

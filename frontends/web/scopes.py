@@ -12,7 +12,7 @@ from enum import StrEnum
 
 
 class Scope(StrEnum):
-    """The permissions of a token. Each scope includes the previous ones."""
+    """The permission levels of a token. Each scope includes the permissions of all scopes listed before it."""
 
     READ = "read"
     TASKS = "tasks"

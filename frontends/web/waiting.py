@@ -12,8 +12,9 @@ from zenmesh.results import Waiting
 
 
 class GetWaiting(msgspec.Struct):
-    """List what needs attention after finished turns: changes, failures, plans, and questions the agent decided
-    alone.
+    """List the items from finished turns that need attention.
+
+    These are changes, failures, plans, and questions that the agent answered by itself.
     """
 
 

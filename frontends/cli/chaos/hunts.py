@@ -90,7 +90,10 @@ def fuzz(
 
 
 def _hunt(plan: Plan, first: int, most: int | None, limit_s: float | None, jobs: int, as_json: bool) -> list[Verdict]:
-    """Run seeds starting at `first`, until `most` have run or `limit_s` has passed. Return the verdicts by seed."""
+    """Run consecutive seeds starting at `first`, and return the verdicts by seed.
+
+    The search stops after `most` seeds or `limit_s` seconds, whichever comes first.
+    """
     from chaos.fuzzing.campaign import campaign
 
     began = time.monotonic()

@@ -84,7 +84,7 @@ def live(
 
 
 def _chosen(name: str, swarms: int | None, seed: int | None, lasting: str | None) -> tuple[Scenario, Path, str]:
-    """Return the scenario, the directory of its programs, and the command that reruns it."""
+    """Return the selected scenario, the directory that contains its programs, and the command that reruns it."""
     from chaos.live.named import STORIES, make_plan, scenario_of
 
     file = Path(name)
@@ -229,7 +229,7 @@ def _cores(statuses: Sequence[Mapping[str, Any]]) -> float | None:
 
 
 def _latencies(result: Result, share: str) -> str:
-    """Format the write and task latencies at the percentile `share`."""
+    """Format the write and task latencies at the percentile given by `share`."""
     what = {"writes": "readable everywhere", "allocation": "assigned to an agent", "tasks": "done"}
     found = {text: result["latency_ms"][name] for name, text in what.items()}
     return ", ".join(f"{text} after {_time(spread[share])}" for text, spread in found.items() if spread)

@@ -239,7 +239,7 @@ def _with_piped(text: str) -> str:
 
 
 def _send(node: Client, chat_options: ConversationOptions, id_: str | None, typed: str) -> str:
-    """Send `typed` and any piped input as a new turn, and return the turn's ID.
+    """Send the prompt `typed`, together with any piped input, as a new turn. Return the turn's ID.
 
     If there is nothing to send, return the ID of the resumed conversation's last turn.
     """
@@ -260,7 +260,7 @@ def _send(node: Client, chat_options: ConversationOptions, id_: str | None, type
 
 
 def begin(node: Client, wishes: ConversationOptions) -> Conversation:
-    """Start a conversation with the only matching coding agent, without prompting the user."""
+    """Start a conversation without prompting the user. Exactly one coding agent must match the options."""
     from zenmesh.conversation.offers import coding_offers
 
     types = sorted({offer.type for offer in coding_offers(node, wishes.type, as_list(wishes.options.get("to")))})
@@ -270,9 +270,10 @@ def begin(node: Client, wishes: ConversationOptions) -> Conversation:
 
 
 def _warn_of_unsent_files(conversation: Conversation, chat_options: ConversationOptions, typed: str) -> None:
-    """Warn about the files that an interactive chat would offer to send, without prompting.
+    """Warn about files that will not be sent.
 
-    Answers that the user gave in earlier interactive chats still apply.
+    An interactive chat would ask about these files, but this function never prompts. Answers that the user gave in
+    earlier interactive chats still apply.
     """
     from zenmesh.conversation.mentions import include_instructions, missing_files
 

@@ -1,6 +1,7 @@
-"""Interactive setup for a first chat, which may still need a node, an agent, an API key and a private pool.
+"""Interactive setup for a user's first chat.
 
-This module only contains the prompts. The actual setup reuses the code of `up --background` and `lend --install`.
+The user may not have a node, an agent, an API key or a private pool yet. This module only contains the prompts. The
+actual setup reuses the code of `up --background` and `lend --install`.
 """
 
 from __future__ import annotations

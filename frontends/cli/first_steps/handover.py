@@ -36,9 +36,9 @@ def show_all(outbound: Outbound) -> None:
 
 
 def agreed(node: Client, outbound: Outbound, wishes: ConversationOptions, *, asks: bool) -> bool:
-    """Show what will be sent and to which lenders, and add the imported conversation to `wishes`.
+    """Show what will be sent and to which lenders, and ask the user to confirm.
 
-    Returns False if the user declines.
+    The imported conversation is added to the chat's options, `wishes`. Returns False if the user declines.
     """
     offers = _offers(node, outbound, wishes)
     swarms = sorted({offer.swarm for offer in offers})
@@ -55,7 +55,7 @@ def agreed(node: Client, outbound: Outbound, wishes: ConversationOptions, *, ask
 
 
 def _offers(node: Client, outbound: Outbound, chat_options: ConversationOptions) -> list[Offer]:
-    """Return the offers that can take over the conversation, all with the same agent type and preset.
+    """Return the agent offers that can continue the imported conversation. All have the same agent type and preset.
 
     Offers for the same coding agent that created the local conversation are preferred.
     """

@@ -339,7 +339,10 @@ def _join_at(home: Home, members: list[str], as_json: bool) -> None:
 
 
 def _switch_or_dial(home: Home, federation: str, member: str, as_json: bool) -> None:
-    """Offer to switch to the federation of `member`. If the swarm does not switch, warn that it will only connect."""
+    """Offer to switch to the federation that `member` belongs to.
+
+    If the swarm does not switch, warn that `--bootstrap` will connect to the member without joining its federation.
+    """
     from frontends.cli.node.switching import membership_status, offer_switch
 
     leaving = None

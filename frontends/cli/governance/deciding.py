@@ -83,7 +83,10 @@ def deadline_of(typed: str | None, wait: bool) -> int:
 def approve(
     home: str | None, credentials: str | None, action: str, details: Mapping[str, object], as_json: bool
 ) -> int:
-    """Vote for a policy change, proposing it first if necessary, so that every voter can run the same command."""
+    """Vote for a policy change, first proposing it if no identical proposal is open.
+
+    This lets every voter run the same command, regardless of who runs it first.
+    """
     client = node_of(home, credentials)
     rows = (row for row in client.proposals() if (row["action"], row["details"]) == (action, details))
     if row := next((row for row in rows if row.get("left_s")), None):
@@ -103,7 +106,10 @@ def approve(
 
 
 def decide_alone(asked: SubmittedProposal, as_json: bool, done: str) -> int:
-    """Approve a proposal as the only voter. Print `done` if it took effect, and the decision otherwise."""
+    """Approve a proposal when this swarm is the only voter.
+
+    If the proposal takes effect, print the message `done`. Otherwise, print the decision.
+    """
     with suppress(UsageError):  # it is no longer open, because the voting policy has decided it
         asked.client.vote(asked.proposal, "approve")
     result = asked.client.call("decisions", {"proposal": asked.proposal, "wait_s": _COUNTED_S})
@@ -176,7 +182,10 @@ def details_of(home: str | None, text: str, credentials: str | None = None, subj
 
 
 def swarm_id(rows: list[dict[str, Any]], swarm: str, *states: str) -> str:
-    """Resolve a swarm name or ID to a unique ID, among members in `states` if given. Raises UsageError."""
+    """Resolve a swarm's name or ID to its ID. Raises UsageError if the name is unknown or ambiguous.
+
+    If `states` is given, a name only matches members that are in one of those states.
+    """
     if is_swarm_id(swarm):
         return swarm
     called = [row for row in rows if row["swarm"] == swarm]

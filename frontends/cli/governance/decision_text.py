@@ -49,7 +49,7 @@ def decision_facts(result: Result, names: Names) -> dict[str, object]:
 
 
 def adoption_text(row: Result) -> str:
-    """Return a note saying that approving the proposal also adopts newer protocol rules, or "" if it does not."""
+    """Return a notice if approving the proposal would also adopt newer protocol rules, and "" otherwise."""
     if not (rules := row.get("adopts_rules")):
         return ""
     from consensus.governance.state import RULES_SINCE
@@ -84,7 +84,10 @@ def details_of_row(row: Result, names: Names, short: bool) -> str:
 
 
 def details_text(details: Mapping[str, object], names: Names, short: bool) -> str:
-    """Format details on one line. Null values are omitted, and a certificate is shown as its swarm's name."""
+    """Format a proposal's details on one line.
+
+    Null values are omitted, and a certificate is shown as the name of the swarm that it belongs to.
+    """
     parts = {name: value if isinstance(value, str) else json.dumps(value) for name, value in details.items()}
     parts |= {name: names.get(part, part) for name, part in parts.items() if name in names_of_swarms(details)}
     if "certificate" in parts:
@@ -109,7 +112,7 @@ def _named_in(certificate: str) -> str:
 
 
 def names_of_swarms(details: Mapping[str, object]) -> tuple[str, ...]:
-    """Return the keys of `details` whose values may be swarm names or IDs."""
+    """Return the keys in a proposal's `details` whose values may be swarm names or IDs."""
     return (*_NAMED, "target") if details.get("kind") == "swarm" else _NAMED
 
 

@@ -78,7 +78,7 @@ def members(
 
 
 def _has_laptops(status: Result) -> bool:
-    """Return True if this swarm has no vote, or another member is intentionally non-voting."""
+    """Return True if this swarm has no vote, or if another member was deliberately left without a vote."""
     return has_no_vote(status) or any(one.get("intended") for one in status.get("without_vote", ()))
 
 

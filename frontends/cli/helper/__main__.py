@@ -1,4 +1,4 @@
-"""Serves the requests of one Python program, and stops that program's nodes when it exits.
+"""The helper process's entry point. It serves one Python program, and stops that program's nodes on exit.
 
 The command-line argument is the program's process ID, and standard input is a socket connected to the program. The
 helper starts no threads, so that it can safely fork nodes.

@@ -20,7 +20,7 @@ _PR_SET_PDEATHSIG = 1
 def preload_node() -> None:
     """Import the modules that a node needs.
 
-    Call this before importing anything that libp2p also imports, because some of those modules are replaced by stubs.
+    Call this before importing any of libp2p's dependencies, because some of them are replaced by stubs.
     """
     from mesh.runtime.stubs import import_libp2p_lean
 

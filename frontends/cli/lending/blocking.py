@@ -76,7 +76,10 @@ def _change(option: str | None, swarm: str, *, blocks: bool) -> Blocked:
 
 
 def _lift_inherited(option: str | None, swarm: str, members: Members) -> bool:
-    """Lift a block inherited from a previous queen. It is stored in the node's state, not in config.toml."""
+    """Unblock a swarm that a previous queen blocked.
+
+    Such a block is stored in the node's state, not in config.toml.
+    """
     return members.name(swarm) in members.blocked and ask(option, "lent/unblock", {"swarm": swarm})["lifted"]
 
 

@@ -43,7 +43,7 @@ class Members:
 
 
 def edited(listed: Sequence[str], add: Sequence[str], remove: Sequence[str], members: Members) -> list[str]:
-    """Return a list of borrowers after --add and --remove. Raises UsageError."""
+    """Apply the `--add` and `--remove` options to a list of borrowers, and return the new list. Raises UsageError."""
     if "" in (*add, *remove):
         raise UsageError("--add and --remove require a swarm name")
     if both := sorted({*add} & {*remove}):
@@ -61,13 +61,13 @@ def edited(listed: Sequence[str], add: Sequence[str], remove: Sequence[str], mem
 
 
 def losing(before: Pool | None, after: Pool | None, members: Members) -> list[str]:
-    """Return the swarms that could borrow a pool before a change, and cannot after it."""
+    """Return the swarms that lose access to a pool when its configuration changes from `before` to `after`."""
     kept = members.borrowers(after)
     return [] if ANY_SWARM in kept else [name for name in members.borrowers(before) if name not in kept]
 
 
 def access_warnings(type_: str, lost: Sequence[str], pool: Pool | None, members: Members) -> Iterator[str]:
-    """Yield warnings about swarms that lost access to a pool, and about listed borrowers that are blocked."""
+    """Yield warnings about swarms that have lost access to a pool, and about blocked swarms in its borrower list."""
     if lost:
         who = "other members" if ANY_SWARM in lost else ", ".join(lost)
         options = " ".join(f"--add {name}" for name in lost)

@@ -70,9 +70,10 @@ _OPTIONS = {  # config field to option, where their names differ
 
 
 class Lent(TypedDict):
-    """The result of `lend`.
+    """The result of `zenmesh lend`.
 
-    `pool` is the saved table, or null after --stop. `running` is true if a node applied it.
+    `pool` is the pool's saved config.toml table, or null after --stop. `running` is true if a running node has
+    applied the change.
     """
 
     type: str
@@ -205,10 +206,10 @@ def _configured(file: ConfigFile, type_: str) -> Pool | None:
 
 
 def _merged(old: Mapping[str, Any], given: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the pool's table with the `given` fields changed.
+    """Return the pool's config.toml table, updated with the fields in `given`.
 
-    Changing the model server drops the old key, headers and prices, which would otherwise leak to the new server or
-    make the quota wrong.
+    If the model server changes, the old key, headers and prices are dropped. Keeping them could leak credentials to
+    the new server, or make the quota wrong.
     """
     if not {"command", "preset"} & {*old, *given}:
         raise UsageError(f"specify what to lend: --preset {'|'.join(PRESETS)}, or a command after --")
@@ -242,7 +243,10 @@ def _merged(old: Mapping[str, Any], given: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def _checked(file: ConfigFile, table: Mapping[str, Any]) -> tuple[Config, Pool]:
-    """Set the pool and validate the file. Errors refer to the command-line option instead of the config field."""
+    """Store the pool's table in the config file, and validate the file.
+
+    Error messages refer to the command-line option instead of the config field.
+    """
     file.set_pool(table["type"], table)
     try:
         config = file.checked()
@@ -255,9 +259,9 @@ def _checked(file: ConfigFile, table: Mapping[str, Any]) -> tuple[Config, Pool]:
 
 
 def _check_models(pool: Pool, names: Iterable[str]) -> None:
-    """Reject model names that are only aliases in the preset's agent, if the pool uses the vendor's API.
+    """Reject model aliases that only the preset's coding agent understands, if the pool uses the vendor's API.
 
-    Other servers may use the same names as real model IDs, so they are accepted there.
+    These names are accepted for other model servers, which may use them as real model IDs.
     """
     if pool.preset and APIS[pool.model_api].is_vendor(pool.model_url):
         for name in names:

@@ -22,7 +22,10 @@ def names_function(command: Sequence[str]) -> bool:
 
 
 def shell_python() -> tuple[str, list[str]]:
-    """Return the interpreter and module search path of the active virtual environment, or else of the CLI itself."""
+    """Return the Python interpreter and module search path of the active virtual environment.
+
+    If no virtual environment is active, the CLI's own interpreter and search path are used.
+    """
     active = os.path.join(os.environ.get("VIRTUAL_ENV", ""), "bin", "python")
     python = active if os.path.isabs(active) and os.path.exists(active) else sys.executable
     return python, [os.getcwd(), *ask_program(python, "-P", "-c", "import sys; print(*sys.path, sep='\\n')")]

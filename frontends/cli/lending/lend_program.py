@@ -77,9 +77,10 @@ def _install(preset: Preset, *options: str) -> str:
 
 
 def find_command(given: Sequence[str], *, scripts: Path | None = None) -> Found:
-    """Resolve a command, searching for its script in the current directory and in `scripts`.
+    """Resolve a command's program and script to absolute paths. Raises UsageError.
 
-    If `scripts` is None, the borrower sends the script. Raises UsageError.
+    The script is looked up in the current directory, and then in the directory `scripts`. If `scripts` is None, the
+    script is not looked up, because the borrower will send it.
     """
     command = list(given)
     if scripts and (place := script_of(command)) is not None:

@@ -60,7 +60,7 @@ def unpriced_models(pool: Pool) -> list[str]:
 
 
 def cache_warnings(prices: Iterable[str]) -> Iterator[str]:
-    """For each price that omits cache rates, report the rates that will be assumed.
+    """For each model price that has no rates for cached tokens, report the rates that will be assumed.
 
     These rates matter because most of an agent's input is read from the cache.
     """

@@ -43,7 +43,11 @@ class TrialRun:
 
 
 def try_pool(home: Home, config: Config, pool: Pool) -> list[str]:
-    """Start a closed pool's agent once, and return warnings. Raises UsageError or ConfigError if it is unusable."""
+    """Test a pool's agent by starting it once, and return any warnings.
+
+    An agent that runs outside the closed sandbox is not tested, unless it is a Python function. Raises UsageError or
+    ConfigError if the agent is unusable.
+    """
     function, _ = function_of(pool.command)
     # An open agent can access the user's files, so a test run could modify them. A function is only imported.
     if not (wants_closed(pool) or function):

@@ -132,9 +132,9 @@ def _show_runs(result: Result) -> None:
 
 
 def _listed(run: Result, kind: str, mark: str = "") -> list[str] | None:
-    """Format a run's list of `kind`, followed by the number of additional items that were not stored.
+    """Format one of the lists in a run's record, selected by `kind`.
 
-    Continuation lines are indented.
+    If some items were not stored, their count is appended. Continuation lines are indented.
     """
     texts = run.get(kind, ())
     lines = [line for text in texts for line in (mark + text).expandtabs(4).replace("\n", "\n  ").split("\n")]

@@ -60,7 +60,7 @@ except urllib.error.HTTPError as error:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Tried:
-    """The result of a model test. `problem` is empty if the model responded."""
+    """The result of a model test. `problem` describes the failure, and is empty if the model responded."""
 
     problem: str = ""
     remedy: str = ""

@@ -25,7 +25,10 @@ LATEST = "latest"
 
 
 class Update(TypedDict):
-    """The update of one agent type, or of the prices if `type` is null. If `problem` is set, `before` was kept."""
+    """The outcome of updating one agent type, or of updating the model prices if `type` is null.
+
+    If the update failed, `problem` gives the reason, and the previous version (`before`) remains in use.
+    """
 
     type: str | None
     package: str
@@ -150,5 +153,5 @@ def _switch(home: Home, pool: Pool, preset: Preset, old: agents.Installation) ->
 
 
 def _without_agent(readable: Sequence[str], old: agents.Installation) -> list[str]:
-    """Return the sandbox's readable paths without those of the old agent, so that its copy can be deleted."""
+    """Remove the old agent version from a sandbox's readable paths, so that the old version can be deleted."""
     return [path for path in readable if not ("node_modules" in path and old.program.is_relative_to(path))]

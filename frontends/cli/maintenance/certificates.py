@@ -54,8 +54,8 @@ def reissue(
 ) -> Result:
     """Sign and submit a new certificate for this swarm, and return the swarm's updated member row.
 
-    `backups` returns the backups to list in the certificate. The certificate is valid until `until_ms`, or for a year
-    by default, and never expires before the certificate that it replaces.
+    The `backups` callback returns the backups to list in the certificate. The certificate is valid until `until_ms`,
+    or for a year by default, and never expires before the certificate that it replaces.
     """
     from bootstrap.identity.backups import certified, root_key
     from mesh.runtime import clock

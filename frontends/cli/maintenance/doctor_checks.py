@@ -261,8 +261,8 @@ def _node(subject: _Subject) -> Iterator[Check]:
 def _clones(subject: _Subject) -> Iterator[Check]:
     """Report other nodes that appear to be using this node's identity.
 
-    This is only a warning, because any member or LAN host can make that claim, and must not be able to fail a health
-    check.
+    This is only a warning. Any member or LAN host can claim this node's identity, and such a claim must not be enough
+    to fail a health check.
     """
     for clone in (subject.status or {}).get("clones", ()):
         yield Check(name="clone", state=State.WARNING, found=clone["reason"], advice=CLONE_ADVICE)
@@ -352,7 +352,7 @@ def _pool(subject: _Subject, pool: Pool) -> Check:
 def _images(subject: _Subject) -> Iterator[Check]:
     """Check the pools that allow container images.
 
-    If the node is running, its own report on whether the required programs are installed is used.
+    If the node is running, this relies on the node's own report of whether the required programs are installed.
     """
     running = {row["type"]: row["images"] for row in (subject.status or {}).get("pools", ()) if "images" in row}
     stored = stored_in(subject.home.agents / ".private" / IMAGES).values()

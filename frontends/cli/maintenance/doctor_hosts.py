@@ -1,4 +1,7 @@
-"""The `zenmesh doctor` checks that agents can reach their allowed hosts, using the node's environment variables."""
+"""The checks in `zenmesh doctor` that test whether agents can reach their allowed hosts.
+
+The checks use the node's environment variables.
+"""
 
 from __future__ import annotations
 

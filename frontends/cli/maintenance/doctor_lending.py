@@ -1,4 +1,4 @@
-"""The `zenmesh doctor` checks for a lender's borrowers, prices and coding agents. Nothing is downloaded."""
+"""The checks in `zenmesh doctor` for a lender's borrowers, prices and coding agents. They download nothing."""
 
 from __future__ import annotations
 

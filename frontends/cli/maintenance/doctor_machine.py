@@ -1,4 +1,4 @@
-"""The checks of `zenmesh doctor` for WSL, containers, macOS and the service."""
+"""The checks in `zenmesh doctor` for WSL, containers, macOS and the background service."""
 
 from __future__ import annotations
 
@@ -20,7 +20,10 @@ _WINDOWS_DRIVES = ("9p", "drvfs", "virtiofs")
 
 
 class Finding(NamedTuple):
-    """The result of one check. A finding with `advice` is shown as a warning, unless it is `failed`."""
+    """The result of one check.
+
+    If `failed` is set, the finding is shown as a failure. Otherwise, it is shown as a warning if it has `advice`.
+    """
 
     found: str
     advice: str = ""

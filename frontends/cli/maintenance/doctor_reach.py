@@ -1,4 +1,7 @@
-"""The `zenmesh doctor` checks for whether other members can reach this node: its relays and a dial-back test."""
+"""The checks in `zenmesh doctor` that test whether other members can reach this node.
+
+They cover the node's relays, and a dial-back test in which other nodes try to connect to this one.
+"""
 
 from __future__ import annotations
 

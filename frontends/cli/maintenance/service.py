@@ -202,7 +202,10 @@ def _described(service: Service) -> dict[str, object]:
 
 
 def _command(name: str, result: Result) -> str:
-    """Return a `zenmesh service` command for this service, with --home unless it belongs to the default home."""
+    """Return the command line for a `zenmesh service` subcommand.
+
+    `--home` is included unless the home is the default.
+    """
     home = "" if result["name"] == "zenmesh" else f" --home {shlex.quote(result['home'])}"
     return f"`zenmesh service {name}{home}`"
 

@@ -94,7 +94,7 @@ def _show_signed(result: Result) -> None:
 
 
 def _what(result: Result) -> dict[str, object]:
-    """Describe the takeover, and the members that have a vote after it."""
+    """Describe the takeover, including which members will have a vote afterwards."""
     return {
         "file": result["file"],
         "federation": f"{result['federation_name']} {result['federation_id']}",

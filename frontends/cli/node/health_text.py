@@ -37,7 +37,10 @@ def quorum_remedy(status: Mapping[str, Any]) -> str:
 
 
 def quorum_facts(quorum: dict[str, Any], governed_by: str) -> dict[str, object]:
-    """Return the quorum's state, rule and remedy as rows for `facts`, or no rows while the creator governs alone."""
+    """Return rows for `facts()` that show the quorum's state, its rule, and how to restore it.
+
+    There are no rows while the federation's creator governs alone.
+    """
     if governed_by == "creator":
         return {}
     crashed, hostile = quorum["crash_faults_tolerated"], quorum["byzantine_faults_tolerated"]

@@ -76,7 +76,7 @@ def run(
 
 
 def _join_by_address(home: Home, addresses: list[str]) -> None:
-    """Save a pending join to one of `addresses`, as `join --peer` does.
+    """Save a pending request to join through one of `addresses`, as `join --peer` does.
 
     Pairing is not attempted, because it would delay the node's startup, and a script may be about to pass the node a
     ticket.

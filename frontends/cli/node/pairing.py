@@ -55,9 +55,9 @@ def members_nearby() -> list[Found]:
 
 
 def offer(members: Sequence[Found]) -> Found | None:
-    """Let the user pick a member to join through.
+    """Ask the user which member to send a join request to.
 
-    Return None on timeout, or if they choose to create a federation.
+    Return None if the prompt times out, or if the user chooses to create a new federation.
     """
     if len(members) > 1:
         question = "Which member should receive your join request? Enter a number, or 0 to create a new federation:"
@@ -69,7 +69,7 @@ def offer(members: Sequence[Found]) -> Found | None:
 
 
 def other_federations(home: Home, members: Sequence[Found]) -> list[str]:
-    """Return one line for each federation that these members belong to, with the command to switch to it."""
+    """Return one line for each federation that `members` belong to, including the command that switches to it."""
     from bootstrap.client.lan_discover import switch_advice
 
     by_federation = {one.federation: one for one in sorted(members, key=lambda one: one.pairs)}
@@ -113,7 +113,7 @@ def find_member(home: Home, whom: str) -> tuple[PeerId, tuple[str, ...]]:
 
 
 def join_at(home: Home, members: Sequence[str]) -> Join:
-    """Return a join operation for the first of `members` that responds.
+    """Return an API operation that joins through the first member in `members` that responds.
 
     If that member's federation requires a ticket, pair with the member first to obtain one. If no member responds,
     the returned operation tells the node to perform these steps itself, retrying indefinitely.
@@ -152,7 +152,7 @@ def pair_at(home: Home, member: str, root_key: Path | None = None) -> Ticket:
 def pair(
     home: Home, peer: PeerId, addresses: Sequence[str], *, confirms: bool = True, root_key: Path | None = None
 ) -> Ticket:
-    """Obtain a ticket from a member once it has confirmed the pairing code.
+    """Pair with a member, and return the ticket that it issues once its operator has confirmed the pairing code.
 
     If `confirms` is true, the local user must confirm the code too.
 

@@ -50,7 +50,10 @@ class View(Protocol):
 
     @abstractmethod
     def tell(self, status: Result) -> float | None:
-        """Show the changes. Return the number of seconds until the next poll, or None to stop polling."""
+        """Display what has changed in the node's status.
+
+        Return the number of seconds until the next poll, or None to stop polling.
+        """
 
     @abstractmethod
     def close(self) -> None:

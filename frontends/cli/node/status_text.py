@@ -42,7 +42,7 @@ _DOING = {
 
 @dataclass(frozen=True, slots=True)
 class Activity:
-    """The details of a node's agents and open tasks, for which the `status` operation only returns counts."""
+    """Details about a node's agents and unfinished tasks. The `status` operation itself only returns their counts."""
 
     agents: Sequence[Result] = ()
     offers: Sequence[Result] = ()
@@ -52,9 +52,9 @@ class Activity:
 
 
 def activity_of(node: Client) -> Activity:
-    """Fetch the node's agents and open tasks.
+    """Fetch the node's agents and unfinished tasks.
 
-    The result is empty if the node has no federation, and has no tasks if the node is too old to list them.
+    The result is empty if the node has no federation. It contains no tasks if the node is too old to list them.
     """
 
     def tasks(state: str, limit: int) -> list[Result]:
@@ -203,7 +203,11 @@ def _agents(activity: Activity) -> list[str]:
 
 
 def _terms(status: Result, activity: Activity) -> Iterator[str]:
-    """Yield notes on whose API key is billed if several swarms offer a type, and whom to ask for access."""
+    """Yield notes about borrowing agents.
+
+    The notes say whose API key is billed if several swarms offer the same agent type, and whom to ask for access to
+    an agent.
+    """
     for type_ in dict.fromkeys(row["type"] for row in activity.agents if row.get("coding_agent")):
         if lenders := [offer["swarm"] for offer in activity.offers if offer["type"] == type_]:
             yield payer_text(type_, lenders)

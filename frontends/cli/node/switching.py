@@ -41,10 +41,10 @@ _GONE = ("LEFT", "EXPELLED")
 
 
 def membership_status(home: Home, *, abandon: bool = False, with_all: bool = False) -> MembershipStatus | None:
-    """Return the swarm's membership status, or None if it has no federation. Raises Rejected if it cannot leave.
+    """Return this swarm's status in the federation that it is about to leave, or None if it has no federation.
 
-    `with_all` means that all members are leaving, for example because a fleet has accidentally created two
-    federations. In that case the remaining members do not depend on this swarm's vote.
+    Raises Rejected if the swarm cannot leave. `with_all` means that all members are leaving, for example because a
+    fleet has accidentally created two federations. In that case no other member depends on this swarm's vote.
     """
     if (genesis := genesis_of(home)) is None:
         return None
@@ -92,7 +92,10 @@ def switch_refusal(home: Home, leaving: MembershipStatus) -> Rejected:
 
 
 def offer_switch(home: Home, leaving: MembershipStatus, to: Ticket | str, tell: Callable[[str], None]) -> bool:
-    """Offer to switch federations using a ticket or a member's address. Return True if the swarm switched."""
+    """Offer to switch to another federation, and return True if the swarm switched.
+
+    `to` is a ticket for that federation, or the address of one of its members.
+    """
     root = root_for_switch(home, leaving, None)
     announce_switch(home, leaving)
     other = to.federation_name if isinstance(to, Ticket) else "the one at this address"

@@ -26,7 +26,10 @@ Texts = list[str] | None
 
 
 class Attached(TypedDict):
-    """The result that `hive attach` prints when the bridge starts. `lent` lists the roles that this node lends."""
+    """The result that `hive attach` prints when the bridge starts.
+
+    `lent` lists the hive roles that this node lends.
+    """
 
     directory: str
     kind: str
@@ -111,7 +114,7 @@ def _namespaces(names: Sequence[str]) -> list[str]:
 
 
 def _lend(home: Home, roles: Sequence[str], given: Mapping[str, object]) -> None:
-    """Lend each role as an ordinary pool, which is tested before it is offered."""
+    """Lend each hive role as an ordinary agent pool. Each pool is tested before it is offered."""
     from frontends.cli.lending.lend_change import change_pool
 
     if given and not roles:

@@ -43,7 +43,10 @@ def mcp(
 
 
 def _install_command() -> str:
-    """Return the command that installs the extra into this environment. Environments created by uv have no pip."""
+    """Return the command that installs the MCP extra into this Python environment.
+
+    The command depends on the environment, because environments created by uv do not include pip.
+    """
     python = sys.executable
     installer = [python, "-m", "pip", "install"] if find_spec("pip") else ["uv", "pip", "install", "--python", python]
     return shlex.join([*installer, REQUIREMENT])

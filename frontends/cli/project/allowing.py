@@ -13,7 +13,10 @@ from zenmesh.project.needs import lend_options
 
 
 def allow(home: str | None, top: Path, settings: Result) -> None:
-    """Allow the user's local checks of the repository `top` to use its hosts and tools. Raises UsageError."""
+    """Record the user's consent for local checks of the repository `top` to use the hosts and tools that it requires.
+
+    Raises UsageError.
+    """
     from mesh.agents.sandbox import consent
 
     hosts, tools = settings.get("hosts", ()), _tools(settings)
@@ -33,7 +36,10 @@ def allow(home: str | None, top: Path, settings: Result) -> None:
 
 
 def warn_of_exposed_paths(home: str | None, top: Path, settings: Result) -> None:
-    """List the directories that `--allow` would expose from this shell, unless the user has already consented."""
+    """List the directories that `--allow` would expose to the sandbox if it were run from this shell.
+
+    Nothing is listed if the user has already consented.
+    """
     from mesh.agents.sandbox import consent
 
     if is_home(home) and consent.given(_file(home, top, settings)) is None:
@@ -43,7 +49,10 @@ def warn_of_exposed_paths(home: str | None, top: Path, settings: Result) -> None
 
 
 def _tools(settings: Result) -> list[str]:
-    """Return the project's tools that must be installed on this machine. With an image, there are none."""
+    """Return the tools that the project needs on this machine.
+
+    The list is empty if the project uses a container image.
+    """
     return [] if settings.get("image") else list(settings.get("tools", ()))
 
 

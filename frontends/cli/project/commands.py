@@ -156,9 +156,10 @@ def _show_outcome(task: Task, settings: Result) -> None:
 
 
 def _type_at(node: Client, swarm: str) -> str:
-    """Return the agent type to use on the lender `swarm`. Raises UsageError if there is no single choice.
+    """Return the agent type to use on the lender `swarm`.
 
-    This is the lender's only coding agent type or, if it offers no coding agents, its only agent type.
+    If the lender offers coding agents, only those are considered. Raises UsageError unless exactly one type
+    qualifies.
     """
     end = time.monotonic() + STARTING_S  # either node may just have started
     while not (types := _types_at(node, swarm)) and time.monotonic() < end:

@@ -26,7 +26,7 @@ _HERE_DOCUMENT = re.compile(r"""(?ms)<<-?["']?(\w+)\b.*?^\t*\1\r?$""")
 
 @dataclass(slots=True)
 class Container:
-    """A project's dev container. `file` is empty if it has none."""
+    """A project's dev container. `file` is empty if the project has no dev container."""
 
     file: str = ""
     image: str = ""
@@ -73,7 +73,10 @@ def _table(settings: dict[str, Any], key: str) -> dict[str, Any]:
 
 
 def _commands(value: object) -> Iterator[str]:
-    """Yield the commands of a lifecycle step, which is a shell line, an argument list, or a table of either."""
+    """Yield the commands of a dev container's lifecycle step.
+
+    A step is either a shell command, an argument list, or a table whose values are commands or argument lists.
+    """
     for one in value.values() if isinstance(value, dict) else [value]:
         if one and isinstance(one, str | list):
             yield one if isinstance(one, str) else shlex.join(map(str, one))

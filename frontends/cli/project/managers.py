@@ -37,7 +37,10 @@ _REQUIREMENTS = ("", "-dev", "_dev", "-test", "_test", "-tests")  # suffixes of 
 
 
 class Manager(NamedTuple):
-    """A package manager that a directory uses. `check` is empty if no tests are known."""
+    """A package manager that a directory uses.
+
+    `check` is the test command, which is empty if no tests were detected.
+    """
 
     file: str  # the file that identifies it
     setup: str
@@ -174,7 +177,7 @@ def _package_of(here: Directory, tool: str, is_classic: bool) -> str:
 
 
 def _pinned(here: Directory, tool: str) -> str:
-    """Return the version or range that package.json specifies for this manager, or ""."""
+    """Return the version or range that package.json specifies for the package manager `tool`, or ""."""
     name, _, version = str(here.table("package.json").get("packageManager")).partition("@")
     named = here.table("package.json", "devEngines").get("packageManager")
     for engine in ({"name": name, "version": version}, *(named if isinstance(named, list) else [named])):

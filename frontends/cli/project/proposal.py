@@ -42,7 +42,7 @@ ready = 'redis-cli ping | grep PONG'""",
 
 
 class Proposal(NamedTuple):
-    """The generated file's text, and what a sandbox needs to run it."""
+    """A generated `.zenmesh.toml`: its text, and what a sandbox needs in order to run its commands."""
 
     text: str
     files: list[str]  # the files it was generated from
@@ -146,7 +146,10 @@ def _variables(env: dict[str, str]) -> str:
 
 
 def _image(container: Container, tools: list[str], is_chosen: bool) -> str:
-    """Return the `image` setting and its comments for the dev container. The image is only enabled if `is_chosen`."""
+    """Return the lines of `.zenmesh.toml` that set `image` for the dev container, with explanatory comments.
+
+    The setting is left empty unless `is_chosen` is true.
+    """
     if not container.file:
         return ""
     if is_chosen:

@@ -74,7 +74,7 @@ def _warn_of_programs() -> None:
 
 
 def lacks_of(pool: Pool | None, setup: str, check: str, services: Sequence[Result] = ()) -> Iterator[str]:
-    """Yield the `lend` options that the checker pool still needs in order to run these commands.
+    """Yield the `zenmesh lend` options that must be added to the local checker pool before it can run a task's check.
 
     `pool` is None if the built-in checker pool is used.
     """

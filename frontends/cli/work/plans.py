@@ -177,7 +177,7 @@ def _keeps_base(bar: Bar, change: str) -> bool:
 
 
 def _checked_here(file: PlanFile, plan: Result) -> list[tuple[Path, Result]]:
-    """Return the repository and fields of each step whose check will still be run in this node's sandbox."""
+    """Return the repository and fields of each plan step whose check has yet to run in this node's sandbox."""
     open_ = [step for step in plan["steps"] if step["state"] != "DONE"]
     names = {step["name"] for step in open_}
     merged = {need for step in open_ if step["merge"] for need in step["needs"]}
@@ -297,7 +297,11 @@ def _show_with_advice(plan: Result, file: str = "FILE") -> None:
 
 
 def _advise(plan: Result, file: str) -> None:
-    """Print the commands to run next. The same command both creates the branches and reruns any failed steps."""
+    """Print the command that the user should run next for this plan.
+
+    It is the same command in every case, because `plan run` follows the plan, creates its branches and reruns failed
+    steps.
+    """
     sys.stdout.flush()
     has_files, counts = any(step["origin"] for step in plan["steps"]), plan["counts"]
     command = f"`zenmesh plan run {shlex.quote(file)} --wait{' --keep-base' * has_files}`"

@@ -96,7 +96,10 @@ class PullStatus(TypedDict):
 
 
 class NothingToFix(TypedDict):
-    """The result of `pr fix` when there was nothing to send. This does not mean that the checks have passed."""
+    """The result of `pr fix` when there was nothing to send to the agent.
+
+    It does not imply that the checks have passed.
+    """
 
     id: None
     """Always null, since no task was submitted."""
@@ -211,7 +214,7 @@ class _CommittingPublisher(pulls.Publisher):
 
 
 def _check_push(status: PullRequestStatus, publisher: pulls.Publisher | None) -> None:
-    """Check, before the turn starts, for problems that would prevent pushing its result.
+    """Before the turn starts, check for problems that would prevent its result from being pushed.
 
     With --pr, such a problem is an error. Without --pr, it is only a warning.
     """
@@ -248,9 +251,10 @@ def _options(type_: str | None, options: TaskOptions, no_settings: bool) -> Conv
 
 
 def _conversation(node: Client, options: ConversationOptions, id_: str | None) -> Conversation:
-    """Return the conversation through which to look up the pull request.
+    """Return the conversation to use when looking up the pull request.
 
-    This is the conversation `id_` if given, otherwise the latest conversation in this directory, otherwise a new one.
+    If `id_` is given, that conversation is used. Otherwise the latest conversation in this directory is used, or a
+    new one is created if there is none.
     """
     if id_ is not None:
         return options.resumed(node, id_)
@@ -262,10 +266,10 @@ def _conversation(node: Client, options: ConversationOptions, id_: str | None) -
 def _conversation_for(
     status: PullRequestStatus, node: Client, options: ConversationOptions, found_by: Conversation, id_: str | None
 ) -> Conversation:
-    """Return the conversation in which to run the fix.
+    """Return the conversation in which the agent should fix the pull request.
 
-    This is the conversation `id_` if given, otherwise the conversation that belongs to the pull request, otherwise a
-    new one.
+    If `id_` is given, that conversation is used. Otherwise the conversation that belongs to the pull request is used,
+    or a new one is created if there is none.
     """
     from frontends.cli.first_steps.chat import begin
     from zenmesh.conversation.feedback import belongs_to

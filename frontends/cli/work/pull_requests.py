@@ -50,7 +50,10 @@ AllowOption = Annotated[
 
 @dataclass(frozen=True, slots=True)
 class Publisher:
-    """Opens the pull requests of one command. The `check_*` methods report problems before any work is paid for."""
+    """Opens the pull requests for one CLI command.
+
+    The `check_*` methods detect problems up front, before any money is spent on the agent's work.
+    """
 
     options: PullRequestOptions
     allowed: frozenset[str]
@@ -134,9 +137,9 @@ class Publisher:
         return sources.plan_branches(plan)
 
     def plan(self, plan: Plan, file: PlanFile, branches: dict[str, Branch]) -> dict[str, PullRequest]:
-        """Open a plan's pull requests, and return them by directory.
+        """Open a plan's pull requests, and return them keyed by directory.
 
-        Nothing is pushed until the user approves all.
+        Nothing is pushed until the user has approved all of the pull requests.
         """
         from zenmesh.conversation.pulls import sources
         from zenmesh.conversation.pulls.destination import PullRequestEnded
@@ -212,8 +215,8 @@ def _agrees() -> bool:
 def explained(again: str = "", place: Path | None = None) -> Iterator[None]:
     """Add context to any ZenmeshError raised in the block.
 
-    `place` is the repository that the error concerns. `again` is the command that retries the operation without
-    running another turn.
+    `place` is the repository that the error concerns. `again` is the command that the user can run to retry without
+    starting another agent turn.
     """
     from zenmesh.conversation.pulls.destination import PullRequestEnded
 

@@ -98,7 +98,10 @@ def _read_inputs(file: str, text: bool) -> dict[int, object]:
 
 @contextmanager
 def _batch_key(given: str | None, work: object) -> Iterator[tuple[str, bool]]:
-    """Yield the batch's key and whether it is being resumed. Delete the stored key once the batch finishes."""
+    """Yield the batch's idempotency key, and a flag that is True if an interrupted batch is being resumed.
+
+    The key is stored on disk until the batch finishes.
+    """
     state = os.environ.get("XDG_STATE_HOME") or os.path.expanduser("~/.local/state")
     record = Path(state, "zenmesh", "batches", sha256(json.dumps([given, work]).encode()).hexdigest())
     key, resumed, how = given or os.urandom(6).hex(), False, "the same command"

@@ -150,7 +150,7 @@ def apply_changes(
 
 
 def has_changes(task: Task) -> bool:
-    """Return False if a task has nothing to apply. Excluded files are reported as warnings."""
+    """Return whether a task has any changes to apply. A warning is printed for each excluded file."""
     with suppress(ZenmeshError):  # `task diff` will report the error
         return bool(task.changes())
     return True

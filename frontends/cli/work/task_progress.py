@@ -26,7 +26,7 @@ _BAR = 12  # columns
 
 
 class Bar:
-    """One progress bar. It appears at the first `show`, and only if standard error is a terminal."""
+    """A progress bar. It appears on the first call to `show()`, and only if standard error is a terminal."""
 
     def __init__(self) -> None:
         self._progress: Progress | None = None
@@ -40,7 +40,7 @@ class Bar:
         self.hide()
 
     def show(self, text: str, done: float, total: float | None) -> None:
-        """Draw the bar. Without a `total` it pulses."""
+        """Draw the progress bar. If `total` is not given, the bar pulses to show activity."""
         if self._progress is None and self._wanted:
             self._progress = _start(lambda: self.above)
         if self._progress is not None:
@@ -69,7 +69,7 @@ class Bar:
         self.hide()
 
     def hide(self) -> None:
-        """Remove the bar until the next `show`."""
+        """Hide the progress bar until the next call to `show()`."""
         if self._progress is not None:
             self._progress.stop()
             self._progress = None

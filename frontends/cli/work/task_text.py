@@ -135,7 +135,7 @@ def _words(words: Result) -> str:
 
 
 def check_lines(check: Result | None) -> list[str] | None:
-    """Return the outcome of a check, and the end of its output."""
+    """Return lines that show whether a check passed, followed by the end of its output."""
     if check is None:
         return None
     status = {"passed": "passed", "failed": f"failed with exit status {check['exit_status']}"}
@@ -183,7 +183,10 @@ def show_tasks(result: Result, filtered: bool) -> None:
 
 
 def _brief(task: Result) -> str | None:
-    """Return a short note for the task list: why the task is waiting or failed, its progress note, or its input."""
+    """Return a short note about a task for the task list.
+
+    The note is the reason why the task is waiting or has failed, its latest progress message, or its input.
+    """
     said = {"QUEUED": task["reason"], "RUNNING": task["note"], "FAILED": task["error"]}.get(task["state"])
     said = "waiting for your answer" if task.get("question") else said or review_text(task) or _input(task)
     return said and shortened(said, BRIEF)

@@ -231,7 +231,7 @@ def wait(
 
 
 def _deliver_review(node: Client, turn: Task, delivery: _Delivery, bar: Bar) -> int:
-    """Print each turn until the project's owner makes a final decision, and return the exit code.
+    """Print each turn of a change request until the project's owner makes a final decision. Return the exit code.
 
     With --json or --raw, only the last turn is printed.
     """
@@ -251,7 +251,7 @@ def _deliver_review(node: Client, turn: Task, delivery: _Delivery, bar: Bar) -> 
 
 
 def deliver(turn: Task, *, apply: bool, publisher: pulls.Publisher | None, as_json: bool) -> int:
-    """Wait for a turn that another command submitted, and deliver its result. Return the exit code."""
+    """Wait for a turn that another command submitted, and then print or apply its result. Return the exit code."""
     delivery = _Delivery(
         out=None, apply=apply, branch=None, raw=False, quiet=False, as_json=as_json, publisher=publisher
     )
@@ -435,9 +435,10 @@ def rm(
 
 
 def _unapplied(node: Client, filters: Result) -> list[str]:
-    """List the conversations with unapplied changes that `task/rm` may delete with these filters.
+    """List the conversations that have unapplied changes and that `task/rm` might delete with these filters.
 
-    The list may include too many, because the `fetched` filter can only be evaluated by the node.
+    The list may include conversations that will not be deleted, because only the node can evaluate the `fetched`
+    filter.
     """
     ended_by_ms = (time.time() - filters.get("older_than_s", 0)) * 1000
     return [
@@ -546,7 +547,7 @@ def _on_screen(result: object, last_words: str) -> bool:
 
 
 def _facts(task: Result) -> list[str]:
-    """Return phrases for the final line: the task's tokens and cost, and whether its check passed."""
+    """Return the phrases for a task's summary line: its tokens, its cost, and whether its check passed."""
     spent, cost, check = task_text.tokens(task), cost_text(task.get("cost")), task.get("check")
     facts = [spent and ", ".join(filter(None, [f"tokens: {spent}", cost]))]
     return list(filter(None, [*facts, check and check["status"] == "passed" and "its check passed"]))

@@ -1,4 +1,4 @@
-"""Applies the user's settings file to a command, and offers once to send the user's personal files."""
+"""Applies the user's settings file to a command, and asks on first use whether to send the user's personal files."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ def offer_personal(settings: UserSettings | None, check: Callable[[], object] = 
 
 
 def _ask(count: int) -> list[int] | None:
-    """Return the numbers of the chosen rows, or None if the input ends."""
+    """Ask the user to select rows by number, and return those numbers. Return None at end of input."""
     while True:
         try:
             answer = input("Send them with your tasks? [y/N, or the numbers to send] ").strip().lower()

@@ -32,7 +32,7 @@ def waiting_at(node: Client) -> list[Waiting]:
 
 
 def waiting_lines(items: Sequence[Waiting]) -> list[str]:
-    """Return one line for each of the first `MAX_SHOWN` items, with its time and the command to act on it."""
+    """Return one line per item, for at most `MAX_SHOWN` items. Each line includes a time and a suggested command."""
     lines = [_line(item) for item in items[:MAX_SHOWN]]
     if len(items) > MAX_SHOWN:
         lines.append(f"and {len(items) - MAX_SHOWN} more: see `zenmesh conversation list`")
