@@ -15,7 +15,7 @@ EXCLUDED, IGNORED, HELD = Refusal.EXCLUDED, Refusal.IGNORED, Refusal.HELD
 def safe_edits(earlier: SentTree, result: bytes | None, later: SentTree | None, store: Chunks) -> dict[bytes, Edit]:
     """Return the edits in `result` that are safe to apply.
 
-    Edits to existing files are omitted if the task `later` does not include those files.
+    If `later` is given, an edit to an existing file is omitted unless that file is also in the `later` tree.
     """
     return {
         path: edit

@@ -22,12 +22,15 @@ def changes_rules(paths: Iterable[bytes]) -> bool:
 
 
 def exposed(place: Path, known: set[bytes]) -> list[bytes]:
-    """Return the files, or whole directories, that git lists in `place` and that are not in `known`."""
+    """Return the files that git lists in the directory `place` but that are not in the set `known`.
+
+    A directory that contains no known files is returned as a single path.
+    """
     return outermost(set(git.repository_paths(place, lambda _: None)) - known, known)
 
 
 def exposed_by(patch: Patch, place: Path) -> list[bytes]:
-    """Return the paths that git lists in `place` but that the conversation's rules exclude."""
+    """Return the paths in the directory `place` that git lists but that the conversation's ignore rules exclude."""
     paths = set() if patch.conversation.sent.checkout is None else set(git.repository_paths(place, lambda _: None))
     refused = patch.conversation.rules.refused(paths)
     return outermost(refused, paths - refused.keys())

@@ -99,7 +99,10 @@ class Task:
 
     @property
     def after(self) -> list[dict[str, Any]]:
-        """The tasks that this one depends on, each with `task`, `name`, `swarm`, `answer`, `diff` and `cut`."""
+        """The tasks that this task depends on.
+
+        Each is a dictionary with the keys `task`, `name`, `swarm`, `answer`, `diff` and `cut`.
+        """
         try:
             return list(json.loads(Path(os.environ["ZENMESH_AFTER"]).read_bytes()))
         except (KeyError, FileNotFoundError):
@@ -107,21 +110,30 @@ class Task:
 
     @property
     def saved(self) -> Any:
-        """The last value passed to `save` in this task or an earlier turn of its conversation, or `None`."""
+        """The last value passed to `save` in this task or in an earlier turn of its conversation.
+
+        `None` if there is none.
+        """
         try:
             return json.loads((self.state / _SAVED).read_bytes())
         except FileNotFoundError:
             return None
 
     def save(self, value: object) -> None:
-        """Atomically replace the saved value, then call `check`. The value must be JSON-serializable."""
+        """Atomically replace the saved value, which must be JSON-serializable.
+
+        Like `check`, this raises `Interrupted` if the task must stop.
+        """
         partial = self.state / f"{_SAVED}.{threading.get_ident()}"
         partial.write_text(json.dumps(value))
         partial.replace(self.state / _SAVED)
         self.check()
 
     def progress(self, done: float, note: str = "") -> None:
-        """Report progress as a fraction from 0 to 1, then call `check`."""
+        """Report progress as a fraction from 0 to 1.
+
+        Like `check`, this raises `Interrupted` if the task must stop.
+        """
         self._node.send("progress", task=self.id, value=done, note=note)
         self.check()
 
@@ -228,7 +240,10 @@ class Task:
         wait: Callable[..., Awaitable[None]],
         resolve: Callable[[object], Awaitable[object]],
     ) -> bool:
-        """Implement both forms of `once`. Only `wait` and `resolve` can suspend."""
+        """Implement both `once` and `once_async`.
+
+        This coroutine suspends only inside the `wait` and `resolve` callbacks.
+        """
         if not 0 < len(key) <= _MAX_KEY:
             raise ValueError(f"the key of a once-only action must have 1 to {_MAX_KEY} characters")
         if limit is not None and not 0 < limit <= _MAX_TIMEOUT_S:
@@ -256,7 +271,7 @@ class Task:
             self._unclaim(key)
 
     def _claim(self, key: str) -> bool:
-        """Mark a `once` call with this key as in progress. Return False if one already is."""
+        """Mark a `once` call with this key as in progress. Return False if such a call is already in progress."""
         is_free = key not in self._calls
         self._calls.add(key)
         return is_free
@@ -270,7 +285,10 @@ class Task:
                 self._report("release", key)
 
     def _request(self, key: str, timeout: float | None) -> None:
-        """Ask the node for permission to run the action, unless an abandoned call's request is still unanswered."""
+        """Ask the node for permission to run a once-only action.
+
+        No new request is sent if an earlier, abandoned call has already sent one for the same key.
+        """
         with self._changes:
             self.check()
             if key not in self._answers and not self._ended:
@@ -278,7 +296,7 @@ class Task:
             self._answers.setdefault(key, None)
 
     def _take_answer(self, key: str) -> str:
-        """Consume the node's answer.
+        """Consume the node's response to a request to run a once-only action.
 
         Return the state in which an earlier attempt left the action, or "" if no attempt has started it.
         """
@@ -317,7 +335,10 @@ class Task:
             self._on_interrupt()
 
     def _cancel(self, cancel: Callable[[], object]) -> None:
-        """Cancel an async function, unless that would cut short a once-only action or its `finally` blocks."""
+        """Cancel the agent's async function, unless it is in a once-only action or is already unwinding.
+
+        A second cancellation would interrupt the function's `finally` blocks.
+        """
         with self._changes:
             if not (self._granted or self._is_unwinding or self._ended):
                 self._is_unwinding = True
@@ -432,7 +453,10 @@ class _Changes:
         self._condition.release()
 
     def wait(self, is_ready: Callable[[], object], timeout: float | None = None) -> None:
-        """Block until `is_ready`, which is called with the lock held, returns true or the timeout expires."""
+        """Block until the `is_ready` callback returns true or the timeout expires.
+
+        The callback runs with the lock held.
+        """
         with self._condition:
             self._condition.wait_for(is_ready, timeout)
 
@@ -573,7 +597,11 @@ class Agent:
         return node
 
     async def _serve(self, node: _Node, started: tuple[Task, object] | None) -> None:
-        """Perform tasks in the running loop. `started` is a task and the awaitable that its function returned."""
+        """Perform tasks in the running event loop.
+
+        If a task has already been started, `started` is a pair of that task and the awaitable that the agent's
+        function returned for it.
+        """
         if started is not None:
             await self._perform(node, started[0], lambda task: started[1])
         while True:
@@ -611,7 +639,10 @@ def _finish(task: Task) -> None:
 
 
 async def _run_cancellable(task: Task, work: Callable[[Task], object]) -> Callable[[], object]:
-    """Run `work` until it ends or the task is interrupted. Return a function that returns or raises its outcome."""
+    """Run `work` until it finishes or the task is interrupted.
+
+    Return a function that, when called, returns the result of `work` or raises its exception.
+    """
     outcome: Callable[[], object] = partial(_raise, Interrupted())
 
     async def run(cancel: Callable[[], object], cancelled: type[BaseException]) -> None:
@@ -652,7 +683,7 @@ def _raise(error: BaseException) -> None:
 
 
 def _leaves(error: BaseException) -> list[BaseException]:
-    """Return the exceptions in an exception group, or else the exception itself."""
+    """Return the individual exceptions in an exception group. For any other exception, return just that exception."""
     if not any(kind.__name__ == "BaseExceptionGroup" for kind in type(error).__mro__):  # or its backport
         return [error]
     return [leaf for inner in error.exceptions for leaf in _leaves(inner)]  # type: ignore[attr-defined]

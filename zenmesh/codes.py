@@ -191,7 +191,10 @@ def code_in(text: object) -> str:
 
 
 def plain(value: object) -> str:
-    """The `enc_hook` for msgspec, which refuses subclasses of `str`. A `Coded` is encoded as its text."""
+    """Encode a `Coded` message as plain text.
+
+    This is the `enc_hook` for msgspec, which rejects subclasses of `str`.
+    """
     if isinstance(value, Coded):
         return str(value)
     raise TypeError(f"Encoding objects of type {type(value).__name__} is unsupported")
@@ -208,5 +211,5 @@ def without_label(text: str) -> Coded:
 
 
 def coded(text: str, default: str = Code.OTHER) -> Coded:
-    """Return the message as a `Coded`, using `default` if it has no code yet."""
+    """Return the message as a `Coded` string. If the message has no code yet, it gets the code `default`."""
     return text if isinstance(text, Coded) and text.code else Coded(default, text)

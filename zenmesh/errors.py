@@ -137,6 +137,6 @@ BY_CODE: dict[int, type[ZenmeshError]] = {
 
 
 def code_of(error: ZenmeshError) -> int:
-    """Return the exit code of the nearest class in `BY_CODE`."""
+    """Return the CLI exit code for an error, using its closest base class that is listed in `BY_CODE`."""
     codes = {kind: code for code, kind in BY_CODE.items()} | {TaskFailed: 6}
     return next((codes[kind] for kind in type(error).__mro__ if kind in codes), 1)

@@ -150,11 +150,12 @@ def start_node(
     """Start a node in the background unless it is already running, and return a client for it.
 
     This runs `zenmesh up --background`, and the arguments correspond to its options. The node keeps running after
-    this program exits, until `stop_node` or `zenmesh down`. `home` defaults to `$ZENMESH_HOME` or `~/.zenmesh`.
+    this program exits, until `stop_node` or `zenmesh down` stops it. `home` defaults to `$ZENMESH_HOME` or
+    `~/.zenmesh`.
 
-    A new node joins with a `ticket`, through the `bootstrap` multiaddr of a member, or with a `secret_file`.
-    Otherwise, it creates a federation. If it has not been admitted after 30 seconds, a warning is logged and the
-    node keeps trying. Warnings and the pairing code are logged to the "zenmesh" logger.
+    To make a new node join a federation, pass a `ticket`, a member's `bootstrap` multiaddr, or a `secret_file`.
+    Otherwise, the node creates a federation. If the node has not been admitted after 30 seconds, a warning is logged
+    and the node keeps trying. Warnings and the pairing code are logged to the "zenmesh" logger.
     """
     from zenmesh.client.client import Client
 

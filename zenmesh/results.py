@@ -41,7 +41,7 @@ class Tokens(TypedDict):
 
 
 class ModelCost(TypedDict):
-    """The lender's estimate of what the tokens cost, at list prices."""
+    """The lender's estimate of a task's model cost, based on list prices."""
 
     usd: float | None
     """The cost in US dollars; null if no price is known."""
@@ -54,7 +54,7 @@ class ModelCost(TypedDict):
 
 
 class Attempt(TypedDict):
-    """One attempt at a task by one agent. Moving the task starts a new attempt."""
+    """One agent's attempt at a task. Moving the task to another node starts a new attempt."""
 
     swarm: str
     """The lender that ran the attempt."""
@@ -90,7 +90,7 @@ class ProjectCheck(TypedDict):
 
 
 class Candidate(TypedDict):
-    """One result in a comparison."""
+    """One of the task results that are being compared, for example in a best-of task."""
 
     task: str
     """The ID of the task that produced the result."""
@@ -147,7 +147,7 @@ class Todo(TypedDict):
 
 
 class QuestionOption(TypedDict):
-    """One answer that an agent suggests."""
+    """One of the answers that an agent suggests for its question."""
 
     label: str
     """The short text of the answer."""
@@ -156,7 +156,7 @@ class QuestionOption(TypedDict):
 
 
 class QuestionField(TypedDict):
-    """One part of a question. Free text is always accepted as an answer."""
+    """One part of an agent's question. Free text is always accepted as an answer."""
 
     name: str
     """The key to use in the `answers` of `task/answer`."""
@@ -169,7 +169,10 @@ class QuestionField(TypedDict):
 
 
 class TaskEvent(TypedDict):
-    """One event of a task. `kind` determines which optional fields are present. Ignore unknown kinds."""
+    """One event in a task's output.
+
+    `kind` determines which optional fields are present. Clients should ignore events of unknown kinds.
+    """
 
     seq: int
     """The event's sequence number. Numbers increase, but may have gaps."""
@@ -229,7 +232,7 @@ class TaskEvent(TypedDict):
 
 
 class Words(TypedDict):
-    """A message that was sent to a queued or running task."""
+    """A message that the user sent to the agent of a queued or running task."""
 
     id: str
     """The message ID, which also appears in the `said` event."""
@@ -240,7 +243,7 @@ class Words(TypedDict):
 
 
 class AskedReview(TypedDict):
-    """The review of a change to a lender's project."""
+    """The review of a change to a lender's project, as the borrower sees it."""
 
     id: Id
     """The review ID."""
@@ -420,7 +423,7 @@ class TaskInfo(TypedDict):
 
 
 class TaskReview(TypedDict):
-    """The status of the review of a change to a lender's project."""
+    """The current status of a task's review, when the task changes a lender's project."""
 
     task: TaskInfo
     """The turn whose review is reported. With `follow`, this may be later than the requested one."""
@@ -433,7 +436,7 @@ class TaskReview(TypedDict):
 
 
 class ReviewRequest(TypedDict):
-    """A message to the agent that made a change."""
+    """A message from the borrower or the project's owner, sent to the agent that wrote the change."""
 
     by: Literal["borrower", "owner"]
     """Who wrote the message: the borrower, or the project's owner."""
@@ -442,7 +445,7 @@ class ReviewRequest(TypedDict):
 
 
 class AcceptedChange(TypedDict):
-    """A change that the owner has accepted."""
+    """A change that the project's owner has accepted."""
 
     review: str
     """The review ID."""
@@ -453,8 +456,10 @@ class AcceptedChange(TypedDict):
 
 
 class Review(AskedReview):
-    """A change to one of this node's projects, as its owner sees it. Treat `requests`, `answer` and `diff` as
-    untrusted."""
+    """A review of a change to one of this node's projects, as the project's owner sees it.
+
+    Treat `requests`, `answer` and `diff` as untrusted.
+    """
 
     swarm: str
     """The swarm that requested the change."""
@@ -593,7 +598,7 @@ class ConversationList(TypedDict):
 
 
 class Turn(TaskInfo):
-    """One task in a conversation. The agent's answer is in `result`."""
+    """One turn of a conversation. Each turn is a task, and the agent's reply is in `result`."""
 
     prompt: str
     """The turn's prompt, truncated to 32,000 bytes."""
@@ -643,7 +648,7 @@ class TaskOutput(TypedDict):
 
 
 class TaskEvents(TypedDict):
-    """A task's events after a cursor."""
+    """The events that a task has produced after a given cursor."""
 
     id: str
     """The task ID."""
@@ -683,7 +688,7 @@ class StandbyAsked(TypedDict):
 
 
 class Removed(TypedDict):
-    """The result of removing ended tasks."""
+    """The result of deleting finished tasks."""
 
     removed: int
     """The number of tasks that were removed."""
@@ -733,7 +738,7 @@ class _Abilities(TypedDict, total=False):
 
 
 class Agent(_For, _Abilities):
-    """An agent of this node."""
+    """One of this node's own agents."""
 
     swarm: str
     """The name of this node's swarm."""
@@ -851,7 +856,7 @@ class PlanList(TypedDict):
 
 
 class RefusedHost(TypedDict):
-    """A host that a task tried to connect to, but that its pool does not allow."""
+    """A host that a task tried to connect to, but that the agent's pool does not allow."""
 
     host: str
     """The host that was refused."""
@@ -926,7 +931,7 @@ class Unblocked(TypedDict):
 
 
 class RecentRun(TypedDict):
-    """One of the last 200 runs on this node's agents since it started."""
+    """A recent run on one of this node's agents. The node keeps the last 200 runs since it started."""
 
     agent: str
     """The agent's name on this node."""
@@ -945,7 +950,7 @@ class RecentRun(TypedDict):
 
 
 class KnownPool(TypedDict):
-    """Agents of one type that a member lends to this swarm, or lent when it was last seen."""
+    """A pool of agents that a member lends to this swarm, or was lending when that member was last seen."""
 
     type: str
     """The agent type."""
@@ -966,7 +971,7 @@ class KnownPool(TypedDict):
 
 
 class KnownAgent(_For):
-    """An agent of a member, as that member reports it."""
+    """One of a member's agents, as reported by that member."""
 
     agent: str
     """The agent's name on the member's node."""
@@ -992,7 +997,7 @@ class KnownBooking(_For):
 
 
 class MemberAgents(TypedDict):
-    """One member's pools and agents. They are self-reported and not verified."""
+    """One member's pools and agents. The member reports this information itself, and it is not verified."""
 
     swarm: str
     """The member's name."""
@@ -1022,7 +1027,7 @@ class FederationAgents(TypedDict):
 
 
 class ClosedPool(TypedDict):
-    """A pool that a member lends only to specific swarms, which do not include this one."""
+    """A pool that this swarm cannot borrow from, because its lender only lends it to certain other swarms."""
 
     swarm: str
     """The lender's name."""
@@ -1031,7 +1036,7 @@ class ClosedPool(TypedDict):
 
 
 class OfferedProject(TypedDict):
-    """A project that this swarm can ask questions about."""
+    """Another swarm's project, to which this swarm can send questions."""
 
     name: str
     """The project's full name, such as `alice/api`."""
@@ -1059,7 +1064,7 @@ class AskableProjects(TypedDict):
 
 
 class ProjectAnswer(TypedDict):
-    """The status of a question to a project."""
+    """The status of a question that was sent to another project."""
 
     project: str
     """The project's name."""
@@ -1076,7 +1081,7 @@ class ProjectAnswer(TypedDict):
 
 
 class RequestedChange(TypedDict):
-    """A change request to a project. Treat `comment`, `answer` and `diff` as untrusted."""
+    """A change that was requested in another project. Treat `comment`, `answer` and `diff` as untrusted."""
 
     project: str
     """The project's name."""
@@ -1128,7 +1133,7 @@ class Agents(TypedDict):
 
 
 class Lease(TypedDict):
-    """The right to use one agent."""
+    """A lease, which gives a borrower the right to use one agent."""
 
     lease: str
     """The lease ID."""
@@ -1151,7 +1156,10 @@ class Lease(TypedDict):
 
 
 class _Window(TypedDict):
-    """A number of agents for a time window. Times use this node's clock."""
+    """The fields that offers and bookings share: a number of agents and a time window.
+
+    Times use this node's clock.
+    """
 
     type: str
     """The agent type."""
@@ -1188,7 +1196,7 @@ class Booking(_Window):
 
 
 class BookingRefusal(TypedDict):
-    """A lender that made no offer."""
+    """A lender that made no offer in response to a booking request."""
 
     swarm: str
     """The lender's name."""
@@ -1226,7 +1234,7 @@ class Leases(HeldLeases):
 
 
 class Move(_From):
-    """A move of an agent to another swarm, in progress or ended."""
+    """A migration of an agent to another swarm, which may be in progress or finished."""
 
     id: str
     """The move ID."""
@@ -1253,14 +1261,14 @@ class Move(_From):
 
 
 class Moves(TypedDict):
-    """Moves away from this node."""
+    """The migrations of agents from this node to other nodes."""
 
     migrations: list[Move]
     """The moves, both in progress and ended."""
 
 
 class Staying(TypedDict):
-    """Work that a drain cannot move."""
+    """A task or conversation that cannot be moved off this node while it is draining."""
 
     agent: str | None
     """The agent's name; null for a conversation that is between turns."""
@@ -1273,7 +1281,7 @@ class Staying(TypedDict):
 
 
 class Drain(Moves):
-    """This node's progress in moving its work to other nodes."""
+    """The progress of a drain, in which this node moves its work to other nodes."""
 
     draining: bool
     """Whether the node is draining, and so is not accepting new tasks."""
@@ -1314,7 +1322,7 @@ class Spent(TypedDict):
 
 
 class Spending(TypedDict):
-    """Tokens spent on this node's agents, and by this node's tasks."""
+    """Token usage, both on this node's agents (as a lender) and by this node's tasks (as a borrower)."""
 
     lent: list[Spent]
     """Daily usage on this node's agents."""
@@ -1323,7 +1331,10 @@ class Spending(TypedDict):
 
 
 class MonthAmount(Tokens):
-    """A monthly total. It includes only the fields that it is grouped by."""
+    """A month's total usage for one group.
+
+    Of `swarm`, `type` and `model`, only the fields used for grouping are present.
+    """
 
     swarm: NotRequired[str | None]
     """The borrower in `lent`, or the lender in `borrowed`."""
@@ -1336,7 +1347,10 @@ class MonthAmount(Tokens):
 
 
 class MonthTotals(TypedDict):
-    """A month's lent or borrowed usage. Each list adds up to `total`, and is sorted by descending cost."""
+    """A month's usage as a lender or as a borrower.
+
+    Each list is a breakdown of `total`, sorted with the highest cost first.
+    """
 
     total: MonthAmount
     """The total for the month."""
@@ -1364,7 +1378,10 @@ class MonthSpending(TypedDict):
 
 
 class LentCounts(TypedDict):
-    """Totals of a run's activity. They remain accurate when its lists are truncated or deleted."""
+    """Counts of a run's commands, files and hosts.
+
+    They remain accurate even if the detailed lists are truncated or deleted.
+    """
 
     commands: int
     """The number of commands that were run."""
@@ -1377,7 +1394,7 @@ class LentCounts(TypedDict):
 
 
 class LentProgress(TypedDict):
-    """A run's progress. The counts cover the edits that the agent has reported."""
+    """The progress of a run on this node's agents. The counts include only the edits that the agent has reported."""
 
     branch: str | None
     """The pool's base branch, if the agent works on your project; otherwise null."""
@@ -1392,7 +1409,7 @@ class LentProgress(TypedDict):
 
 
 class LentRun(TypedDict):
-    """One attempt at a task on an agent of this node."""
+    """One attempt at a task by one of this node's agents."""
 
     task: str
     """The task ID, which the borrower chose."""
@@ -1452,7 +1469,7 @@ class LentRuns(TypedDict):
 
 
 class Written(TypedDict):
-    """The receipt for a write."""
+    """Confirmation that a write to the federation's memory has succeeded."""
 
     key: str
     """The key that was written."""
@@ -1469,14 +1486,14 @@ class Written(TypedDict):
 
 
 class Counted(Written):
-    """The receipt for incrementing a counter."""
+    """Confirmation that a shared counter was incremented."""
 
     value: int
     """The counter's new value, as seen by this node."""
 
 
 class Values(TypedDict):
-    """The values of a key in all swarms."""
+    """The value of one key in each swarm's namespace."""
 
     key: str
     """The requested key."""
@@ -1485,7 +1502,7 @@ class Values(TypedDict):
 
 
 class Value(TypedDict):
-    """The value of a key in one swarm."""
+    """The value of a key in one swarm's namespace."""
 
     key: str
     """The requested key."""
@@ -1496,7 +1513,7 @@ class Value(TypedDict):
 
 
 class SharedValue(TypedDict):
-    """The value that all swarms share under a key."""
+    """The value of a key in the namespace that all swarms share."""
 
     key: str
     """The requested key."""
@@ -1507,7 +1524,7 @@ class SharedValue(TypedDict):
 
 
 class Keys(TypedDict):
-    """Keys that begin with a prefix."""
+    """The memory keys that begin with a given prefix."""
 
     prefix: str
     """The requested prefix."""
@@ -1536,7 +1553,7 @@ class MemoryChanges(TypedDict):
 
 
 class Published(TypedDict):
-    """The receipt for published messages, which are on this node's disk."""
+    """Confirmation that published messages have been written to this node's disk."""
 
     topic: str
     """The topic of the messages."""
@@ -1549,7 +1566,7 @@ class Published(TypedDict):
 
 
 class Delivery(TypedDict):
-    """A message, or a gap in one swarm's messages."""
+    """One item in a subscription: either a message, or a notice that some of a swarm's messages were missed."""
 
     kind: Literal["message", "gap"]
     """A gap means that messages were published here, but are no longer available."""
@@ -1566,7 +1583,7 @@ class Delivery(TypedDict):
 
 
 class MessagePage(TypedDict):
-    """The next messages of a subscription."""
+    """The next page of messages for a subscription."""
 
     items: list[Delivery]
     """The messages and gaps. Those of each swarm are in order."""
@@ -1580,7 +1597,7 @@ class MessagePage(TypedDict):
 
 
 class Tally(TypedDict):
-    """The votes on a proposal, by weight."""
+    """The votes on a proposal, summed by voting weight."""
 
     approve: int
     """The weight that voted to approve."""
@@ -1653,7 +1670,7 @@ class Proposals(TypedDict):
 
 
 class Proposed(TypedDict):
-    """A proposal that was recorded in the chain."""
+    """Confirmation that a proposal was recorded in the federation's chain."""
 
     proposal: Id
     """The proposal ID."""
@@ -1693,14 +1710,14 @@ class Decisions(TypedDict):
 
 
 class FollowedDecision(Decision):
-    """A decision with its position. Decisions are ordered by `height`, then by `index`."""
+    """A decision with its position in the chain. Decisions are ordered by `height`, then by `index`."""
 
     index: int
     """The decision's position within its block, starting at 0."""
 
 
 class FollowedDecisions(TypedDict):
-    """The decisions in the next blocks that contain any."""
+    """The next page of decisions, for a client that is following them as they are made."""
 
     decisions: list[FollowedDecision]
     """Every decision in those blocks, in order."""
@@ -1709,7 +1726,7 @@ class FollowedDecisions(TypedDict):
 
 
 class ProofStep(TypedDict):
-    """One block of a proof."""
+    """One block in the proof of a decision."""
 
     block: Hex
     """The encoded block, in hex."""
@@ -1720,7 +1737,7 @@ class ProofStep(TypedDict):
 
 
 class CertifiedDecision(_Decided):
-    """A decision with the certificate of its block."""
+    """A decision, with the quorum certificate of the block that contains it."""
 
     federation_id: Hash
     """The federation's ID, in hex."""
@@ -1731,14 +1748,14 @@ class CertifiedDecision(_Decided):
 
 
 class ProvenDecision(CertifiedDecision):
-    """A decision that `zenmesh verify` can check against the genesis."""
+    """A decision with its proof, which `zenmesh verify` can check against the federation's genesis."""
 
     proof: list[ProofStep]
     """The certified blocks that link the genesis to the decision."""
 
 
 class Voted(TypedDict):
-    """This queen's vote."""
+    """Confirmation of this queen's vote on a proposal."""
 
     proposal: Id
     """The proposal ID."""
@@ -1779,7 +1796,7 @@ class WaitingProposal(TypedDict):
 
 
 class Health(TypedDict):
-    """Whether a member's queen is alive."""
+    """The health of a member, based on whether its queen is responding."""
 
     state: Literal["active", "suspected", "failed", "suspended", "taking over", "quarantined", "expired"]
     """`active`, `suspected` and `failed` are this node's own view. The other states are recorded on the chain."""
@@ -1790,7 +1807,7 @@ class Health(TypedDict):
 
 
 class Quorum(TypedDict):
-    """What the reachable members are able to decide."""
+    """The federation's quorum status: whether enough voters are reachable to make decisions."""
 
     rule: Literal["majority", "two-thirds"]
     """The share of the total weight that a decision requires."""
@@ -1817,7 +1834,7 @@ class Quorum(TypedDict):
 
 
 class BackupCopy(TypedDict):
-    """How up to date a backup's copy of the queen's work is."""
+    """The replication status of a backup: how far its copy of the queen's work lags behind."""
 
     state: CopyState
     """The replication status. While it is `copying`, the backup may be missing ended tasks."""
@@ -1830,7 +1847,7 @@ class BackupCopy(TypedDict):
 
 
 class Backup(TypedDict):
-    """A node that may replace a failed queen."""
+    """A backup node, which can take over if its swarm's queen fails."""
 
     peer_id: str
     """The backup node's libp2p peer ID."""
@@ -1911,7 +1928,7 @@ class Members(TypedDict):
 
 
 class Invitation(TypedDict):
-    """A ticket that admits one swarm."""
+    """A ticket that lets one swarm join the federation."""
 
     ticket: Annotated[str, Meta(pattern="^zm1[1-9A-HJ-NP-Za-km-z]+$")]
     """The secret ticket to pass to `zenmesh join`."""
@@ -1934,7 +1951,7 @@ class Invitation(TypedDict):
 
 
 class UnusedTicket(TypedDict):
-    """A ticket that can still admit a swarm."""
+    """A ticket that has not been used yet and is still valid."""
 
     id: Id
     """The ticket ID, for `ticket/revoke`."""
@@ -1986,7 +2003,7 @@ class RelayStatus(TypedDict):
 
 
 class RelayDropped(Written):
-    """Confirmation that this swarm has dropped a relay."""
+    """Confirmation that this swarm has dropped a relay. All nodes stop using it once enough voters do the same."""
 
     name: str
     """The relay's `HOST:PORT`."""
@@ -2006,7 +2023,7 @@ class RelaysReloaded(TypedDict):
 
 
 class DialBack(TypedDict):
-    """The result of one relay or member trying to connect back to this node."""
+    """The result of a reachability test in which one relay or member tried to connect to this node."""
 
     peer_id: PeerId
     """The peer ID of that relay or member."""
@@ -2019,14 +2036,14 @@ class DialBack(TypedDict):
 
 
 class Reachability(TypedDict):
-    """Whether others can connect to this node."""
+    """Whether other members and relays can connect to this node."""
 
     answers: list[DialBack]
     """One result for each relay or member that responded."""
 
 
 class Fleet(TypedDict):
-    """A member's role in its fleet."""
+    """This node's role in a fleet, which is a group of machines that join using a shared secret."""
 
     expect: int
     """The number of machines that are expected to vote; 0 if not specified."""
@@ -2035,7 +2052,7 @@ class Fleet(TypedDict):
 
 
 class Joining(TypedDict):
-    """This node's request to join."""
+    """The status of this node's request to join a federation."""
 
     state: JoinState
     """`asking` while contacting a member, `pending` while waiting for approval, or `rejected`."""
@@ -2046,7 +2063,7 @@ class Joining(TypedDict):
 
 
 class Admitted(TypedDict):
-    """This operator's approval of a swarm."""
+    """Confirmation that this node's operator has approved a swarm's admission."""
 
     admitted: str
     """The name of the approved swarm."""
@@ -2057,7 +2074,7 @@ class Admitted(TypedDict):
 
 
 class PairingAdmitted(TypedDict):
-    """Confirmation that a ticket was issued to a pairing swarm."""
+    """Confirmation that a ticket was issued to a swarm that is pairing with this node."""
 
     admitted: str
     """The name of the invited swarm."""
@@ -2138,14 +2155,14 @@ class TakeoverPlan(TypedDict):
 
 
 class TakeoverDraft(TakeoverPlan):
-    """A takeover plan, with the block that the members' root keys must sign."""
+    """A takeover plan, with the block that the members must sign with their root keys."""
 
     block: Hex
     """The encoded takeover block, in hex."""
 
 
 class TakenOver(TypedDict):
-    """The result of a completed takeover, after which the queens govern."""
+    """The result of a completed takeover, after which the members' queens govern the federation."""
 
     height: int
     """The chain height after the takeover."""
@@ -2229,7 +2246,7 @@ class MemberStatus(_Member):
 
 
 class LogHead(TypedDict):
-    """The end of a swarm's log, in its latest term."""
+    """The latest record in a swarm's log, for the swarm's latest term."""
 
     term: int
     """The number of that term."""
@@ -2243,7 +2260,7 @@ class LogHead(TypedDict):
 
 
 class Handover(TypedDict):
-    """Why governance has not yet been transferred from the creator to the queens."""
+    """The reason why governance has not yet been transferred from the federation's creator to the queens."""
 
     reason: str
     """What is blocking the transfer."""
@@ -2252,7 +2269,7 @@ class Handover(TypedDict):
 
 
 class Consensus(TypedDict):
-    """This node's view of consensus."""
+    """The state of the consensus protocol, as this node sees it."""
 
     governed_by: Literal["creator", "queens"]
     """Who makes decisions: the federation's creator alone, or the queens by consensus."""
@@ -2282,7 +2299,7 @@ class Applicant(TypedDict):
 
 
 class Pairing(TypedDict):
-    """A swarm that is asking this node for a ticket."""
+    """A swarm that is pairing with this node to obtain a ticket."""
 
     swarm: str
     """The name that it claims. Only the code proves its identity."""
@@ -2302,7 +2319,7 @@ class Clone(TypedDict):
 
 
 class WithoutVote(TypedDict):
-    """A member that has no vote until the others run `zenmesh federation admit`."""
+    """A non-voting member. It gets a vote once the other members run `zenmesh federation admit`."""
 
     swarm: str
     """The member's name."""
@@ -2383,7 +2400,7 @@ class MemberActivity(_Aged):
 
 
 class AvailablePool(TypedDict):
-    """Agents of one type."""
+    """A member's pool of agents of one type, and how many of them are available."""
 
     type: str
     """The agent type."""
@@ -2414,7 +2431,7 @@ class MemberMetrics(_Aged):
 
 
 class MemberReport(Swarm):
-    """A member's report about itself."""
+    """The status report that a member provides about itself."""
 
     answer: ReportAnswer
     """How the member responded. `refused` means that this swarm lacks permission; `unsupported`, that its node is too
@@ -2447,7 +2464,7 @@ class FederationTotals(TypedDict):
 
 
 class FederationStatus(TypedDict):
-    """The reports of all members."""
+    """The status reports of all members of the federation."""
 
     members: list[MemberReport]
     """One report for each member."""

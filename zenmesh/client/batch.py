@@ -69,9 +69,10 @@ class Batch:
             yield group
 
     def _submit(self, group: list[Fields]) -> Iterator[Task]:
-        """Submit a group.
+        """Submit one group of the batch's tasks.
 
-        While the node's queue is full, yield finished tasks, since fetching results frees space.
+        While the node's queue is full, this yields finished tasks, because fetching their results frees space in the
+        queue.
         """
         while True:
             try:

@@ -19,7 +19,10 @@ Worker = str | Callable[..., object] | Agent | Sequence[str]
 def change_pool(
     home: Path | None, helper: Helper | None, type: str, settings: Mapping[str, object] | None
 ) -> dict[str, Any]:
-    """Add or update a pool, or remove it if `settings` is None. Without a `helper`, start one for this request."""
+    """Add or update a pool, or remove it if `settings` is None.
+
+    If `helper` is None, a helper process is started just for this request.
+    """
     if home is None:
         raise UsageError("lending edits the node's config.toml, so it requires a client for a home on this machine")
     if helper is None:
@@ -39,7 +42,10 @@ def environment_warnings(helper: Helper | None, pool: Mapping[str, Any]) -> Iter
 
 
 def command_of(worker: Worker) -> Sequence[str]:
-    """Return a worker as the CLI accepts it: a command, or a single `module:function`. Raises UsageError."""
+    """Convert a worker to the form that the CLI accepts: either a command, or a single `module:function` string.
+
+    Raises UsageError.
+    """
     if isinstance(worker, str):
         return [worker]
     if isinstance(worker, Sequence):

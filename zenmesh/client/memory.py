@@ -103,9 +103,9 @@ class Memory:
     def _changes(
         self, prefix: str, exact: bool, swarm: str | None, deadline: Deadline, interval_s: float
     ) -> Iterator[tuple[dict[str, Any], bool]]:
-        """Yield batches of possibly changed values by key.
+        """Yield batches of values that may have changed, as dictionaries keyed by memory key.
 
-        Each batch comes with a flag that is True if it contains every matching key.
+        Each batch comes with a flag that is True if the batch contains every matching key.
         """
         fields = without_none(prefix=prefix, exact=exact, swarm=swarm)
         with suppress(UsageError):  # the operation is unavailable; polling raises any other error again

@@ -81,9 +81,9 @@ class Subscription:
         self._closed = True
 
     def _pages(self) -> Iterator[dict[str, Any]]:
-        """Return an iterator over the pages that follow the buffered items.
+        """Return an iterator over the pages of messages that come after those already buffered.
 
-        Fetching a page does not modify the subscription, so the wait is safe to cancel.
+        Fetching a page does not modify the subscription, so waiting for one is safe to cancel.
         """
         fields = {"prefix": self._prefix, "cursor": self._page_end}
         deadline = Deadline(self._timeout, "no message arrived")
@@ -113,7 +113,7 @@ def publish(session: Session, topic: str, values: Iterable[object], replicated: 
 
 
 def _split(values: list[object]) -> Iterator[list[object]]:
-    """Yield consecutive parts that each fit in one request. Raises UsageError."""
+    """Split `values` into consecutive groups that each fit in one request. Raises UsageError."""
     if values and len(encode(values)) <= MAX_REQUEST:  # the node checks each message's size
         yield values
         return

@@ -58,7 +58,10 @@ def warn_of_open_steps(session: Session, plan: PlanInfo) -> None:
 
 
 def _note_exclusions(session: Session, place: Path, rules: Rules) -> bool:
-    """Record the exclusions that apply to every task sent from `place`. Return True if they have changed."""
+    """Record the exclusion rules that all tasks sent from the directory `place` have in common.
+
+    Return True if those rules have changed since they were last recorded.
+    """
     patterns = own_excludes(ignored=session.restrictions is None)
     common = Rules(patterns, ignore_files=rules.ignore_files, other_ignore_files=rules.other_ignore_files)
     if not common.has_exclusions:
@@ -72,14 +75,14 @@ def _note_exclusions(session: Session, place: Path, rules: Rules) -> bool:
 
 
 def _is_from(place: Path, row: Row) -> bool:
-    """Return True if the task's files came from `place`, or from a directory above or below it."""
+    """Return True if the task's files came from the directory `place`, or from a directory above or below it."""
     if not ((sent := row.get("sent_files")) and (origin := origins.recall(bytes.fromhex(sent)))):
         return False
     return place.is_relative_to(origin.directory) or Path(origin.directory).is_relative_to(place)
 
 
 def _withdrawn(session: Session, rows: Iterable[Row]) -> Iterator[tuple[list[str], str]]:
-    """For each tree that was sent, yield the short IDs of its tasks and the names of its newly excluded files."""
+    """Group the tasks by the files that they sent, and yield each group's short task IDs and newly excluded files."""
     by_root = defaultdict[str, list[Row]](list)
     for row in rows:
         if sent := row.get("sent_files"):

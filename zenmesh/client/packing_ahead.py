@@ -1,7 +1,8 @@
-"""Pack a repository into the local node ahead of a turn, so that the turn only has to read what has changed since.
+"""Pack a repository into the local node before a turn is sent, so that the turn only has to read later changes.
 
-No task references these chunks, so the node never sends them to anyone. The turn scans the files again, and packing
-ahead does not record the ignore rules. It therefore affects only how long a turn takes, never what it sends.
+No task refers to the packed data, so the node never sends it to anyone. The turn still scans the files itself, and
+this step does not record the ignore rules. Packing ahead therefore affects only how long a turn takes to send, never
+which files it sends.
 """
 
 from __future__ import annotations

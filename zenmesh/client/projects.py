@@ -1,4 +1,4 @@
-"""Resolve the project that a task specifies instead of an agent type."""
+"""Resolve a project name to an agent type and lender, for tasks that specify a project instead of an agent type."""
 
 from __future__ import annotations
 

@@ -109,7 +109,7 @@ class Session:
     def has(self, feature: str) -> bool:
         """Return True if the node supports a feature.
 
-        If the cached list lacks it, query the node again, since it may have been upgraded.
+        If the feature is not in the cached feature list, the node is queried again, since it may have been upgraded.
         """
         if feature not in self.features:
             self.features = self.retry("status").get("features", ())

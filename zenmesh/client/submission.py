@@ -72,12 +72,15 @@ def _plain(name: str, value: Any) -> object:
 
 
 def blocked_swarms(session: Session) -> list[str]:
-    """Return the blocked members, which receive tasks only when explicitly named."""
+    """Return the members that this node has blocked. They receive a task only if the task names them explicitly."""
     return _blocked(session) or []
 
 
 def _blocked(session: Session) -> list[str] | None:
-    """Fetch the blocked members. Return None from an older node or a task socket, which do not report them."""
+    """Fetch the list of blocked members.
+
+    Return None if connected to an older node or a task socket, which omit it.
+    """
     with suppress(Rejected):
         blocked: list[str] | None = session.retry("status").get("blocked")
         return blocked
@@ -308,10 +311,10 @@ def _repository_fields(
 
 
 def apply_id_of(turn: TaskInfo) -> str:
-    """Return the ID under which `apply` records a turn.
+    """Return the ID under which `apply` records that a turn's changes were applied.
 
-    Consecutive turns that started from the same uploaded files share one ID, because the latest of them includes the
-    changes of the earlier ones.
+    Consecutive turns that started from the same uploaded files share one ID, because each such turn includes the
+    changes of the turns before it.
     """
     return turn.get("first_turn") or turn["id"]
 

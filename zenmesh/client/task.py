@@ -539,7 +539,10 @@ class Task:
 
     @property
     def _checked(self) -> str | None:
-        """The ID of the tree on which the check passed: empty if unknown, or None if no check has passed."""
+        """The ID of the tree on which the check passed.
+
+        This is empty if a check passed but its tree is unknown, and None if no check has passed.
+        """
         check = self.info.get("check")
         return check.get("tree") or "" if check and check["status"] == "passed" else None
 
@@ -559,7 +562,10 @@ class Task:
             )
 
     def _warn_of_check(self) -> None:
-        """Warn if a check that passed may fail on a fresh checkout, even if the task finished long ago."""
+        """Warn if the task's check passed but might fail on a fresh checkout.
+
+        The warning is given even if the task finished long ago.
+        """
         if check := self.info.get("check"):
             for warning in check.get("warnings", ()):
                 self._warn_once(Coded(Code.UNCHECKED, warning, self.id))
@@ -575,7 +581,7 @@ class Task:
         return self.info
 
     def _warn_of_withdrawn(self, lenders: list[str]) -> None:
-        """Warn if a retry or migration sent files that are now excluded to additional lenders."""
+        """Warn if a retry or migration has sent files that the user now excludes to additional lenders."""
         from zenmesh.files.borrower.withdrawn import newly_excluded_files
 
         with suppress(ZenmeshError):
@@ -618,9 +624,10 @@ class Task:
         raise UsageError(f"task {short} has no files: it returned none, or they expired after 7 days")
 
     def _warn_of_later_work(self) -> None:
-        """Warn if a later turn returned different files.
+        """Warn if this task is not the conversation's latest work, because a later turn returned different files.
 
-        Users often keep using the first turn's ID, because `say` accepts the ID of any turn.
+        This is an easy mistake to make: `say` accepts the ID of any turn, so users often keep using the first turn's
+        ID.
         """
         if "first_turn" not in self.info or not self.info.get("conversation"):
             return
@@ -661,7 +668,7 @@ def _follow_excludes(turn: Mapping[str, Any]) -> None:
 
 
 def left_out_in(log: str) -> list[Coded]:
-    """Return the notices in a task's log about files that the lender did not send back."""
+    """Return the notices in a task's log that list files which the lender did not return."""
     from zenmesh.files.lender.left_behind import without_caches
 
     notes = (note for note in map(note_in, log.splitlines()) if note and note.code in OF_FILES)

@@ -40,7 +40,7 @@ class Transport(Protocol):
 
 
 class _Full(Exception):
-    """The node was at its connection limit and did not read the request."""
+    """Raised when the node was at its connection limit and did not read the request."""
 
 
 class _Idle(NamedTuple):

@@ -10,7 +10,7 @@ from zenmesh.common.old_sentences import recognise
 
 
 class WarningFields(TypedDict):
-    """The warnings of a row, and their codes in the same order."""
+    """The warning fields of an API result: the messages, and their codes in the same order."""
 
     warnings: list[str]
     warning_codes: list[str]
@@ -22,7 +22,7 @@ def warning_fields(warnings: Iterable[str]) -> WarningFields:
 
 
 def warnings_in(row: Mapping[str, Any], task: str = "") -> list[Coded]:
-    """Return the warnings of a row with their codes."""
+    """Return the warnings in an API result, each with its code."""
     texts, codes = row.get("warnings", ()), row.get("warning_codes", ())
     if len(codes) != len(texts):
         codes = [recognise("warning", text) or Code.OTHER for text in texts]

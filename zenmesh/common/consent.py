@@ -1,3 +1,3 @@
-"""Distinguish consent prompts from the user's own node, which grant a permission, from an agent's questions."""
+"""Distinguish an agent's questions from consent prompts, in which the user's own node asks for a permission."""
 
 CONSENT = "allow-"  # the ID prefix of a consent prompt

@@ -1,4 +1,4 @@
-"""The opening phrases of the prompts that request a commit message or a pull request draft.
+"""The opening phrases of the prompts that ask an agent to write a commit message or a pull request description.
 
 These phrases reveal nothing about the user's work, so lenders can keep them in their records permanently.
 """
@@ -10,5 +10,8 @@ PULL_REQUEST = "Write a pull request for the diff"
 
 
 def job_of(prompt: str) -> str:
-    """Return the opening phrase if `prompt` requests a draft, and "" otherwise."""
+    """Return the opening phrase of `prompt` if it asks for a commit message or pull request description.
+
+    For any other prompt, return "".
+    """
     return next(filter(prompt.startswith, (COMMIT, PULL_REQUEST)), "")

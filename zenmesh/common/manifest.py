@@ -87,7 +87,7 @@ class Entry(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     @property
     def is_extra(self) -> bool:
-        """Whether version 1 would reject this entry."""
+        """Whether this entry is invalid in manifest format version 1, and so belongs in `Root.extra`."""
         return self.kind is Kind.DELETED or (self.kind is Kind.LINK and not self.content)
 
     def chunks(self) -> Iterator[tuple[bytes, int, int]]:
@@ -138,7 +138,7 @@ class Root(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def listings(self) -> tuple[Listing, Listing, Listing]:
-        """Return the main listing, which every version reads, followed by `extra` and `local`."""
+        """Return the root's main listing, which all format versions can read, followed by `extra` and `local`."""
         return Listing(self.entries, self.size, self.pages), self.extra, self.local
 
     @property
@@ -290,7 +290,7 @@ def shown(path: bytes) -> str:
 
 
 def ends_shared_chunk(path: bytes, size: int) -> bool:
-    """Return True if a shared chunk ends after this file.
+    """Return True if this small file should be the last one packed into the current shared chunk.
 
     The decision is based on a hash of the path, with a probability proportional to the file's size.
     """
@@ -298,7 +298,7 @@ def ends_shared_chunk(path: bytes, size: int) -> bool:
 
 
 def ends_page(path: bytes, size: int) -> bool:
-    """Return True if a page that has reached `size` bytes ends after this entry."""
+    """Return True if this entry should end the current manifest page, which has reached `size` bytes."""
     return size >= _PAGE or _draw(path) * _PAGE_ENDS < 1 << 32
 
 

@@ -28,7 +28,10 @@ class FilesChanged(Unavailable):
 
 
 class _Watch:
-    """Fingerprints of the source files at startup. As an import finder, it only blocks imports of changed files."""
+    """Stores fingerprints of the source files as they were at startup.
+
+    It is installed as an import finder whose only job is to block the import of files that have changed.
+    """
 
     def __init__(self) -> None:
         self.stamps = frozenset(_stamps())
@@ -73,7 +76,7 @@ def look() -> bool:
 
 
 def glance() -> None:
-    """Call `look` only if a package directory has been modified, which is cheaper to check.
+    """Check for changed source files cheaply, by calling `look()` only if a package directory has been modified.
 
     git, pip and uv replace files by creating new ones, so every upgrade modifies a directory.
     """
@@ -82,7 +85,7 @@ def glance() -> None:
 
 
 def have_changed() -> bool:
-    """Return True once a change has been detected."""
+    """Return True if an earlier check has detected a change to the source files."""
     return _watch is not None and _watch.changed
 
 

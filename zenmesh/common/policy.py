@@ -22,7 +22,11 @@ def forbidden_text(type_: str, allowed: Sequence[str]) -> str:
 
 
 def withdrawn_text(lender: str, type_: str) -> str:
-    """Explain that a lender has blocked or removed this swarm, or stopped the pool, without revealing which."""
+    """Return a message saying that a lender no longer lends an agent type to this swarm.
+
+    The message does not reveal whether the lender blocked the swarm, removed it from the borrowers, or stopped the
+    pool.
+    """
     return f"{lender} no longer lends {type_} to you: ask {lender}, or another teammate, to lend it"
 
 

@@ -10,9 +10,10 @@ MAX_BYTES = 20_000  # a token is at least one byte, and Claude Code accepts 25,0
 
 
 def quoted(value: object, offset: int | None = None, max_bytes: int = MAX_BYTES) -> str:
-    """Wrap `value` in a pair of tags. The tag name is random, so the text cannot close them.
+    """Wrap `value` in a pair of tags that mark it as data.
 
-    Tools that support paging pass `offset`, and truncated output then explains how to read the rest.
+    The tag name is random, so the text cannot forge the end tag. If a tool supports paging, it passes `offset`.
+    Truncated output then includes instructions for reading the rest.
     """
     text = value if isinstance(value, str) else json.dumps(value, ensure_ascii=False)
     start = offset or 0

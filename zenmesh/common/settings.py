@@ -157,7 +157,10 @@ class Setting(NamedTuple):
 
 
 def _all(decision: Gets | str, **others: Gets | str) -> Decisions:
-    """Return `decision` for every kind of derived task, except those overridden in `others`."""
+    """Return a mapping that assigns `decision` to every kind of derived task.
+
+    Keyword arguments override single kinds.
+    """
     return dict.fromkeys(Derived, decision) | {Derived[kind.upper()]: other for kind, other in others.items()}
 
 
@@ -367,17 +370,18 @@ SETTINGS = {setting.name: setting for setting in _ROWS}
 
 
 def offered_by(front_end: str) -> list[Setting]:
-    """Return the settings that a front end offers, in the order of its help."""
+    """Return the settings that a front end offers, in the order in which its help lists them."""
     return [setting for setting in SETTINGS.values() if front_end in setting.offered.split()]
 
 
 def inherit(
     kind: Derived, parent: Mapping[str, Any], own: Mapping[str, Any], left: Mapping[str, Any], among: int = 1
 ) -> dict[str, Any]:
-    """Return a derived task's settings. All mappings are keyed by setting name and omit unset values.
+    """Return the settings of a task that is derived from a parent task.
 
-    `own` contains the task's explicit settings, `left` the unspent remainder of the parent's limits, and `among` is
-    the number of tasks that share them.
+    `own` contains the task's explicit settings, and `left` contains the unspent remainder of the parent's limits.
+    `among` is the number of tasks that share that remainder. All mappings are keyed by setting name and omit unset
+    values.
     """
     settings = dict(own)
     for name, value in parent.items():

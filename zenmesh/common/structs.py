@@ -9,6 +9,6 @@ import msgspec
 
 
 def prepare(*kinds: type) -> None:
-    """Make msgspec process the annotations of these types and of their field types now."""
+    """Make msgspec process the given types and their field types now, before any thread decodes them."""
     for kind in kinds:
         msgspec.msgpack.Decoder(kind)

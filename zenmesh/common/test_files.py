@@ -1,7 +1,7 @@
-"""Classify a path as a test or as configuration for a check. This module is pure, so the node also uses it.
+"""Recognize files that are tests, or that configure a check. This module is pure, so the node also uses it.
 
-Changing such a file can make a check pass without doing the work. Tests inside source files, as in Rust, are not
-detected.
+By changing such a file, an agent can make a check pass without doing the work. Tests inside source files, as in Rust,
+are not detected.
 """
 
 from __future__ import annotations
@@ -89,7 +89,10 @@ def is_test_setting(path: str, check: str = "") -> bool:
 
 @lru_cache(maxsize=8)
 def _used_by(check: str) -> frozenset[str]:
-    """Return the paths that `check` may execute or read as configuration, excluding those that it merely checks."""
+    """Return the paths that the command `check` may execute or read as configuration.
+
+    Files that the command merely examines are not included.
+    """
     paths = {f"{module}{end}" for module in _MODULE.findall(check) for end in (".py", "/__main__.py")}
     directory = ""
     for words in commands_in(check):
@@ -119,7 +122,10 @@ def _settings(words: list[str]) -> Iterator[str]:
 
 
 def commands_in(script: str) -> list[list[str]]:
-    """Split a shell script into commands, including those in `sh -c`. Each list of words starts at the program."""
+    """Split a shell script into commands, including commands nested in `sh -c`.
+
+    Each command is a list of words that starts with the program's name.
+    """
     lexer = shlex.shlex(script.replace("\\\n", ""), posix=True, punctuation_chars=";&|()\n")
     lexer.whitespace, lexer.whitespace_split, lexer.commenters = " \t\r", True, ""
     commands: list[list[str]] = [[]]

@@ -6,13 +6,19 @@ from collections.abc import Callable
 
 
 def clean(text: object, instead: Callable[[str], str] = lambda _: "?") -> str:
-    """Return `text` as one printable line. Each unprintable character is replaced by `instead(character)`."""
+    """Return `text` as one printable line.
+
+    Each unprintable character is replaced by the result of the `instead` callback.
+    """
     shown = str(text)
     return shown if shown.isprintable() else "".join(one if one.isprintable() else instead(one) for one in shown)
 
 
 def is_text(text: str) -> bool:
-    """Whether `text` can be encoded as UTF-8. It cannot if it has a lone surrogate, as shell arguments may."""
+    """Return True if `text` can be encoded as UTF-8.
+
+    Encoding fails for text that contains a lone surrogate, which can occur in command-line arguments.
+    """
     try:
         text.encode()
     except UnicodeEncodeError:
@@ -26,5 +32,5 @@ def counted(count: int, noun: str) -> str:
 
 
 def shortened(text: str, most: int) -> str:
-    """Truncate `text` to at most `most` characters, ending with an ellipsis if it was shortened."""
+    """Truncate `text` to a maximum length of `most` characters. Truncated text ends with an ellipsis."""
     return text if len(text) <= most else f"{text[: most - 1]}…"

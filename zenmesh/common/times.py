@@ -25,7 +25,10 @@ _THIS_MINUTE_S = 60  # "15:00", typed at 15:00:20, means today
 
 
 def parse_time(text: str, now_s: float) -> float:
-    """Parse a typed time into a Unix timestamp. Without a date, use its next occurrence. Raises UsageError."""
+    """Parse a user-supplied time into a Unix timestamp. Raises UsageError.
+
+    A time without a date refers to the next occurrence of that time.
+    """
     typed = " ".join(text.split())
     if typed.lower() == "now":
         return now_s
@@ -79,7 +82,10 @@ def _since_midnight(found: re.Match[str]) -> timedelta:
 
 
 def _zone(name: str) -> tzinfo | None:
-    """Parse a time zone, returning None for the local one. Abbreviations are rejected because many are ambiguous."""
+    """Parse a time zone name, returning None for the local zone.
+
+    Abbreviations are rejected because many are ambiguous.
+    """
     from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
     if name.upper() in ("Z", "UTC", "GMT"):

@@ -161,7 +161,10 @@ COMMANDS = {
 
 
 def _words(line: str, flag: str, *others: str) -> tuple[list[str], bool]:
-    """Split a command's arguments like a shell. Return them without `flag`, and whether `flag` was present."""
+    """Split a slash command's arguments as a shell would.
+
+    Return the arguments with `flag` removed, and a boolean that says whether `flag` was present.
+    """
     try:
         words = shlex.split(line)
     except ValueError as error:

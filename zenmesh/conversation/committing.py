@@ -26,8 +26,8 @@ _FOR_THE_AGENT = "My git hooks rejected the commit. Fix the cause without changi
 class Committing:
     """One run of `/commit` for the task `work`.
 
-    If a hook rejects the commit and the user chooses to send its output to the agent, `prompt` is set to that
-    message.
+    If a git hook rejects the commit, the user can choose to send the hook's output to the agent. The `prompt`
+    attribute is then set to the message to send.
     """
 
     def __init__(self, user: User, conversation: Conversation, work: Task) -> None:

@@ -31,9 +31,10 @@ _OF_A_TURN = ("max_usd", "max_tokens")
 
 
 def limits_after(last: TaskInfo) -> dict[str, Any]:
-    """Return the limits for a chat's next turn.
+    """Return the spending limits for a chat's next turn.
 
-    If another client sent the last turn, its limits are used only where they are lower than the chat's own.
+    The last turn may have been sent by another client with different limits. For each limit, the lower of that turn's
+    value and the chat's own value is used.
     """
     limits: dict[str, Any] = dict(last.get("limits", {}))
     return limits | {name: min(own, limits.get(name, own)) for name, own in notes.recall(last).limits.items()}
@@ -59,7 +60,11 @@ def next_turn(
     replaced: str | None = None,
     charge_to: str | None = None,
 ) -> Task:
-    """Submit the chat turn that follows `last`, or a first turn that inherits the settings of the turn `replaced`."""
+    """Submit the next turn of a chat, continuing from the turn `last`.
+
+    If there is no previous turn, this starts a new conversation. `replaced` may then name a turn whose settings the
+    new conversation inherits.
+    """
     if isinstance(last, str):
         last = turn_to_continue(client._session, last, None)
     if last and last.info.get("works_on"):
@@ -195,7 +200,10 @@ class Conversation:
         return sum(self._client.task(id_).cancel() for id_ in reversed(waiting)) > 0
 
     def switch(self) -> Switch | None:
-        """Return the last turn's git branch and the current one if you have switched branches, otherwise None."""
+        """Detect whether you have switched git branches since the last turn was sent.
+
+        Return the old and the current branch if you have, and None otherwise.
+        """
         from zenmesh.files.borrower.switching import switch_since
 
         with suppress(ZenmeshError, OSError):  # the next turn will report any problem with the directory
@@ -397,7 +405,8 @@ class Conversation:
     def _begin_again(self, *, dismiss: bool = True) -> None:
         """Discard all turns, so that the next `send` starts a new conversation with the same settings.
 
-        The node carries most settings over. The ones that select which files to send are copied into `options`.
+        The node carries most settings over by itself. The settings that select which files to send are copied into
+        `options`.
         """
         from zenmesh.files import has_history
         from zenmesh.files.borrower import origins
@@ -454,9 +463,9 @@ class Conversation:
         return changes
 
     def _tell_committed(self, place: Path, applied: Applied, undone: Sequence[Change]) -> None:
-        """Warn if an undo changed files that the user has committed since the turn was sent.
+        """Warn if an undo has reverted changes that the user had already committed.
 
-        Only the working tree is restored, so those commits still contain the changes.
+        An undo only restores the working tree, so the user's commits still contain the changes.
         """
         from zenmesh.files.borrower.git_sending import committed_between
         from zenmesh.files.git import git
@@ -493,7 +502,7 @@ class Conversation:
                     )
 
     def _tell_lasting(self, rewound: Sequence[Turn], handled: Container[tuple[str, str | None]]) -> None:
-        """Warn about rewound turns that were applied but cannot be undone because their journals are gone."""
+        """Warn about rewound turns whose applied changes cannot be undone, because the undo journals are gone."""
         from zenmesh.files.borrower import origins
 
         for turn in rewound:

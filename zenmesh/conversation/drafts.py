@@ -50,7 +50,10 @@ _KIND = re.compile(r"[a-z]{1,12}(?=(\(.*\))?!?: )")  # as in "fix(cart): round t
 
 
 def form_of(subject: str) -> str:
-    """Redact a commit subject but keep its format, for example "fix(xxxx): Xxxxx xxx (#00)"."""
+    """Redact a commit subject's words but keep its format.
+
+    For example, the result may be "fix(xxxx): Xxxxx xxx (#00)".
+    """
 
     def hidden(letter: re.Match[str]) -> str:
         return "0" if letter[0].isdigit() else "X" if letter[0].isupper() else "x"
@@ -60,10 +63,10 @@ def form_of(subject: str) -> str:
 
 
 class Drafts:
-    """Drafts text that describes the work of `task`.
+    """Asks the agent to write commit messages and pull request descriptions for the work of `task`.
 
-    Secrets are masked, and mentions and issue references are neutralized. A draft is empty if the agent provides
-    none.
+    Secrets in the text are masked, and mentions and issue references are neutralized. The text is empty if the agent
+    does not provide any.
     """
 
     def __init__(self, task: Task, directory: Path | None = None) -> None:
@@ -88,9 +91,9 @@ class Drafts:
         return self._draft(_PULL_REQUEST, old, new, template).lstrip("# ")
 
     def _draft(self, job: str, old: str, new: str, template: str = "") -> str:
-        """Return a draft for the change from `old` to `new`.
+        """Return the agent's description of the change from the tree `old` to the tree `new`.
 
-        Drafts are cached, so retrying a failed commit or push costs nothing and uses the same text.
+        The text is cached, so retrying a failed commit or push costs nothing and uses the same text.
         """
         name = sha256(f"{job} {old} {new} {template}".encode()).hexdigest()[:32]
         note, session = origins.state_directory() / "drafts" / name, self._task._session

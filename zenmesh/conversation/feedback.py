@@ -76,7 +76,10 @@ def read_feedback(
 
 
 def is_lost(client: Client, turn: str) -> bool:
-    """Return True if a turn of any conversation failed, was cancelled or was rewound. Raises ZenmeshError."""
+    """Return True if the given turn failed, was cancelled or was rewound. It may belong to any conversation.
+
+    Raises ZenmeshError.
+    """
     try:
         lineage = Conversation(client, turn).lineage()
     except UsageError:  # the node has removed it, or another node sent it
@@ -85,12 +88,12 @@ def is_lost(client: Client, turn: str) -> bool:
 
 
 def belongs_to(conversation: str, status: PullRequestStatus) -> bool:
-    """Return True if a conversation has pushed to the pull request, or was asked to fix it."""
+    """Return True if `conversation` has pushed to the pull request, or was asked to fix it."""
     return any(one.url == status.found.url for one in PushRecords(status.to.top, conversation).read().values())
 
 
 def steps_of(fix: Fix) -> list[str]:
-    """Describe what `prepare` does to the repository."""
+    """Describe the changes that `prepare()` will make to the repository before the agent fixes the pull request."""
     merge = f"git will start merging {fix.status.base} into your working tree. To undo that, run `git merge --abort`"
     return fix.status.checkout.steps() + [merge] * fix.merges
 
@@ -98,11 +101,11 @@ def steps_of(fix: Fix) -> list[str]:
 def prepare(
     conversation: Conversation, fix: Fix, tell: Callable[[str], None], *, commits: bool = False
 ) -> FixMessage:
-    """Check out the pull request, and return the message to send in `conversation`. Raises ZenmeshError.
+    """Check out the pull request, and return the message that asks the agent to fix it. Raises ZenmeshError.
 
-    A turn also receives the unapplied changes of earlier turns, which must not end up in the fix. The conversation is
-    therefore continued only if it belongs to the pull request and has no unapplied changes. In all other cases,
-    `conversation` is reset to start a new conversation with the same settings.
+    A turn also receives the unapplied changes of earlier turns, and those changes must not be pushed to the pull
+    request. So `conversation` is continued only if it belongs to the pull request and has no unapplied changes. In
+    all other cases, it is reset to start a new conversation with the same settings.
     """
     status, to = fix.status, fix.status.to
     status.checkout.check(fix.merges)
@@ -120,7 +123,7 @@ def prepare(
 
 
 def commit_fix(conversation: Conversation, tell: Callable[[str], None], *, prompts: bool = False) -> Branch:
-    """Commit a finished fix on top of the pull request's head, which may have moved during the turn.
+    """Commit the agent's changes on top of the pull request's head commit, which may have moved during the turn.
 
     Raises ZenmeshError.
     """
@@ -155,7 +158,10 @@ def _why_not_continued(conversation: Conversation, status: PullRequestStatus) ->
 
 
 def rows_of(feedback: Feedback) -> Iterator[Row]:
-    """Describe the pull request. Comments from users without write access are counted, not shown."""
+    """Return the lines that describe the pull request's status.
+
+    Comments from users without write access are only counted, and their text is not shown.
+    """
     status, checkout = feedback.status, feedback.status.checkout
     yield Row(f"{status.found.url} is open, at {status.head[:8]}. {_count_checks(status)}")
     open_checks = (check for check in status.checks if check.state not in HARMLESS)
@@ -185,13 +191,19 @@ def rows_of(feedback: Feedback) -> Iterator[Row]:
 
 
 def nothing_to_send(status: PullRequestStatus) -> str:
-    """Return the message to show when there is nothing to fix. It says so if some checks have not passed yet."""
+    """Return the message to show when a pull request has nothing to fix.
+
+    If some checks have not passed yet, the message mentions that.
+    """
     states = {check.state for check in status.checks}.difference(HARMLESS, FAILED)
     return "There is nothing to send" + ", but not all checks have passed" * bool(states)
 
 
 def postponed(feedback: Feedback, fix: Fix) -> str:
-    """Describe what is left for the next fix, or return an empty string."""
+    """Describe the comments and checks that this turn will not address, and that need another `/pr fix`.
+
+    Return an empty string if there are none.
+    """
     if fix.merges and (rest := feedback.select(merge=False).summary):
         return (
             f"The conflict is resolved first, in a commit of its own. Afterwards, run the fix again to address {rest}"
@@ -247,7 +259,10 @@ async def request_fix(user: User, conversation: Conversation, again: bool) -> Fi
 
 
 async def _select(user: User, feedback: Feedback) -> Fix:
-    """Ask the user whether to include the comments that are not sent by default, and return the resulting fix."""
+    """Ask the user whether to include the comments that are not sent by default.
+
+    Return a `Fix` that lists what will be sent to the agent.
+    """
     if feedback.status.conflicts:
         return feedback.select()
     outsiders = []

@@ -61,7 +61,10 @@ def rows(session: Session, directory: StrPath | None, page: int = _PAGE) -> Iter
 
 
 def last_in(session: Session, directory: StrPath | None) -> ConversationInfo:
-    """Return the latest conversation in a directory, or else in its nearest parent within the same repository."""
+    """Return the latest conversation in a directory.
+
+    If the directory has none, its parent directories in the same repository are tried, nearest first.
+    """
     here = Path(os.path.realpath(Path(directory or ".").expanduser()))
     places = [here, *here.parents]
     top = next((number for number, place in enumerate(places) if os.path.lexists(place / ".git")), 0)
@@ -87,10 +90,12 @@ def last_of_branch(session: Session, directory: StrPath | None) -> ConversationI
 
 
 def turn_to_continue(session: Session, name: str, directory: StrPath | None, key: str | None = None) -> Task:
-    """Resolve `continues=name` to a turn, possibly without its result. The same `key` resolves to the same turn.
+    """Return the turn that a task submitted with `continues=name` should follow. The turn's result may be omitted.
 
-    A conversation's ID is the ID of its first turn. It resolves to the first turn if all later turns failed or were
-    cancelled, and otherwise to the last turn.
+    Retrying with the same idempotency `key` returns the same turn.
+
+    `name` may be a conversation ID, which is also the ID of the conversation's first turn. It normally resolves to
+    the conversation's last turn. It resolves to the first turn only if all later turns failed or were cancelled.
     """
     id_ = last_in(session, directory)["last_turn"]["id"] if name == LAST else name
     with suppress(UsageError, Rejected):  # an older node, a task socket, or a task outside any conversation
@@ -124,7 +129,10 @@ def with_notes(session: Session, row: Info) -> Info:
 
 
 def is_applied(session: Session, turn: TaskInfo) -> bool | None:
-    """Return whether a turn's changes are in the user's files, or None if there are none or it is unknown."""
+    """Return whether a turn's changes have been applied to the user's files.
+
+    Return None if the turn has no changes, or if this cannot be determined.
+    """
     from zenmesh.files.borrower.pending import seems_applied
 
     with suppress(ZenmeshError):

@@ -53,7 +53,11 @@ def file_named(typed: str, here: Path) -> Path | None:
 
 
 def named_files(text: str, here: Path) -> Iterator[tuple[Path, bool]]:
-    """Yield each @-mentioned file and each dropped image or PDF, and whether its path is valid only locally."""
+    """Yield the files that a prompt refers to: @-mentioned files, and images or PDFs dropped into the terminal.
+
+    Each file comes with a flag that is True if the path in the prompt is valid only on this machine, such as an
+    absolute path.
+    """
     for match in sorted((*_MENTION.finditer(text), *_DROP.finditer(text)), key=lambda one: one.start()):
         word = match[1] or match[2]
         if match.re is _MENTION:
@@ -96,7 +100,7 @@ def missing_files(
 async def attached(
     user: User, conversation: Conversation, directory: Path, text: str, chosen: list[Path], pastes: Sequence[str] = ()
 ) -> list[Path]:
-    """Return `chosen` plus the files mentioned in the prompt that should also be attached."""
+    """Return the prompt's attachments: the files in `chosen`, plus any mentioned files that should be attached."""
     files = list(chosen)
     for path, asks in (await in_thread(lambda: missing_files(conversation, directory, text, pastes))).items():
         if path.resolve() in map(Path.resolve, files):
@@ -116,7 +120,10 @@ async def attached(
 
 
 async def offer_instructions(user: User, conversation: Conversation, directory: Path) -> None:
-    """Ask once about each git-ignored instruction file, and include those that the user allows."""
+    """Ask the user whether to send each git-ignored instruction file, and include the files that the user allows.
+
+    The user is asked only once about each file.
+    """
     for name in await in_thread(lambda: include_instructions(conversation, directory)):
         question = (
             f"{name} is ignored by git. Send it with your chats in this repository? The lender will be able to read"
@@ -155,7 +162,7 @@ def include_instructions(conversation: Conversation, directory: Path) -> list[st
 
 
 def private_files(files: set[Path], directory: Path, sent: str | None, given: Rules | None = None) -> set[Path]:
-    """Return the files that the repository's or the conversation's rules exclude."""
+    """Return the subset of `files` that the repository's or the conversation's ignore rules exclude."""
     with as_directory_error(directory):
         survey = DirectoryScan(Path(os.path.realpath(directory)), repo=True)
         origin = origins.recall(bytes.fromhex(sent)) if sent else None

@@ -24,7 +24,10 @@ class Note:
 
 
 def recall(turn: Mapping[str, Any]) -> Note:
-    """Return the note for a turn's conversation. It is empty if all turns were sent from another machine."""
+    """Return the stored choices for the conversation that `turn` belongs to.
+
+    The result is empty if all of the conversation's turns were sent from another machine.
+    """
     with suppress(OSError, ValueError, TypeError):
         return Note(**json.loads(_file(turn).read_bytes()))
     return Note()

@@ -23,7 +23,10 @@ _MAY_LEND = ("ACTIVE", "LEARNER", "SUSPENDED")  # older nodes suspend a member t
 
 @dataclass(frozen=True, slots=True)
 class Offer:
-    """The agents of one type offered by one swarm. Empty `models` or `efforts` allow any that the agent supports."""
+    """The agents of one type that one swarm offers.
+
+    If `models` or `efforts` is empty, any value that the agent supports is allowed.
+    """
 
     type: str
     swarm: str
@@ -35,9 +38,10 @@ class Offer:
 
 
 def coding_offers(client: Client, type_: str | None = None, to: Sequence[str] = ()) -> list[Offer]:
-    """List the coding agents, or all agents of `type_`, optionally only from the swarms `to`.
+    """List the offered coding agents. Raises Rejected if there are none.
 
-    Raises Rejected if there are none.
+    If `type_` is given, all offered agents of that type are listed instead. If `to` is given, only offers from those
+    swarms are included.
     """
     while True:
         found = client.agents()
@@ -87,21 +91,27 @@ def _withdrawn(
 
 
 def offline_members(status: Mapping[str, Any], among: Sequence[str] = ()) -> list[str]:
-    """List the unreachable members, optionally only those in `among`. Their offers are unknown to the node."""
+    """List the members that are unreachable, so that the node cannot see their offers.
+
+    If `among` is given, only those members are considered.
+    """
     others = (row for row in status["members"] if row["swarm_id"] != status["swarm_id"] and not row["connected"])
     names = sorted(row["swarm"] for row in others if row["state"] in _MAY_LEND)
     return [name for name in names if not among or name in among]
 
 
 def accepts_no_files(client: Client, type_: str, to: Sequence[str] = ()) -> bool:
-    """Return True if all agents of this type work on their lender's project. Raises Rejected if there is none."""
+    """Return True if all agents of this type work on their lender's project, and so do not accept the user's files.
+
+    Raises Rejected if no agent of this type is offered.
+    """
     return all(offer.works_on for offer in coding_offers(client, type_, to))
 
 
 def _fits(offer: Offer, type_: str | None) -> bool:
-    """Return True if the offer has the type `type_`.
+    """Return True if the offer has the agent type `type_`.
 
-    Without a type, any coding agent matches unless it works on its lender's project.
+    If `type_` is not given, any coding agent matches, except for agents that work on their lender's project.
     """
     return offer.type == type_ if type_ else bool(offer.preset) and not offer.works_on
 
@@ -126,7 +136,10 @@ def _nothing(others: list[Offer], type_: str | None, to: Sequence[str], status: 
 
 
 def _ask_anybody(status: Mapping[str, Any]) -> str:
-    """Suggest asking the online members for an agent. Pools that are not lent to anyone are not visible here."""
+    """Return a hint that suggests asking the online members to lend an agent.
+
+    The hint cannot be more specific, because this node does not see pools that are not lent to anyone.
+    """
     me = status["swarm"]
     online = sorted(row["swarm"] for row in status["members"] if row["connected"] and row["swarm"] != me)
     who = f"ask {' or '.join(online[:_NAMED])}: " if online else ""

@@ -43,7 +43,10 @@ class ConversationOptions:
         return with_defaults(self.settings, [], self._given, Derived.CHAT)[1]
 
     def new(self, client: Client, type_: str, offers: Sequence[Offer] = ()) -> Conversation:
-        """Return a new conversation with no turns. `offers` determine whether its agent accepts files."""
+        """Return a new conversation with no turns.
+
+        `offers` is used to determine whether the agent accepts the user's files.
+        """
         if own := [offer for offer in offers if offer.type == type_]:
             self.only_words = self.options.get("read_only") or all(offer.works_on for offer in own)
         options, self.first = self.options | self.first, {}

@@ -36,10 +36,11 @@ _UNSET: dict[str, object] = {
 
 
 class Project:
-    """Computes the request `fields` that come from the project file, for a first task or a turn after `parent`.
+    """Computes the fields of a task request that come from `.zenmesh.toml`, and stores them in `fields`.
 
-    In a chat, a setup or check command that the user specified keeps overriding the project file in later turns.
-    Outside a chat, a later turn rereads the file only if the repository is specified again. Raises UsageError.
+    `parent` is the previous turn, if there is one. In a chat, a setup or check command that the user specified keeps
+    overriding the project file in later turns. Outside a chat, a later turn rereads the file only if the repository
+    is specified again. Raises UsageError.
     """
 
     def __init__(

@@ -1,4 +1,4 @@
-"""`/pr`: pushes the user's branch after showing its commits, title and description."""
+"""Implements `/pr`, which previews a pull request's commits, title and description, then pushes the branch."""
 
 from __future__ import annotations
 
@@ -12,10 +12,10 @@ from zenmesh.files.borrower import origins
 
 
 async def publish(user: User, conversation: Conversation, options: PullRequestOptions, title: str = "") -> str:
-    """Open or update the pull request, offering to commit the agent's work first.
+    """Open or update the pull request, after offering to commit the agent's work.
 
-    Returns a prompt if a hook rejected that commit and the user chose to send the hook's output to the agent, and
-    otherwise an empty string.
+    If a git hook rejects that commit and the user chooses to send the hook's output to the agent, return the prompt
+    to send. Otherwise, return an empty string.
     """
     work = await waiting(user, "Comparing", conversation._finished_work)
     committing = Committing(user, conversation, work)

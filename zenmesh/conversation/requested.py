@@ -25,7 +25,10 @@ class RequestWatch:
         return any(stage in OPEN for stage in self._stages.values())
 
     def news(self, turn: str) -> list[TaskInfo]:
-        """Return the request turns whose stage has changed. `turn` is the conversation's latest known turn."""
+        """Return the turns of the change requests whose stage has changed since the last call.
+
+        `turn` is the conversation's latest known turn.
+        """
         fields = {"conversation": turn, "after": turn, "results": False}
         rows: list[TaskInfo] = self._client.call("conversation/show", fields).get("requested", [])
         before, self._stages = self._stages, {row["id"]: stage_of(row) for row in rows}
@@ -33,7 +36,11 @@ class RequestWatch:
 
 
 def stage_of(turn: TaskInfo) -> str:
-    """Return a turn's review state. Without a review, return its final state, or "working" if it has not finished."""
+    """Return the stage of a change request's turn.
+
+    This is the review's state if the turn has a review. Otherwise it is the turn's final state, or "working" if the
+    turn has not finished.
+    """
     if review := turn.get("review"):
         return review["state"]
     return turn["state"] if turn["ended_ms"] else "working"

@@ -38,7 +38,7 @@ def user_settings(warn: Callable[[str], None] = lambda _: None, *, ignored: bool
 def with_defaults(
     settings: UserSettings | None, types: Sequence[str], options: TaskOptions, turn: Derived | None
 ) -> tuple[list[str], TaskOptions]:
-    """Return a command's types and options, filling in unspecified ones from the user's defaults."""
+    """Return a command's agent types and options, using the user's defaults for any that were not specified."""
     if settings is None:
         return list(types), options
     defaults = {name: value for name, value in settings.defaults(types, turn).items() if not options.get(name)}
@@ -62,7 +62,10 @@ def own_excludes(*, ignored: bool = False) -> tuple[str, ...]:
 
 
 def askable(*, ignored: bool = False) -> list[str] | None:
-    """Return the projects that the user's local agent may query, based on `ask` and `to`. None means all."""
+    """Return the projects to which the user's local agent may send questions, or None if all projects are allowed.
+
+    The result is based on the `ask` and `to` settings.
+    """
     values = settings.values if (settings := user_settings(ignored=ignored)) else {}
     names = [*as_list(values.get("ask")), *(f"{swarm}/*" for swarm in as_list(values.get("to")))]
     return [*names, *changeable(ignored=ignored)] if names or "ask" in values else None
@@ -98,7 +101,10 @@ def restricted(
 
 
 def within(rules: Mapping[str, Any], options: Mapping[str, Any], *, strict: bool) -> dict[str, Any]:
-    """Add `rules` to `options`. If `strict`, options may not exceed the rules. Raises Rejected."""
+    """Apply the restrictions in `rules` to a task's `options`, and return the result. Raises Rejected.
+
+    If `strict` is true, an explicit option cannot loosen a restriction.
+    """
     bound = dict(options)
     for name, rule in rules.items():
         own = options.get(name)

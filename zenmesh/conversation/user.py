@@ -30,7 +30,10 @@ class User(Protocol):
         """Give git control of the terminal during the block. Yields False if there is no terminal."""
 
     async def choose(self, question: str, options: Sequence[str], *, careful: bool = False) -> int | None:
-        """Return the index of the chosen option, or None if declined. With `careful`, the default is to decline."""
+        """Ask the user to choose an option, and return its index, or None if the user declines.
+
+        If `careful` is true, the default answer is to decline.
+        """
 
     async def edit(self, what: str, text: str) -> str:
         """Let the user edit a text. Return "" if the user cancels or the frontend does not support editing."""
@@ -48,7 +51,7 @@ async def waiting(user: User, activity: str, work: Callable[[], T]) -> T:
 
 
 async def approved(user: User, what: str, text: str, question: str, *, careful: bool = False) -> str:
-    """Show a text for the user to accept or edit, and return the accepted version, or "" if declined."""
+    """Show `text` for the user to accept or edit. Return the accepted text, or "" if the user declines."""
     while text:
         user.quote(text)
         if (chosen := await user.choose(question, ["Yes", f"Edit the {what}"], careful=careful)) != 1:

@@ -43,7 +43,7 @@ def forget(conversation: str) -> list[str]:
 
 
 def verified(conversation: str, messages: Iterable[Message], prompts: Collection[str]) -> list[Message]:
-    """Return a lender's messages, with each unverified prompt turned into a quotation."""
+    """Return the messages from a lender's history, turning each unverified user message into a quotation."""
     handed_over: set[str] = set()
     with suppress(OSError):
         handed_over.update(_note(conversation).read_text(errors="replace").split())

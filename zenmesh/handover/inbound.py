@@ -32,9 +32,10 @@ _NOTE = (
 def export(
     session: Session, conversation: ConversationTurns, preset: str | None, named: StrPath | None
 ) -> ExportedConversation:
-    """Write a transcript that the agent `preset` can resume in the directory `named`.
+    """Write the conversation as a transcript that the user's local coding agent can resume.
 
-    Raises UsageError or DirectoryError.
+    `preset` identifies the coding agent, and `named` is the directory in which it will resume. Raises UsageError or
+    DirectoryError.
     """
     short, turns = conversation["id"][:8], conversation["turns"]
     directory = Path(named or conversation.get("directory") or ".").expanduser().resolve()

@@ -76,9 +76,9 @@ class Secrets:
         self._parts: dict[str, str] = {}  # the label of each part of a random value
 
     def add_files(self, directory: Path, exclude: Sequence[str] = (), include: Sequence[str] = ()) -> None:
-        """Add the values from secrets files that a task does not send, in `directory` and in `~`.
+        """Add the secrets found in files that will not be sent with the task.
 
-        Raises DirectoryError.
+        Secrets files are searched for in `directory` and in the user's home directory. Raises DirectoryError.
         """
         with as_directory_error(directory):
             survey = DirectoryScan(directory, repo=True, note=False)

@@ -35,7 +35,7 @@ class Message(NamedTuple):
 
 
 class OmittedEntry(NamedTuple):
-    """A user entry in the transcript that is not transferred."""
+    """A user entry in a transcript that is not transferred to the other agent."""
 
     kind: str
     text: str = ""
@@ -56,7 +56,10 @@ def is_added(text: str) -> bool:
 
 
 def kept_of(content: object) -> list[OmittedEntry]:
-    """Return the parts of a prompt that `messages_of` and `texts_of` omit, other than zenmesh's own notes."""
+    """List the parts of a prompt that are not transferred: attachments, and text that the agent program inserted.
+
+    Notes that zenmesh itself added are not listed.
+    """
     added = (text for text in texts_of(content) if is_added(text) and not text.startswith("<zenmesh-note>"))
     kinds = (
         [str(one.get("type")).lower() for one in content if isinstance(one, dict)]
@@ -87,7 +90,7 @@ def note(text: str) -> Message:
 
 
 def newest(messages: Sequence[Message]) -> tuple[list[Message], int]:
-    """Return the newest messages that fit the size limit, and the number of older ones omitted.
+    """Return the newest messages that fit the size limit, and the number of older messages that were omitted.
 
     A compaction summary may quote anything that the agent has read, including secrets. A summary is therefore
     included only if some of the messages that it covers are missing.
@@ -108,7 +111,10 @@ def _is_said(message: Message) -> bool:
 
 
 def _shortened(text: str) -> str:
-    """Remove the middle of a long text. Words are never split, because half a secret would not be recognized."""
+    """Shorten a long text by removing its middle.
+
+    Words are never split, because half of a secret could not be masked.
+    """
     if len(text) <= MAX_MESSAGE:
         return text
     head, tail = text[: MAX_MESSAGE // 2].rsplit(maxsplit=1)[:-1], text[-MAX_MESSAGE // 4 :].split(maxsplit=1)[1:]

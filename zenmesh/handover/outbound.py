@@ -82,7 +82,11 @@ def first_prompt(messages: Sequence[Message]) -> str:
 
 
 def _begun_here(program: Program, directory: Path) -> Iterator[Transcript]:
-    """Yield the conversations started in `directory` or between it and the current directory, newest first."""
+    """Yield the local agent's conversations for this repository, newest first.
+
+    A conversation qualifies if it was started in `directory`, or in a subdirectory on the path to the current
+    directory.
+    """
     here = Path.cwd()
     places = {directory, *(place for place in (here, *here.parents) if place.is_relative_to(directory))}
     return (transcript for transcript in program.transcripts() if program.begun_in(transcript, places))

@@ -60,7 +60,10 @@ def pack(preset: str, messages: Sequence[tuple[str, str]], store: Chunks) -> byt
 
 
 def unpack(preset: str, root: bytes, store: Chunks, reader: Reader) -> list[Message]:
-    """Return the messages in the lender-created agent home `root`. Raises UsageError or DirectoryError."""
+    """Return the messages from an agent's history, which a lender has stored as the home directory `root`.
+
+    Raises UsageError or DirectoryError.
+    """
     with tempfile.TemporaryDirectory() as scratch, as_directory_error("the lender's history"):
         program, contents = program_of(preset, Path(scratch, _folder(preset))), Contents(store)
         id_ = _session_in(root, store)

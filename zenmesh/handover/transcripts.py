@@ -32,7 +32,10 @@ class Transcript(NamedTuple):
 
 
 class Reader:
-    """Reads transcripts line by line. `watch` is called with every line, including those without a message."""
+    """Reads transcripts line by line.
+
+    The `watch` callback receives every line, including lines that contain no message.
+    """
 
     def __init__(self, watch: Callable[[str], None] = lambda line: None) -> None:
         self.damaged = 0  # the number of lines that were skipped
@@ -101,7 +104,10 @@ def newest_first(paths: Iterable[Path]) -> list[Path]:
 
 
 def json_lines(records: Iterable[Record]) -> bytes:
-    """Encode records as compact JSON Lines. Agents may search the raw text, which fails if it has extra spaces."""
+    """Encode records as compact JSON Lines.
+
+    Agents may search a transcript's raw text, and extra spaces would make those searches fail.
+    """
     return b"".join(json.dumps(record, separators=(",", ":")).encode() + b"\n" for record in records)
 
 

@@ -46,9 +46,10 @@ def check_setting(setting: str, where: str) -> None:
 def choose(
     setting: str | None, read: Read, may_use: Callable[[str], bool], warn: Callable[[str], None], last: str = ""
 ) -> str | None:
-    """Return a project's image with its digest, "" for no image, or None if unspecified. Raises UsageError.
+    """Choose a project's container image, and return it pinned to a digest. This call blocks. Raises UsageError.
 
-    `setting` is the `image` from `.zenmesh.toml`, and `last` is the conversation's current image. This call blocks.
+    Return "" if the project should run without an image, or None if it does not specify one. `setting` is the `image`
+    value from `.zenmesh.toml`, and `last` is the image that the conversation currently uses.
     """
     if setting is not None:
         if setting.endswith(".json"):
@@ -120,7 +121,7 @@ def with_image(
 
 
 def reader_of(directory: Path) -> Read:
-    """Return a function that reads the start of a regular file in `directory`."""
+    """Return a function that reads the beginning of a regular file, given its path within `directory`."""
 
     def read(name: str) -> bytes:
         with suppress(OSError):

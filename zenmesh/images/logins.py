@@ -46,7 +46,10 @@ def login_from_program(registry: str) -> dict[str, str]:
 
 
 def _program_for(registry: str) -> str:
-    """Return the credential helper's name, or "" if a file that skopeo reads first already has the credentials."""
+    """Return the name of the Docker credential helper to use for `registry`.
+
+    Return "" if skopeo will find the credentials in a file that takes precedence.
+    """
     named = os.environ.get
     files = (
         named("REGISTRY_AUTH_FILE") or f"{named('XDG_RUNTIME_DIR', '/run')}/containers/auth.json",

@@ -58,7 +58,10 @@ def parse(text: str) -> Reference:
 
 
 def rule_of(text: str) -> str:
-    """Normalize an allowlist entry: a registry, a path within one, or a single digest. Raises ValueError."""
+    """Normalize an image allowlist entry, which names a registry, a path in a registry, or a digest.
+
+    Raises ValueError.
+    """
     text = text.removesuffix("/*").removesuffix("/")
     if text == ANY or re.fullmatch(_REGISTRY, text):
         return text

@@ -26,7 +26,7 @@ def tls_option(image: Reference, prefix: str = "") -> list[str]:
 
 
 def inspect_arguments(image: Reference) -> list[str]:
-    """Return the arguments with which skopeo prints the manifest of `image`."""
+    """Return the skopeo arguments that print the manifest of `image`."""
     return ["inspect", "--raw", *tls_option(image), f"docker://{image.exact}"]
 
 

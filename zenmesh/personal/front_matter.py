@@ -16,7 +16,10 @@ _FIELD = re.compile(r"""^["']?([A-Za-z][\w-]*)["']?[ \t]*:(.*(?:\n(?:[ \t-].*|$)
 
 
 def split(text: str) -> tuple[dict[str, str], str]:
-    """Return the top-level keys with their values as one line each, and the text after the front matter."""
+    """Split a Markdown file into its front matter and its body.
+
+    The front matter is returned as a mapping from each top-level key to its value as a single line.
+    """
     if (block := _BLOCK.match(text)) is None:
         return {}, text
     return {key: _scalar(value) for key, value in _FIELD.findall(block[1])}, text[block.end() :]

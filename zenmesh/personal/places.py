@@ -1,4 +1,4 @@
-"""The lender's copy of the personal files, and the symlinks to it from the locations that an agent reads."""
+"""Locates the lender's copy of a borrower's personal files, and the symlinks through which an agent finds them."""
 
 from __future__ import annotations
 

@@ -18,7 +18,10 @@ from zenmesh.presets.preset import Places
 
 
 def write(root: bytes, store: Chunks, directory: Path, places: Places, tell: Tell) -> None:
-    """Write the files in `root` that the rules allow into a new directory. Raises DirectoryError."""
+    """Write a borrower's personal files from `root` to a new directory, skipping files that are not allowed.
+
+    Raises DirectoryError.
+    """
     instructions = []
     with Report(tell) as report, as_directory_error("the personal files"):
         directory.mkdir()
@@ -81,5 +84,5 @@ def _command_as_skill(path: PurePosixPath, data: bytes) -> tuple[PurePosixPath, 
 
 
 def _slug(name: str) -> str:
-    """Return a name that all agents accept."""
+    """Convert `name` to a form that every supported coding agent accepts."""
     return re.sub(r"[^a-z0-9_]+", "-", name.lower())[:64].strip("-") or "unnamed"

@@ -38,9 +38,9 @@ class File(NamedTuple):
 
 
 class Personal:
-    """The personal files to send, read from the paths in `named`.
+    """The personal files to send, read from the paths in `named`. Raises UsageError.
 
-    `remarks` lists messages about skipped or modified files. Raises UsageError.
+    The `remarks` attribute lists messages about files that were skipped or modified.
     """
 
     def __init__(self, named: Named) -> None:
@@ -54,7 +54,10 @@ class Personal:
                 self._take(kind, Path(os.path.abspath(os.path.expanduser(path))))
 
     def pack(self, store: Chunks) -> bytes:
-        """Store the files and return their root hash. It omits timestamps, so equal contents give the same root."""
+        """Store the files and return their root hash.
+
+        Timestamps are omitted, so identical contents produce the same hash.
+        """
         kinds = {path: Kind.PROGRAM if file.is_program else Kind.FILE for path, file in self.files.items()}
         kinds |= {above: Kind.DIRECTORY for path in self.files for above in path.parents[:-1]}
         packer = Packer(store)
@@ -84,7 +87,10 @@ class Personal:
             self._take_group(named, _GROUPS)
 
     def _take_group(self, group: Path, depth: int) -> None:
-        """Add the skills in a directory and its subdirectories, which some agents also search."""
+        """Add the skills in a directory.
+
+        Subdirectories are included, because some agents search them for skills too.
+        """
         for path in self._inside(group):
             if path.name.startswith("."):
                 continue
@@ -170,7 +176,7 @@ class Personal:
 
 
 def usual_places() -> Iterator[tuple[str, Path]]:
-    """Yield the kind and path of each standard location in which a known agent has personal files to send."""
+    """Yield the kind and path of each standard location that contains personal files for a known coding agent."""
     for own in _USUAL:
         top = Path(os.path.expanduser(own.directory(os.environ)))
         for kind, names in own.places.items():

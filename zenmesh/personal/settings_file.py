@@ -1,6 +1,7 @@
 """Parse the user's settings file: defaults for new conversations, personal files, and forge commands.
 
-It shares no settings with a project's `.zenmesh.toml`, which an agent can edit. Command-line options override both.
+This file has no settings in common with a project's `.zenmesh.toml`, which an agent can edit. Command-line options
+override both files.
 """
 
 from __future__ import annotations
@@ -30,7 +31,10 @@ _EXPECTED = {str: "a quoted name", bool: "true or false", list: "a quoted name o
 
 
 class UserSettings:
-    """The settings in the file at `path`, which are empty if it does not exist. Raises UsageError."""
+    """The user's settings, read from the file at `path`. Raises UsageError.
+
+    If the file does not exist, there are no settings.
+    """
 
     def __init__(self, path: Path, warn: Callable[[str], None]) -> None:
         self.path = path
@@ -51,9 +55,10 @@ class UserSettings:
                 warn(self._unknown(name, value))
 
     def defaults(self, types: Sequence[str], turn: Derived | None = None) -> dict[str, Any]:
-        """Return the default options for a task that uses the agent `types`.
+        """Return the default options for a task that uses the given agent `types`.
 
-        For a later `turn`, omit the options that it inherits from the previous turn.
+        If `turn` is given, the task continues a conversation, so options that it inherits from the previous turn are
+        omitted.
         """
         same_type = not types or "type" not in self.values or list(types) == [self.values["type"]]
         return {
@@ -65,9 +70,9 @@ class UserSettings:
         }
 
     def remember(self, named: Mapping[str, Sequence[str]]) -> None:
-        """Append the `personal` table, which must not exist yet, and preserve the rest of the file.
+        """Append a `personal` table to the settings file, preserving the rest of the file. Raises OSError.
 
-        Raises OSError.
+        The file must not have that table yet.
         """
         self.values[PERSONAL] = named
         lines = [f"[{PERSONAL}]  # these files are sent to the lenders of your coding agents"]
@@ -133,9 +138,9 @@ class UserSettings:
         return {host.lower(): command for host, command in table.items()}
 
     def _unknown(self, name: str, value: object) -> str:
-        """Return the warning for an unknown setting, which may be meant for a newer version.
+        """Return the warning for an unknown setting, which may be meant for a newer version of zenmesh.
 
-        Raises UsageError if it is more likely a typo or a misplaced setting.
+        Raises UsageError if the name is more likely to be a typo, or a known setting in the wrong place.
         """
         from zenmesh.personal.rules import KINDS
 

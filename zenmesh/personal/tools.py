@@ -38,7 +38,7 @@ def allowed_by(fields: Mapping[str, str]) -> list[str] | None:
 
 
 def _named(text: str) -> set[str]:
-    """Return the tools mentioned in a text, under any agent's name for them."""
+    """Return the tools that `text` mentions. The tool names of all supported coding agents are recognized."""
     words = set(re.findall(r"\w+", text))
     return {tool for tool, names in _TOOLS.items() if words & names}
 

@@ -36,10 +36,11 @@ if TYPE_CHECKING:
 
 
 class Bases:
-    """The files from a plan's previous run. With `keep`, they are reused even if the user's files have changed.
+    """Decides whether a plan's steps start from the files of its previous run or from the user's current files.
 
-    If `keep` is a function, it is called with a description of the changes whenever they would rerun a completed
-    step.
+    If `keep` is true, the previous files are reused even if the user's files have changed. `keep` can also be a
+    function that makes this decision. It is called with a description of the changes whenever they would cause a
+    completed step to run again.
     """
 
     def __init__(
@@ -55,7 +56,10 @@ class Bases:
         self._decide = keep if callable(keep) else None
 
     def choose(self, repo: Path, origin: str, now: str, steps: Sequence[str]) -> dict[str, dict[str, str]]:
-        """Return the `files` and `origin` fields for each step in a repository, whose current root hash is `now`."""
+        """Return the `files` and `origin` fields for each of a repository's steps.
+
+        `now` is the root hash of the repository's current files.
+        """
         rows = [row for row in self._last_run if row["origin"] == origin]
         rows = rows or [row for row in self._last_run if row["origin"]]
         last = {row["name"]: root for row in rows if (root := self._root_of(row["task"]))}
@@ -74,11 +78,11 @@ class Bases:
         return {name: kept.get(name, newest) for name in steps}
 
     def _is_of(self, repo: Path, last: str, now: str, *, may_adopt: bool) -> bool:
-        """Return True if the previous run's root hash `last` belongs to the repository `repo`.
+        """Return True if the previous run's files, with the root hash `last`, came from the repository `repo`.
 
-        With `may_adopt`, a root that was sent from another machine is associated with this clone and its ignore
-        rules. Raises UsageError if the plan must keep such a root, but this clone lacks the commit that is needed to
-        create the plan's branch.
+        If `may_adopt` is true, files that were sent from another machine are associated with this clone and its
+        ignore rules. Raises UsageError if the plan must keep such files, but this clone lacks the commit that is
+        needed to create the plan's branch.
         """
         old, new = bytes.fromhex(last), bytes.fromhex(now)
         if (note := origins.recall(old)) is not None:
@@ -114,7 +118,10 @@ class Bases:
         return any(row["state"] == "DONE" and self._root_of(row["task"]) == root for row in self._last_run)
 
     def _stays(self, repo: Path, last: str, now: str) -> bool:
-        """Decide whether to send the root `last` instead of `now`, and tell the user how they differ."""
+        """Decide whether to resend the previous run's files (`last`) instead of the current files (`now`).
+
+        The user is told how the two differ.
+        """
         old, new, warn = bytes.fromhex(last), bytes.fromhex(now), self._session.warn
         try:
             with as_directory_error():

@@ -83,7 +83,7 @@ def _rows(agents: Agents) -> list[dict[str, object]]:
 
 
 def _file_in(answer: str) -> str:
-    """Extract the TOML from a reply, replacing control characters that could hide text from the reviewer."""
+    """Extract the TOML from the agent's reply, replacing control characters that could hide text from the user."""
     answer = answer.replace("\r\n", "\n")
     found = re.search(r"^(`{3,})(?i:toml)? *\n(.*)^\1", answer, re.DOTALL | re.MULTILINE)
     return "".join(f"{printable(line)}\n" for line in (found[2] if found else answer).strip().split("\n"))

@@ -97,7 +97,7 @@ class Plan:
         return made
 
     def _warn_of_steps_before(self, last: PlanStepInfo) -> None:
-        """Warn about files that a repository's earlier steps did not return, since the branch will lack them."""
+        """Warn about files that a repository's earlier steps did not return, which the branch will be missing."""
         for step in self.info["steps"]:
             if step["origin"] == last["origin"] and step is not last:
                 with suppress(UsageError, Rejected):  # its task was removed
@@ -156,12 +156,12 @@ def run(
 
 
 def _last_steps(plan: PlanInfo) -> list[PlanStepInfo]:
-    """Return the last step for each repository, whose changes become the branch."""
+    """Return the last step for each repository. That step's changes become the repository's branch."""
     return list({step["origin"]: step for step in plan["steps"] if step["origin"]}.values())
 
 
 def _remember(plan: PlanInfo, file: PlanFile, *, restricted: bool) -> None:
-    """Record locally what the node does not store: the plan's file, and whether the user's settings apply."""
+    """Store the plan details that the node does not keep: its file, and whether the user's settings apply."""
     from zenmesh.conversation import notes
     from zenmesh.files.borrower import origins
 

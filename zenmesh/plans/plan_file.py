@@ -107,7 +107,10 @@ class PlanFile:
         self.raise_faults()
 
     def fault(self, place: tuple[str, ...], message: str) -> None:
-        """Record an error with the line of the key `place`, or else of the nearest table that contains that key."""
+        """Record an error at the line where the key `place` is defined.
+
+        If the key is not in the file, the line of the nearest enclosing table is used.
+        """
         lines = self._lines or {}
         line = next((lines[place[:end]] for end in range(len(place), 0, -1) if place[:end] in lines), 1)
         self._faults.append((line, f"step {place[1]}: {message}" if len(place) > 1 else message))
@@ -182,9 +185,9 @@ class PlanFile:
         return [steps[name] for name in order]
 
     def _check_budget(self, written: list[Step]) -> None:
-        """Reject a `max_usd` at the end of the file, which was probably meant for the whole plan.
+        """Reject a `max_usd` setting at the end of the file, because it was probably meant for the whole plan.
 
-        TOML assigns it to the last step, which would leave the other steps without a limit.
+        TOML assigns such a key to the last step, which would leave the other steps without a limit.
         """
         if not (written and list(written[-1].fields)[-1:] == ["max_usd"]):
             return
@@ -197,7 +200,7 @@ class PlanFile:
             )
 
     def _check_repositories(self) -> None:
-        """Check that the steps of one repository select the same files, because they share their changes."""
+        """Check that all steps in a repository select the same files, because those steps share their changes."""
         first: dict[Path, Step] = {}
         for step in self.steps:
             other = step if step.repo is None else first.setdefault(step.repo, step)
@@ -213,7 +216,11 @@ def _real(start: Path, name: str) -> Path:
 
 
 def suggestion(word: str, known: Iterable[str], listing: str = "") -> str:
-    """Return a hint to append to an error: the closest known word, or else `listing` and all known words."""
+    """Return a hint for an unknown `word`, to append to an error message.
+
+    The hint suggests the closest match in `known`. If nothing is close, it lists all known words after the text
+    `listing`.
+    """
     names = list(known)
     if meant := difflib.get_close_matches(word.lower(), names, 1):
         return f": did you mean {meant[0]}?"

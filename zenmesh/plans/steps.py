@@ -34,7 +34,10 @@ _CONVERTED = ("repo", "exclude", "include", "history", "swarm", "needs")  # the 
 
 @dataclass(frozen=True)
 class Merge(Step):
-    """A step that merges the changes of parallel steps. An agent runs only after a conflict or a failed check."""
+    """A plan step that merges the changes of parallel steps.
+
+    It runs an agent only if there is a conflict or a check fails.
+    """
 
     merged: tuple[Mapping[str, Any], ...] = ()  # the fields of every step in the file whose changes it includes
 
@@ -57,7 +60,10 @@ def with_merges(steps: Sequence[Step]) -> list[Step]:
         above[step.name] = {one for need in step.needs for one in (need, *above[need]) if repos[one]}
 
     def joined(candidates: set[str], like: Step) -> list[str]:
-        """Return the step that includes all candidates' changes in `like`'s repository, adding a merge if needed."""
+        """Return a step that includes the changes of all `candidates` in the same repository as the step `like`.
+
+        If no single step includes them all, a merge step is added and returned.
+        """
         own = {name for name in candidates if repos[name] == like.repo}
         newest = frozenset(own - {one for name in own for one in above[name]})
         if len(newest) > 1 and newest not in merges:
@@ -102,10 +108,10 @@ def _all_commands(merge: Merge, key: str, project: Mapping[str, object]) -> str:
 
 
 def with_types(file: PlanFile, agents: Agents, last_run: Sequence[PlanStepInfo] = ()) -> list[Step]:
-    """Return the steps, filling in each missing agent type with the only type that the step's swarm offers.
+    """Return the steps, with an agent type filled in for each step that does not specify one. Raises UsageError.
 
-    If the swarm now offers no type or several, the step keeps its type from the previous run, since the step may
-    already be done. Raises UsageError.
+    The type is taken from the step's swarm, if that swarm offers exactly one. Otherwise, the step keeps its type from
+    the previous run, since the step may already be done.
     """
     before = {row["name"]: row for row in last_run}
     steps, offered = [], [(one["swarm"], one["type"]) for one in (*agents["offers"], *agents["agents"])]
@@ -176,7 +182,7 @@ def with_restrictions(file: PlanFile, steps: Sequence[Step], agents: Agents, rul
 
 
 def works_on(step: Step, types: Sequence[str], agents: Agents) -> bool:
-    """Return True if this step has matching agents, and all of them work on their lenders' projects."""
+    """Return True if some agents match this step, and all of them work on their lenders' own projects."""
     types, swarms = as_list(step.fields.get("type")) or types, step.fields.get("swarm")
     rows = [one for one in (*agents["offers"], *agents["agents"]) if one["type"] in types]
     return {bool(one.get("works_on")) for one in rows if not swarms or one["swarm"] in swarms} == {True}
@@ -204,7 +210,7 @@ def step_fields(session: Session, steps: Sequence[Step], bases: Bases | None = N
 
 
 def _send(session: Session, repo: Path, steps: Sequence[Step], bases: Bases | None) -> dict[str, dict[str, object]]:
-    """Upload a repository, and return its fields for each of its steps."""
+    """Upload a repository, and return the file-related request fields for each step that uses it."""
     first, names = steps[0].fields, [step.name for step in steps]
     files: TaskOptions = {"repo": repo, "history": first.get("history", False)}
     files |= {"exclude": first.get("exclude", ()), "include": first.get("include", ())}

@@ -23,10 +23,10 @@ _WITHOUT_PRESET = any_of([preset.dialect for preset in PRESETS.values()])
 
 
 def dialect_of(preset: str) -> Dialect:
-    """Return a preset's dialect.
+    """Return a preset's ACP dialect.
 
-    If `preset` is empty, return a combination of all dialects, because a known agent may have been lent with a plain
-    command.
+    If `preset` is empty, return a combination of all dialects, because a supported coding agent may have been lent as
+    a plain command instead of through its preset.
     """
     return PRESETS[preset].dialect if preset else _WITHOUT_PRESET
 
@@ -34,8 +34,8 @@ def dialect_of(preset: str) -> Dialect:
 def declared_by(preset: str) -> tuple[Ability, ...]:
     """Return the abilities that a preset declares.
 
-    An agent without a preset advertises every ability. A task then fails if it needs one that the agent turns out to
-    lack.
+    An agent without a preset advertises every ability. A task then fails if it needs an ability that the agent turns
+    out to lack.
     """
     if not preset:
         return tuple(Ability)

@@ -16,7 +16,10 @@ SUBAGENT_TOOLS = ("Read", "Grep", "Glob", "Edit", "Write", "Bash", "WebFetch", "
 
 
 class Ability(StrEnum):
-    """An optional feature of a coding agent. Without `STEER`, steering messages become the agent's next prompt."""
+    """An optional feature of a coding agent.
+
+    For example, if an agent lacks `STEER`, steering messages are delivered as its next prompt instead.
+    """
 
     STEER = "steer"  # messages reach the model during the running turn
     QUESTIONS = "questions"
@@ -85,8 +88,8 @@ PLAIN_ACP = Dialect()
 def any_of(dialects: Sequence[Dialect]) -> Dialect:
     """Return a dialect that understands the messages of all the given agents.
 
-    It includes only the fields that react to an agent-specific marker in a message, so each field has no effect on
-    agents that never send that marker.
+    The result includes only the dialect fields that are triggered by an agent-specific marker in a message. These
+    fields are safe to combine, because each has no effect on agents that never send its marker.
     """
 
     def plain_form(message: str, form: Json) -> tuple[str, Json]:
@@ -109,7 +112,10 @@ def any_of(dialects: Sequence[Dialect]) -> Dialect:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Places:
-    """Where a borrowed agent looks for personal files, and their format. Relative paths start at its home."""
+    """The locations and formats in which a borrowed agent expects personal files.
+
+    Relative paths are resolved from the agent's home directory.
+    """
 
     instructions: str = ".agents/AGENTS.md"
     skills: str = ".agents/skills"
@@ -124,7 +130,7 @@ class Places:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class OwnFiles:
-    """Where the user's local installation of the agent keeps the files that can be sent as personal files."""
+    """The locations in which the user's locally installed agent keeps files that can be sent as personal files."""
 
     variable: str = ""  # an environment variable that overrides `default`
     default: str = "~"
@@ -135,13 +141,16 @@ class OwnFiles:
     settings: str = ""  # a regular expression for the names of its settings files, which are never sent
 
     def directory(self, environment: Environment) -> str:
-        """Return the agent's directory for this environment. It may start with `~`."""
+        """Return the agent's data directory, given the environment variables in `environment`.
+
+        The path may start with `~`.
+        """
         return f"{environment.get(self.variable) or self.default}/{self.below}".removesuffix("/")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ProjectFiles:
-    """The files that the agent reads in a repository."""
+    """The instruction and configuration files that a coding agent reads from a repository."""
 
     instructions: Sequence[str] = ()  # a chat offers to send those that git ignores
     commands: Sequence[str] = ()  # directories; a chat completes their names

@@ -45,7 +45,7 @@ def lend_options(hosts: Sequence[str], tools: Sequence[str] = ()) -> str:
 
 
 def effect_of(hosts: Sequence[str], tools: Sequence[str], who: str = "all tasks in that pool") -> str:
-    """Describe the access that `lend_options` grants."""
+    """Describe the access that a lender would grant by using the options that `lend_options()` returns."""
     opened = {"exchange any data with": hosts, "read and run the installed": tools}
     rights = (f"{right} {', '.join(names)}" for right, names in opened.items() if names)
     effect = f"This lets {who} {', and '.join(rights)}"

@@ -67,8 +67,8 @@ _SETTINGS: dict[str, tuple[str, Callable[[object], bool]]] = {
 def project_fields(directory: Path, warn: Callable[[str], None], own_check: bool = False) -> dict[str, object]:
     """Return the settings from the project file in `directory`, as `task/submit` fields. Raises UsageError.
 
-    `image` is returned as written, and `zenmesh.images.choosing` resolves it. With `own_check`, the task specifies
-    its own check, so a misnamed or misplaced file causes only a warning.
+    `image` is returned as written, and `zenmesh.images.choosing` resolves it. `own_check` is true if the task
+    specifies its own check. In that case, a misnamed or misplaced project file causes only a warning.
     """
     path = directory / FILE
     if os.path.isfile(path):
@@ -149,7 +149,10 @@ def settings_in(data: bytes, path: Path | str, warn: Callable[[str], None]) -> d
 
 
 def known_to_node(fields: dict[str, object], session: Session) -> dict[str, object]:
-    """Omit the sandbox requirements if the node is too old to accept them. Raises UsageError if `env` is set."""
+    """Remove the sandbox requirements from a request's `fields` if the node is too old to accept them.
+
+    Raises UsageError if the node is too old and `env` is set.
+    """
     rest = {name: value for name, value in fields.items() if name not in ("hosts", "tools", "env")}
     if rest == fields or session.has(NEEDS):
         return fields

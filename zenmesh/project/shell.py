@@ -41,7 +41,7 @@ def strict(script: str) -> str:
 
 
 def hiding_filter(script: str) -> str:
-    """Return the name of a program, such as `tee`, that ends a pipeline and so hides its exit status.
+    """Return the name of a program, such as `tee`, that ends a pipeline in `script` and so hides its failures.
 
     Return "" if the script has no such pipeline.
     """
@@ -81,7 +81,10 @@ def _guards(tokens: list[_Token]) -> Iterator[tuple[int, int, str]]:
 
 
 def _inner_scripts(tokens: list[_Token]) -> Iterator[tuple[int, int, str]]:
-    """Yield the span and script of each `sh -e -c '…'`, the form in which a plan combines its steps' checks."""
+    """Yield the position and text of each script that is nested in `sh -e -c '…'`.
+
+    A plan uses this form to combine the checks of its steps.
+    """
     for at, (text, end) in enumerate(tokens):
         before = " ".join(["", *(token.text for token in tokens[max(0, at - 3) : at])])
         if before.endswith((" sh -ec", " sh -e -c")) and _LITERAL.fullmatch(text):
@@ -129,7 +132,7 @@ def _text_end(script: str, at: int, ends: str, *, quoted: bool = False) -> int:
 
 
 def _substitution_end(script: str, at: int) -> int:
-    """Return the position after the parenthesis that closes the one at `at`."""
+    """Return the position just after the parenthesis that closes the opening parenthesis at position `at`."""
     arithmetic = script.startswith("((", at)  # `<<` is a shift there, not a here-document
     tokens = (_Token(script[one], one + 1) for one in range(at, len(script))) if arithmetic else _scan(script, at)
     opened: list[str] = []

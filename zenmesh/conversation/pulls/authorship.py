@@ -33,7 +33,10 @@ _FORM = re.compile(rb"[^\w\x80-\xff]")
 
 
 class Change(NamedTuple):
-    """A file before and after a commit. A merge has several earlier versions."""
+    """The versions of one file before and after a commit.
+
+    For a merge commit, there is one earlier version per parent.
+    """
 
     before: Sequence[Blob | None]
     after: Blob | None
@@ -78,7 +81,7 @@ class Authorship:
             return {line for change in self._agents.get(path, ()) for line in change.removed}
 
     def of_agent(self, commits: Sequence[str]) -> list[str]:
-        """Return those of `commits` that are the agent's work.
+        """Return the subset of `commits` that contain the agent's work.
 
         A commit qualifies if it is newer than the first turn, changes only files that the agent changed, and contains
         lines that the agent wrote.
@@ -90,7 +93,7 @@ class Authorship:
         return [commit for commit in commits if commit in newer and self._has_work(commit)]
 
     def uncommitted(self, commits: Iterable[str]) -> set[str]:
-        """Return the files in which `commits` contain user changes that were uncommitted when a turn was sent."""
+        """Return the files in which `commits` include user edits that were uncommitted when a turn was sent."""
         found = set[bytes]()
         with as_directory_error():
             for commit in commits:

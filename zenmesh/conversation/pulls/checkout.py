@@ -30,9 +30,9 @@ _REBASE = "-c", "rebase.updateRefs=false", "rebase", "--quiet", "--no-autostash"
 
 
 class Checkout:
-    """A planned checkout of the pull request of `to` into its local branch.
+    """A planned checkout of a pull request into its local branch. `to` is the pull request's `Destination`.
 
-    Only `run` modifies the branch or the files. Raises ZenmeshError.
+    Only the `run()` method modifies the branch or the files. Raises ZenmeshError.
     """
 
     def __init__(self, to: Destination) -> None:
@@ -55,7 +55,7 @@ class Checkout:
 
     @property
     def moves(self) -> bool:
-        """Whether `run` changes HEAD."""
+        """Whether calling `run()` would change HEAD."""
         return self._current != self._to.local_branch or self.tip != self._local
 
     def steps(self) -> list[str]:
@@ -77,7 +77,7 @@ class Checkout:
     def check(self, merges: bool = False) -> None:
         """Raise ZenmeshError if the checkout is not safe.
 
-        With `merges`, also check that the base branch can be merged afterwards.
+        If `merges` is true, also check that the base branch can be merged afterwards.
         """
         to, top = self._to, self._to.top
         is_resumed = merges and not self.moves and merge_heads(top) == [to.base_commit]
@@ -131,7 +131,11 @@ class Checkout:
         record.save()
 
     def _check_rebase(self) -> None:
-        """Raise UsageError unless the unpushed commits are additions to a version of the pull request."""
+        """Raise UsageError if the user's unpushed commits cannot simply be rebased onto the pull request's head.
+
+        That is the case if the user has rewritten the local branch, or if the branch is unrelated to the pull
+        request.
+        """
         to = self._to
         missing = self._count(self._head, self._local, to.base_commit)
         if self._count(self._head, self._local, to.base_commit, *earlier_tips(to.top, to.local_branch)) < missing:

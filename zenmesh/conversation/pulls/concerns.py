@@ -1,4 +1,4 @@
-"""Reviews commits before every push, and lists the risks: what they would publish or trigger.
+"""Inspects the commits before every push, and lists concerns about what the push would publish or trigger.
 
 The user must allow each kind of concern before the push proceeds.
 """
@@ -42,7 +42,10 @@ class Concern(NamedTuple):
 
 
 def concerns_of(push: Push, base: str, work: Work) -> Iterator[Concern]:
-    """Yield the concerns about the commits to be pushed, as they are after any commit hooks have run."""
+    """Yield the concerns about the commits to be pushed.
+
+    The commits are inspected after any commit hooks have run.
+    """
     paths = push.paths()
     made = set(work.made)
     uncommitted = set(work.uncommitted)
@@ -97,10 +100,11 @@ def concerns_of(push: Push, base: str, work: Work) -> Iterator[Concern]:
 
 
 def _new_secrets(push: Push, work: Work, named: Collection[str]) -> Iterator[bytes]:
-    """Yield the secret-looking files that a commit creates, or to which it adds lines that the agent did not write.
+    """Yield the files that look like they contain secrets and that the push would publish.
 
-    Every commit is inspected, because a push publishes a file even if a later commit deletes or empties it. Added
-    lines are ignored for the files in `named`, which the "uncommitted" concern already reports.
+    A file is reported if a commit creates it, or adds lines to it that the agent did not write. Every commit is
+    inspected, because a push publishes a file even if a later commit deletes or empties it. Added lines are ignored
+    for the files in `named`, which the "uncommitted" concern already reports.
     """
     for commit in push.new:
         for path, change in changes_of(push.repository.top, commit).items():

@@ -40,7 +40,7 @@ _MARKUP = re.compile(r"`(?=``)|<(?=!--\s+zenmesh)")  # these could end the code 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Facts:
-    """The contents of the description's zenmesh section: the agents, the check result and the cost."""
+    """The agents, check result and cost, for the part of a pull request description that zenmesh maintains."""
 
     agents: Sequence[str]
     check: ProjectCheck | None
@@ -59,7 +59,10 @@ class Facts:
 
 
 def description_of(text: str) -> str:
-    """Sanitize a draft so that it triggers no forge action, loads no resource, and hides no text after it."""
+    """Sanitize a pull request description that an agent wrote.
+
+    The result cannot trigger a forge action, load an external resource, or hide the text that follows it.
+    """
     title, body = split(_plain(text))
     body, fence = shortened(_EMBEDS.sub(rf"\g<0>{BREAK}", inert(_COMMENT.sub("", body))), _MAX_TEXT), ""
     for marks, rest in _FENCE.findall(body):
@@ -91,9 +94,9 @@ def split(description: str) -> tuple[str, str]:
 def text_of(
     facts: Facts, commit: str, remarks: Sequence[str], links: Sequence[str], subjects: Sequence[str] = ()
 ) -> str:
-    """Return zenmesh's section of the description for the pushed `commit`.
+    """Return the section that zenmesh maintains in the pull request description, for the pushed `commit`.
 
-    `remarks` explain how that commit differs from the files that were checked.
+    `remarks` lists notes on how that commit differs from the files that were checked.
     """
     parts = list(facts.notes)
     if subjects:
@@ -161,7 +164,7 @@ def _block(text: str, most: int) -> str:
 
 
 def _wrapped(text: str) -> Iterator[str]:
-    """Yield the lines of `text`. Prose is wrapped, and code that is fenced or indented is not."""
+    """Yield the lines of `text` with prose wrapped. Fenced and indented code is left unchanged."""
     wrap = textwrap.TextWrapper(_WIDTH, break_long_words=False, break_on_hyphens=False).fill
     is_fenced = False
     for line in text.splitlines():

@@ -32,7 +32,7 @@ _EARLIER = 10  # how many of a conversation's earlier pull requests are consider
 
 @dataclass(frozen=True, slots=True)
 class PullRequestOptions:
-    """The user's options. With `prompts`, git may ask for a password on the terminal."""
+    """The user's options for a pull request. If `prompts` is true, git may ask for a password on the terminal."""
 
     branch: str | None = None
     base: str | None = None
@@ -58,15 +58,16 @@ class PullRequestEnded(UsageError):
 
 
 class Destination:
-    """Where a pull request goes: its remotes, head branch, base branch and forge.
+    """The destination of a pull request: its remotes, head branch, base branch and forge.
 
     The constructor queries the forge and the remotes, which also verifies the credentials for both. It raises
     ZenmeshError.
 
     `owner` identifies the conversation, plan or review, and `start` is the local branch on which its work started.
-    `default` is the head branch to use if the user has not specified one, now or for an earlier push. With
-    `is_user_branch`, the commits are on the user's own branch, and the branch names of earlier pushes are ignored.
-    With `may_have_ended`, a merged or closed pull request is not an error.
+    `default` is the head branch to use if the user has never specified one.
+
+    If `is_user_branch` is true, the commits are on the user's own branch, and the branch names of earlier pushes are
+    ignored. If `may_have_ended` is true, a merged or closed pull request is not an error.
     """
 
     def __init__(
@@ -122,7 +123,7 @@ class Destination:
         return f"from {self.source.name}/{self.branch} into {self.base} of {self.target.host}/{self.target.path}"
 
     def taken(self) -> UsageError:
-        """Return the error for a remote branch that is unrelated to this work."""
+        """Return the error to raise when the head branch exists on the remote but is unrelated to this work."""
         return BranchUnavailable(
             f"{self.source.name} already has a branch {self.branch} with other work: specify another name"
         )
@@ -133,7 +134,7 @@ class Destination:
         self._fetch(self.source, self.branch, self.remote_commit)
 
     def remember(self) -> None:
-        """Save `pushed`, so that later commands find the same pull request without options."""
+        """Save the push record, so that later commands can find the same pull request without being given options."""
         # Before the first push, the remotes and the base are not stored, so that each command infers them again.
         if self.pushed.tips or self._options.base is not None:
             self.pushed.source, self.pushed.target, self.pushed.base = self.source.name, self.target.name, self.base
@@ -162,9 +163,10 @@ class Destination:
         return commands[host]
 
     def _read_notes(self) -> dict[str, PushRecord]:
-        """Return the owner's push records by branch.
+        """Return the push records of this conversation, plan or review, keyed by branch.
 
-        If another conversation has pushed the start branch, its record is included too.
+        If another conversation has pushed the branch on which this work started, that branch's record is included
+        too.
         """
         noted = self._notes.read()
         if self._start in noted:  # keep its position, since the newest comes last
@@ -240,7 +242,10 @@ class Destination:
         return True
 
     def _merged_into(self, branch: str) -> str:
-        """Return the base into which one of the user's branches was merged, if any."""
+        """If the pull request for one of the user's branches has been merged, return its base branch.
+
+        Otherwise return "".
+        """
         found = self._find(branch)
         if not found or found.state != "merged" or found.head not in ("", self._heads[branch]):
             return ""

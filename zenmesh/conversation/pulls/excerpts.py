@@ -40,9 +40,9 @@ def log_text(log: str, secrets: Secrets) -> str:
 
 
 def tail_of(log: str, limit: int = LOG_TAIL) -> str:
-    """Return the last lines of a log.
+    """Return the last lines of a CI log.
 
-    In a GitHub log, the cleanup steps after the last error annotation are skipped.
+    For a GitHub log, the cleanup steps that follow the last error annotation are skipped.
     """
     text = found[0] if (found := _LAST_ERROR.match(log)) else log
     return text if len(text) <= limit else text[-limit:].partition("\n")[2] or text[-limit:]

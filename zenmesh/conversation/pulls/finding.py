@@ -27,8 +27,8 @@ _FORGE_REFS = ("refs/pull/", "refs/merge-requests/")
 def find_pull_request(top: Path, owner: str, *, prefer_owner: bool = False, prompts: bool = False) -> Destination:
     """Return the destination of the current branch's open pull request, regardless of who opened it.
 
-    If the branch has none, fall back to the pull request that `owner` last pushed to. `prefer_owner` reverses this
-    order. Raises ZenmeshError.
+    If the branch has no pull request, fall back to the pull request that the conversation `owner` last pushed to. If
+    `prefer_owner` is true, the conversation's pull request is tried first. Raises ZenmeshError.
     """
     current = git.branch_of(top)
     pushed = [name for name, record in PushRecords(top, owner).read().items() if record.url][-1:]
@@ -59,7 +59,8 @@ def _check_pushable(to: Destination, branch: str) -> None:
 class Finder:
     """Chooses the head branch for `/pr`. All methods raise ZenmeshError.
 
-    `owner` is empty before the first turn. `secrets` are masked in the name of a new branch.
+    `owner` identifies the conversation, and is empty before its first turn. Any of the `secrets` that appear in a new
+    branch's name are masked.
     """
 
     def __init__(self, top: Path, owner: str, secrets: Secrets, options: PullRequestOptions) -> None:

@@ -50,10 +50,10 @@ def place_of(comment: Comment) -> str:
 
 
 class Feedback:
-    """A pull request's status, and the `comments` that have not been sent to an agent yet.
+    """A pull request's status, together with the comments that have not been sent to an agent yet.
 
-    A comment counts as unsent again if `is_lost` returns True for the turn that received it. With `again`, all
-    comments count as unsent.
+    A comment that was already sent is included again if the `is_lost` callback returns True for the turn that
+    received it. If `again` is true, all comments are included.
     """
 
     def __init__(
@@ -89,7 +89,10 @@ class Feedback:
 
 @dataclass(frozen=True, slots=True)
 class Fix:
-    """The content of one turn: either the merge conflict, or failed checks and comments."""
+    """The pull request problems that one turn asks the agent to fix.
+
+    These are either a merge conflict, or failed checks and review comments.
+    """
 
     status: PullRequestStatus
     checks: Sequence[Check] = ()
@@ -144,7 +147,10 @@ class Fix:
 
 @dataclass(frozen=True, slots=True)
 class FixMessage(UserMessage):
-    """The message for a `fix`. A coding agent also receives the logs as attachments."""
+    """The message that asks the agent to fix a pull request.
+
+    A coding agent also receives the CI logs as attachments.
+    """
 
     fix: Fix = field(kw_only=True)
     conflicts: Sequence[str] = ()

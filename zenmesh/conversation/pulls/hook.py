@@ -1,4 +1,4 @@
-"""Finds the user's `pre-push` hook, and the agent's files that it could run."""
+"""Finds the user's `pre-push` hook, and the files changed by the agent that the hook could execute."""
 
 from __future__ import annotations
 
@@ -29,11 +29,11 @@ def has_hook(top: Path) -> bool:
 
 
 def applied_files(top: Path, base: str, commits: Sequence[str], uncommitted: Collection[str]) -> list[str]:
-    """Return the files changed by `commits` whose changes appear to be present in the working tree.
+    """Return the files that `commits` changed, if those changes also appear to be in the working tree.
 
-    A file qualifies if it is untracked, or differs both from `base` and from its version before `commits`. `commits`
-    is ordered oldest first. The first commit is skipped if it changes only the `uncommitted` files, because it then
-    contains the user's own changes.
+    A file qualifies if it is untracked, or if it differs both from `base` and from its version before `commits`.
+    `commits` is ordered oldest first. The first commit is skipped if it changes only the files in `uncommitted`,
+    because it then contains the user's own changes.
     """
 
     def listed(*arguments: str) -> set[str]:

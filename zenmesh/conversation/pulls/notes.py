@@ -22,7 +22,10 @@ USER_BRANCHES = "the user's branches"  # the owner of records that later convers
 
 @dataclass
 class PushRecord:
-    """The pushes to one branch. Commits are recorded before the push, so some may never have reached the remote."""
+    """A record of the pushes to one branch.
+
+    Commits are recorded before they are pushed, so some may never have reached the remote.
+    """
 
     source: str = ""  # the names of the remotes
     target: str = ""
@@ -40,7 +43,7 @@ class PushRecord:
 
 @dataclass
 class PullRequestRecord:
-    """What this machine knows about one pull request, across all conversations that have worked on it."""
+    """The locally stored information about one pull request, shared by all conversations that have worked on it."""
 
     url: str
     heads: list[str] = field(default_factory=list)  # the commits that were checked out or published as its head

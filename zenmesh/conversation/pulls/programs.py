@@ -31,9 +31,9 @@ _SEARCH_PATHS = ("PATH", "PYTHONPATH", "NODE_PATH")
 
 
 class Programs:
-    """Runs programs for the repository at `top`. With `prompts`, git and ssh may prompt on the terminal.
+    """Runs programs for the repository at `top`. If `prompts` is true, git and ssh may prompt on the terminal.
 
-    The `guarded` git settings must not come from a file in the repository. All methods raise UsageError and
+    The git settings listed in `guarded` must not come from a file in the repository. All methods raise UsageError and
     OperationFailed.
     """
 
@@ -67,7 +67,7 @@ class Programs:
     def run(self, command: Sequence[str], stdin: bytes = b"", remote: str = "") -> str:
         """Run a command in an empty temporary directory, and return its output.
 
-        With `remote`, the directory is a git repository whose origin is that URL.
+        If `remote` is given, the directory is initialized as a git repository with that URL as its origin.
         """
         with tempfile.TemporaryDirectory(prefix="zenmesh-") as empty:
             if remote:
@@ -82,8 +82,8 @@ class Programs:
     def git(self, *arguments: str, hooks: bool = False, stdin: bytes = b"") -> str:
         """Run a git command that contacts a remote, and return its output.
 
-        With `hooks`, the user's git hooks run. If prompts are allowed, the output then goes to the terminal so that
-        the hooks can prompt.
+        The user's git hooks run only if `hooks` is true. In that case, if prompts are allowed, the output goes to the
+        terminal so that the hooks can prompt.
         """
         program = self.find(["git"])
         command = program + git_command(self.top, arguments, self._environment, hooks=hooks)[1:]

@@ -73,7 +73,7 @@ class Pull:
 
     @property
     def is_current(self) -> bool:
-        """Whether the open pull request already has the same commits, base branch and zenmesh section."""
+        """Whether the open pull request already has the right commits, base branch and generated description."""
         found = self.to.open
         if found is None or self._push.commit != self.to.remote_commit or found.base != self.to.base:
             return False
@@ -118,7 +118,7 @@ class Pull:
         return "\n\n".join(filter(None, [title or drafted, body, template]))
 
     def facts(self) -> str:
-        """Return zenmesh's section of the description, without its markers, for display to the user."""
+        """Return the description section that zenmesh maintains, without its markers, for display to the user."""
         return self._facts(()).removeprefix(BEGIN).removesuffix(END).strip()
 
     def prepare(self) -> None:

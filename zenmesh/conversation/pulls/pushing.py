@@ -29,10 +29,10 @@ def check_push(to: Destination) -> None:
 
 
 class Push:
-    """A push of the work that ends at the commit `tip`. `made` lists the commits that zenmesh created for it.
+    """A push of the work that ends at the commit `tip`. `made` lists the commits that zenmesh created for the work.
 
-    If others have pushed to the remote branch, the work is merged with their commits. With `is_user_branch`, the
-    branch is always pushed unchanged. Raises ZenmeshError.
+    If other people have pushed to the remote branch, the work is merged with their commits. If `is_user_branch` is
+    true, no merge is made, and the branch is pushed as it is. Raises ZenmeshError.
     """
 
     def __init__(
@@ -71,7 +71,7 @@ class Push:
         return sorted(set(self.log("--format=", "--name-only", "--no-renames", "--root", "-c")))
 
     def within_reach_of_hook(self, made: Collection[str], uncommitted: Collection[str]) -> list[str]:
-        """Return the working tree files that the agent changed, which the user's pre-push hook could run."""
+        """Return the working tree files that the agent changed, any of which a pre-push hook could execute."""
         if not self.runs_hook:
             return []
         work = self.repository.run("rev-list", "--topo-order", "--reverse", self._tip, f"^{self._to.base_commit}")
@@ -120,7 +120,10 @@ class Push:
         return [f"--force-with-lease={ref}:{to.remote_commit}", "--", to.source.for_push, f"{self.commit}:{ref}"]
 
     def _check_included(self, remote: str) -> None:
-        """Like `git push --force-if-includes`: replace only commits that the local branch once contained."""
+        """Check that a force push would replace only commits that the local branch once contained.
+
+        This is the same rule as `git push --force-if-includes`.
+        """
         to = self._to
         if self.between(remote, self._tip, *earlier_tips(to.top, to.local_branch)):
             pull = shlex.join(["git", "pull", "--rebase", to.source.name, to.branch])
@@ -129,7 +132,7 @@ class Push:
             )
 
     def _continues(self, remote: str) -> bool:
-        """Return True if the work only adds to the branch that the user had checked out."""
+        """Return True if the work started on the branch being pushed, and only adds commits after `remote`."""
         return self._to.is_start and self.repository.is_ancestor(remote, self._tip)
 
     def _may_replace(self, remote: str) -> bool:

@@ -117,7 +117,7 @@ class _Rebase:
         )
 
     def _noted(self, pushed: PushRecord) -> _Merged | None:
-        """Return the work of an earlier push, if the forge or git says that it is merged."""
+        """Return the range of commits from an earlier push if the forge or git shows it as merged, otherwise None."""
         repository = self._repository
         base = self._to.base_commit
         last = repository.commit_of(pushed.last or pushed.tips[-1])
@@ -164,9 +164,9 @@ class _Rebase:
         return tree
 
     def _has_had(self, files: CommitFiles, path: bytes, edit: Edit) -> bool:
-        """Return True if the work contains the merged `edit`, or contained it until the agent reverted it.
+        """Return True if the work contains the already merged `edit`, or contained it until the agent reverted it.
 
-        If the work never had the edit, its absence must not be treated as a change that reverts it.
+        If the work never contained the edit, the missing edit must not be mistaken for a revert.
         """
         change = Change([edit.base], edit.result)
         authorship = self._work.authorship
@@ -178,7 +178,10 @@ class _Rebase:
         return files.get(path) != edit.base
 
     def _after(self, merged: list[_Merged], commits: list[str]) -> list[str]:
-        """Return the commits after the last merged one. A rebuilt commit is recognized by its tree."""
+        """Return the `commits` that come after the last merged commit.
+
+        A commit that was recreated with a new ID is recognized by its tree.
+        """
         ends = [end for one in merged for end in (one.last, one.original) if end]
         options = "--ignore-missing", "--format=%T", *ends, f"^{self._fork}"
         trees = self._repository.run("log", *options, "--").decode().split() if ends else []
@@ -205,7 +208,10 @@ class _Rebase:
         ]
 
     def _replay(self, commits: list[str], onto: str, final: str) -> Rebased:
-        """Copy the commits. A conflicting commit is folded into the last one, which gets the tree `final`."""
+        """Copy `commits` onto the commit `onto`.
+
+        A commit that conflicts is squashed into the last commit, whose tree is always `final`.
+        """
         paths = set(changed_between(self._to.top, onto, final))
         steps: dict[str, str] = {}
         tree = self._writer.tree_of(onto)
@@ -253,7 +259,7 @@ class _Rebase:
     def _apply(
         self, old: str, new: str, onto: str, keeps: Callable[[bytes, Edit], bool] = lambda *_: True
     ) -> tuple[str, list[bytes]]:
-        """Merge the change from `old` to `new` into `onto`.
+        """Apply the change between `old` and `new` to `onto`, using a three-way merge.
 
         Return the resulting tree and the conflicting paths. For those paths, the tree keeps the version from `onto`.
         """

@@ -44,9 +44,9 @@ class Address(NamedTuple):
 
 
 class Remotes:
-    """The remotes of a repository, for work that began on the branch `start`.
+    """A repository's git remotes, for work that began on the branch `start`.
 
-    `hosts` are the hosts whose forge is known.
+    `hosts` lists the hosts for which the type of forge is known.
     """
 
     def __init__(self, programs: Programs, start: str, hosts: Container[str]) -> None:
@@ -63,12 +63,18 @@ class Remotes:
         self.fork_branch = self.tracked_ref.removeprefix("refs/heads/") if self._is_url(tracked) else ""
 
     def split(self, base: str) -> tuple[str, str]:
-        """Split "upstream/main" into remote and branch. A plain branch has no remote."""
+        """Split a name such as "upstream/main" into its remote and branch.
+
+        For a plain branch name, there is no remote.
+        """
         remote = max((name for name in self.names if base.startswith(f"{name}/")), key=len, default="")
         return remote, base.removeprefix(f"{remote}/") if remote else base
 
     def source(self, earlier: str = "") -> Remote:
-        """Return the remote to push to: the one that `git push` uses, unless it is `upstream`. Raises UsageError."""
+        """Return the remote to push to. Raises UsageError.
+
+        This is normally the remote that `git push` uses, unless that remote is `upstream`.
+        """
         choices = [earlier, "origin", self._tracked]
         if self._names_fork or self.fork_branch:
             choices.insert(0, self._pushed_to)
@@ -88,9 +94,9 @@ class Remotes:
         )
 
     def target(self, source: Remote, named: str = "") -> Remote:
-        """Return the remote in which to open the pull request.
+        """Return the remote in which to open the pull request. Raises UsageError.
 
-        This is `named` if given, and otherwise the upstream of `source` if that is a fork. Raises UsageError.
+        If `named` is given, that remote is used. Otherwise, if `source` is a fork, its upstream repository is used.
         """
         if named in self.names:
             if (remote := self._read(named)).host != source.host:

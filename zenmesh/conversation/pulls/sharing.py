@@ -13,9 +13,10 @@ _REFLOG = 500  # how many reflog entries are read
 def is_shared(top: Path, branch: str, commit: str, base: str, *, is_open: bool) -> bool:
     """Return True if the remote `branch`, whose tip is `commit`, is shared with other people.
 
-    A branch is the user's own if the user wrote all of its commits that are not in `base`. Two exceptions apply if it
-    was pushed from this clone. Commits that are also on other branches are ignored, since it may have started from
-    one of those branches. If its pull request `is_open`, only the author of the first commit counts.
+    A branch is not shared if the user wrote all of its commits that are not in `base`. If the branch was pushed from
+    this clone, two exceptions apply. First, commits that are also on other branches are ignored, since the branch may
+    have started from one of those. Second, if `is_open` is true, meaning that the branch has an open pull request,
+    only the author of the first commit counts.
 
     Raises DirectoryError.
     """

@@ -40,7 +40,10 @@ _SPARE_NAMES = 20
 
 
 def task_destination(turn: Task | None, directory: Path | None, options: PullRequestOptions) -> Destination:
-    """Return the destination for the conversation of `turn`, or for a new one in `directory`."""
+    """Return the pull request destination for the conversation of `turn`.
+
+    If there is no turn yet, the destination is for a new conversation in `directory`.
+    """
     if turn is None:
         assert directory is not None
         top = git.top_of(directory)
@@ -113,14 +116,18 @@ def task_facts(task: Task, unchecked: Sequence[str], to: Destination) -> tuple[F
 
 
 def plan_destination(file: PlanFile, directory: Path, start: str | None, options: PullRequestOptions) -> Destination:
-    """Return the destination for one repository of a plan. Without `start`, the plan has not begun."""
+    """Return the pull request destination for one of a plan's repositories.
+
+    `start` is the branch on which the plan began. If it is None, the plan has not begun, and the current branch is
+    used.
+    """
     top = git.top_of(directory)
     start = git.branch_of(top) if start is None else start
     return Destination(top, branch_owner(file.name), start, file.branch, replace(options, branch=file.branch))
 
 
 def plan_branches(plan: Plan) -> dict[str, Branch]:
-    """Create a plan's branches for a push."""
+    """Create a plan's branches, with commit messages that are safe to push."""
     return plan._branches(None, True, lambda task: Drafts(task).commit)
 
 
@@ -161,7 +168,7 @@ def plan_works(
 def review_destination(review: Review, base: str, options: PullRequestOptions) -> Destination:
     """Return the pull request destination for a review.
 
-    `base` is the base branch configured for the review's pool, or empty.
+    `base` is the base branch that the review's pool is configured with, or empty if it has none.
     """
     top = Path(review["repo"])
     repository = OwnRepository(top)
@@ -197,7 +204,10 @@ def review_work(review: Review, to: Destination) -> Work:
 
 
 def _commits_of(repository: OwnRepository, review: Review, tip: str) -> list[str]:
-    """Return a review's commits and those on top of them. They are found by trailers, which survive a rebase."""
+    """Return the commits that belong to a review, plus any commits that were added on top of them.
+
+    The review's commits are identified by their message trailers, which survive a rebase.
+    """
     most = review.get("commit_count", 0) + 1
     options = "-z", "--no-show-signature", "--topo-order", "--max-count=1000", "--format=%H %B"
     found: list[str] = []

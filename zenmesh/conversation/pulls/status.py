@@ -31,9 +31,10 @@ _NO_MERGE_TREE = 129  # git's exit code for wrong arguments
 
 
 class PullRequestStatus:
-    """The open pull request of `to`, at its current head. Raises ZenmeshError.
+    """The status of an open pull request at its current head commit. `to` is the pull request's `Destination`.
 
-    `warnings` lists what could not be read. The other results are still valid.
+    `warnings` lists any information that could not be read, and the other attributes are valid regardless. Raises
+    ZenmeshError.
     """
 
     def __init__(self, to: Destination, secrets: Secrets) -> None:
@@ -91,8 +92,8 @@ class PullRequestStatus:
     def _add(self, comment: Comment, line: int) -> None:
         """Sanitize a comment and add it to `comments`.
 
-        Its ID is a hash of the forge's ID and the unmasked text. An edited comment therefore counts as new, but a
-        change in masking has no effect.
+        The comment's ID is a hash of its ID on the forge and its unmasked text. An edited comment therefore counts as
+        new, but masking different secrets does not change the ID.
         """
         if text := comment_text(comment.text, self._secrets):
             id_ = sha256(f"{comment.id}\n{comment.text}".encode(errors="replace")).hexdigest()[:32]

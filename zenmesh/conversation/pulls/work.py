@@ -1,4 +1,4 @@
-"""The commits for one pull request, with the information needed for its concerns and its description."""
+"""The commits for one pull request, with the information needed to check them before a push and to describe them."""
 
 from __future__ import annotations
 

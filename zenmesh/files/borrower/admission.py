@@ -37,9 +37,9 @@ ANY = ("*",)  # an `include` that matches every ignored file
 
 
 class ChangeFilter:
-    """Checks an agent's changes against the files that its conversation sent. Raises DirectoryError or OSError.
+    """Checks an agent's changes against the files that the conversation sent to it. Raises DirectoryError or OSError.
 
-    `include` matches new files to accept even though the user's rules ignore them.
+    New files that match a pattern in `include` are accepted even if the user's rules ignore them.
     """
 
     def __init__(self, conversation: Conversation, include: Sequence[str] = ()) -> None:
@@ -114,7 +114,10 @@ class ChangeFilter:
 
 
 def unsafe(path: bytes, new: Blob | None) -> str:
-    """Return why this change is unsafe in any repository, or "". `path` is relative to the repository root."""
+    """Return the reason why a change would be unsafe in any repository, or "" if it is safe.
+
+    `path` is relative to the repository root.
+    """
     if in_git(path):
         return "is inside a .git directory"
     name, is_link = file_name(path), new is not None and new.kind is Kind.LINK
@@ -133,13 +136,19 @@ def unsafe(path: bytes, new: Blob | None) -> str:
 
 
 def _staged_alike(paths: set[bytes], changes: Mapping[bytes, Blob | None], place: Path) -> set[bytes]:
-    """Return the paths that are staged with exactly these contents, as after an apply, `git add` and an undo."""
+    """Return the paths whose staged contents are identical to the agent's new version.
+
+    This happens if the user applied the changes, ran `git add`, and then undid the apply.
+    """
     rows = git.names(git.run(place, "ls-files", "-z", "-v", "--stage").stdout) if paths else []
     staged = (row.partition(b"\t") for row in rows if row.startswith(b"H "))  # skip sparse entries
     return {path for facts, _, path in staged if path in paths and facts.split()[2] == git.id_of(changes[path])}
 
 
 def _in_git_directory(paths: list[bytes], place: Path) -> list[bytes]:
-    """Return the paths inside git's own directory, which `git init --separate-git-dir` may give any name."""
+    """Return the paths that are inside the repository's git directory.
+
+    That directory need not be called `.git`, because `git init --separate-git-dir` accepts any name.
+    """
     inside = os.fsencode(os.path.relpath(git.directory_of(place), place)).lower() + b"/"
     return [path for path in paths if path.lower().startswith(inside)]

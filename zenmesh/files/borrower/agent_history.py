@@ -41,9 +41,10 @@ class _Original(NamedTuple):
 
 
 def read_work(tree: BaseTree, result: bytes, place: Path, tell: Tell) -> tuple[GitData, Work]:
-    """Read the agent's commits from a result.
+    """Read the agent's commits from a task's result.
 
-    If they are invalid, warn and return no commits, so that their changes are squashed into one.
+    If the commits are invalid, print a warning and return none. All of the agent's changes are then squashed into a
+    single commit.
     """
     try:
         data = tree.latest(result)
@@ -72,9 +73,9 @@ def _check_sent(commits: Iterable[str], record: Sent | None, place: Path) -> Non
 class AgentHistory:
     """The agent's commits up to `last`, as returned by `read_work`. Methods raise DirectoryError or ManifestError.
 
-    `foundations` are the commits from the sent history that the agent merged or rebased onto, excluding the user's
-    own commit. `replaced` are the commits on the user's branch that a rebase removed. `theirs` contains each
-    foundation's changes since it diverged from the user's branch.
+    `foundations` lists the existing commits that the agent merged or rebased onto, other than the commit that the
+    user sent. `theirs` contains the changes that each of those commits has made since it diverged from the user's
+    branch. `replaced` lists the commits on the user's branch that the agent's rebase removed.
     """
 
     def __init__(self, record: Sent | None, place: Path, data: GitData, work: Work, last: str) -> None:
@@ -105,16 +106,17 @@ class AgentHistory:
         return step
 
     def own_part(self, commit: Commit) -> Commit:
-        """Return a commit without the changes that come from the sent history."""
+        """Return `commit` with only the agent's own changes, omitting those taken from existing history."""
         entries = self.entries_of(commit)
         changes = tuple(one for one in commit.changes if one.path not in entries)
         submodules = tuple(one for one in commit.submodules if one[0].encode("latin-1") not in entries)
         return replace(commit, changes=changes, submodules=submodules)
 
     def entries_of(self, commit: Commit) -> Entries:
-        """Return the tree entries that a commit takes unchanged from existing history.
+        """Return the tree entries that a commit copies unchanged from existing history.
 
-        They can come from the user's branch, from a merged branch, or from the commit that it is a rebased copy of.
+        The entries can come from the user's branch, from a merged branch or, for a rebased commit, from the original
+        commit.
         """
         sources = [self._entries_between(one, self._head) for one in self.foundations]
         if commit.parents[1:]:
@@ -156,7 +158,7 @@ class AgentHistory:
         return bool(changers) and has_its_kind and lines_of(blob) <= lines_of(*versions)
 
     def _repeated(self) -> dict[str, _Original]:
-        """Map each replayed commit to the replaced commit that has the same author, date and message."""
+        """Map each commit that the agent rebased to its original, matching them by author, date and message."""
         if not self.replaced:
             return {}
         options = "-z", "--no-mailmap", "--encoding=UTF-8", "--date=raw", "--format=%H%n%an <%ae> %ad%n%B"
@@ -172,7 +174,10 @@ class AgentHistory:
         return found
 
     def _fork_of(self, foundation: str) -> str:
-        """Return the merge base of the user's branch and a foundation, or the empty tree if there is none."""
+        """Return the merge base of the user's branch and the commit `foundation`.
+
+        If there is no merge base, return the empty tree.
+        """
         shared = git.run(self._place, "merge-base", self._head, foundation, codes=(0, 1)).stdout
         return (shared or self._git("hash-object", "-t", "tree", "--stdin")).decode().strip()
 

@@ -161,7 +161,10 @@ def undo(directory: Path | None, tell: Tell, *, conflicts: bool = False, task: s
 
 
 def check_undo(place: Path, applies: Sequence[Applied]) -> None:
-    """Raise Conflict unless all changes in `applies` can be undone in the given order. Nothing is written."""
+    """Raise Conflict unless every earlier apply in `applies` can be undone, in the order given.
+
+    Nothing is written.
+    """
     with as_directory_error(place), working_tree(place) as tree, ExitStack() as stack:
         files = Overlay(tree, {})
         for applied in applies:
@@ -245,7 +248,7 @@ def _top_of(directory: Path) -> Path | None:
 
 
 def _tell_what_git_sees(place: Path, done: list[Change], report: Report) -> None:
-    """Report new files that a changed .gitignore hides, and the user's own files that it no longer ignores."""
+    """Report new files that a changed .gitignore hides, and files of the user's that it no longer ignores."""
     if any(os.path.basename(path or "") == ".gitignore" for one in done for path in (one.path, one.old_path)):
         added = [os.fsencode(change.path) for change in done if change.status in ("added", "renamed")]
         for path in git.ignored_among(place, added):

@@ -84,7 +84,7 @@ def send_repository(
 
 
 def send(survey: DirectoryScan, rules: Rules, store: Chunks, tell: Tell) -> bytes:
-    """Store the files that `rules` allow to be sent, and record the rules with the root. Raises DirectoryError."""
+    """Store the files that `rules` allow to be sent, and record which rules were used. Raises DirectoryError."""
     with as_directory_error(survey.place):  # `add_git` can reuse the comparison only within one operation
         comparison = begin_comparison(survey.place) if survey.checkout and is_remembering() else None
     root, rules = pack_allowed(survey, rules, store, tell, comparison)
@@ -125,7 +125,7 @@ def pack_allowed(
 
 
 def note(root: bytes, survey: DirectoryScan, rules: Rules, kept: Collection[bytes] = ()) -> None:
-    """Record the directory and rules from which `root` was sent.
+    """Record which directory the files with the hash `root` were sent from, and which ignore rules applied.
 
     If a record already exists, its rules are kept, because they are at least as strict.
     """
@@ -263,7 +263,7 @@ def _with_own_rule(survey: DirectoryScan) -> set[bytes]:
 
 
 def _first_difference(path: bytes, other: bytes) -> tuple[bytes, bytes]:
-    """Truncate two spellings of a path after the first component in which they differ."""
+    """Truncate two variants of a path just after the first component in which their spelling differs."""
     parts, others = path.split(b"/"), other.split(b"/")
     depth = next(depth for depth in range(len(parts)) if parts[depth] != others[depth]) + 1
     return b"/".join(parts[:depth]), b"/".join(others[:depth])

@@ -233,7 +233,10 @@ class _Made:
 
 
 class _Builder:
-    """Builds the commits of a branch. It reuses identical commits from `old`, the branch's previous tip."""
+    """Builds the commits of a branch.
+
+    `old` is the branch's previous tip, whose commits are reused if they are identical.
+    """
 
     def __init__(
         self,
@@ -300,10 +303,10 @@ class _Builder:
         return self._unless_empty(*self._commit_all(files, data, history, final))
 
     def _merged_with_start(self, patch: Patch) -> Changes:
-        """Merge the agent's changes into the branch's starting commit, where the agent had outdated files.
+        """Merge the agent's changes to outdated files into the commit at which the branch starts.
 
-        These are files that the agent received before the user pulled or switched branches. Raises DirectoryError on
-        a conflict.
+        A file is outdated if the agent received it before the user pulled or switched branches. Raises DirectoryError
+        on a conflict.
         """
         origin, tree = self._conversation.origin, self._tree
         paths = patch.edits.keys() & (map(os.fsencode, origin.kept) if origin else tree.tree.local)
@@ -321,7 +324,10 @@ class _Builder:
         return {path: merge.writes.get(path, start[path]) for path in edits}
 
     def _removed(self, final: Changes, applied: Collection[bytes]) -> list[bytes]:
-        """Return the files with uncommitted changes that the user has reverted since the last turn."""
+        """Return the files in which the user has reverted uncommitted changes since the last turn.
+
+        The branch still contains those changes.
+        """
         with working_tree(self._place) as disk:
             had = {path: blob if path in applied else self._tree.own(path) for path, blob in final.items()}
             paths = [path for path, blob in final.items() if disk.get(path) not in (had[path], blob)]
@@ -364,7 +370,7 @@ class _Builder:
         return base, build(self._writer, base, steps, commit).get(history.last, history.last)
 
     def _withdrawn(self, uncommitted: Changes, final: Overlay) -> Changes:
-        """Find files whose uncommitted lines were sent, but have since been removed by both the user and the agent.
+        """Find files that were sent with uncommitted lines which both the user and the agent have since removed.
 
         Return the committed version of each such file, so that the removed lines do not appear on the branch.
         """
@@ -387,7 +393,7 @@ class _Builder:
         return (self._describe and self._describe(*trees)) or summary_of(changed_between(self._place, *trees))
 
     def _commit_user_changes(self, all_uncommitted: Changes, commits: list[Changes]) -> str:
-        """Commit the user's uncommitted changes, except those that the agent was asked to commit."""
+        """Commit the user's uncommitted changes, except for changes that the agent was asked to commit itself."""
         uncommitted, final = (
             dict(all_uncommitted),
             {path: blob for changes in commits for path, blob in changes.items()},
@@ -418,7 +424,7 @@ class _Builder:
         return self._commit(final, [parent], f"{message}\n\n{LEFT}")
 
     def _to_add_to(self, tip: str, final: str) -> str:
-        """Return the commit to append to, which is normally the branch's previous tip.
+        """Return the commit on which to build the branch's new commits. This is normally the branch's previous tip.
 
         Unpushed commits are dropped if they may contain a prompt, or if they contain lines that have since been
         removed. The last pushed commit is returned in that case.

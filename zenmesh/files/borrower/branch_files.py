@@ -47,9 +47,9 @@ _ONLY_APPLY = ", so only `task apply` without --branch can apply it"
 class BranchFiles:
     """Selects the files for a branch's commits.
 
-    `tracked` maps each path in the branch's starting commit to its mode. `hers` contains the user's uncommitted
-    changes. The agent's changes to paths in `refused` are dropped silently, because they have already been reported.
-    Files in `aside` are not part of the project unless they are committed.
+    `tracked` maps each path in the branch's starting commit to its mode. The `hers` attribute contains the user's
+    uncommitted changes. The agent's changes to the paths in `refused` are dropped silently, because they have already
+    been reported. The paths in `aside` are not treated as part of the project unless they are committed.
     """
 
     def __init__(
@@ -88,7 +88,7 @@ class BranchFiles:
         self.hers: Changes = {path: tree.base(path) for path in paths if path not in self._private}
 
     def of_commit(self, data: GitData, commit: Commit) -> Changes:
-        """Return the changes of one of the agent's commits."""
+        """Return the changes that one of the agent's commits makes."""
         for name, _ in commit.submodules:
             self._leave_out(name.encode("latin-1"), Omission("is a submodule, which agents may not add or update"))
         return self.taken({one.path: data.blob(one) for one in commit.changes if one.path not in self._refused})
@@ -114,13 +114,13 @@ class BranchFiles:
         return self.taken({path: final(path) for path in committed}) | self.taken(others, include)
 
     def kept(self) -> Changes:
-        """Return the paths that keep their version from the user's commit, regardless of the agent's changes."""
+        """Return the paths that keep the version from the user's commit, regardless of the agent's changes."""
         others = self._tracked.keys() - self._submodules - {entry.path for entry in self._tree.tree.files()}
         paths = self._left_out | self._private | {path for path in others if not self._was_sent(path)}
         return {path: OWN_VERSION if path in self._tracked else None for path in paths - self._aside}
 
     def changed_submodules(self) -> list[bytes]:
-        """Return the submodules whose sent files differ from the commit that the branch records for them."""
+        """Return the submodules whose files, as sent, differ from the submodule commit that the branch records."""
         dirty = self._tree.record.dirty if self._tree.record else frozenset()
         return sorted(path for path in self._submodules if digest_of(path) in dirty)
 
@@ -135,7 +135,7 @@ class BranchFiles:
         return sorted(found.difference(staged))
 
     def taken(self, changes: Changes, include: Sequence[str] = ANY) -> Changes:
-        """Return the changes that a commit may contain, and report the others."""
+        """Return the subset of `changes` that may be committed, and report each change that is omitted."""
         new = {path: blob for path, blob in changes.items() if not self._is_user_version(path, blob)}
         refused = ChangeFilter(self._conversation, include).refusals(new)
         refused = dict.fromkeys(self._over_private_files(filter(new.get, new)), _IN_THE_WAY) | refused
@@ -169,7 +169,7 @@ class BranchFiles:
         return [path for path, found in others.items() if not private.isdisjoint(found)]
 
     def _in_the_way(self, path: bytes) -> list[bytes]:
-        """Return the user's files that git would drop to make room for `path`."""
+        """Return the user's files that git would delete in order to create `path`."""
         below = under([path], self._tracked) if path in self._directories else []
         return [*self._tracked.keys() & parents(path), *below]
 

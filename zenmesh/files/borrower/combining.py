@@ -86,7 +86,10 @@ def same_repository(one: bytes, other: bytes, store: Chunks) -> bool:
 
 
 def diff_for(sent: bytes | None, part: Part, store: Chunks, limit: int) -> bytes:
-    """Return the first `limit` bytes of a part's diff, for a task that received `sent`. Raises DirectoryError."""
+    """Return the diff of an earlier task's result (`part`), truncated to `limit` bytes. Raises DirectoryError.
+
+    The diff is meant for a later task, and `sent` is the root hash of that task's files.
+    """
     with as_directory_error():
         later = SentTree(sent, store) if sent and same_repository(sent, part.sent, store) else None
         patch = Patch.stored(part.sent, part.result, store, Target.COMMITS, checked=part.checked)
@@ -109,13 +112,13 @@ def combine(sent: bytes, parts: Sequence[Part], store: Chunks) -> Combined:
 
 
 def _for_later(patch: Patch, later: SentTree | None) -> dict[bytes, Edit]:
-    """Return the edits of `patch`, except those to existing files that the later task does not send."""
+    """Return the edits in `patch`, omitting edits to existing files that are not sent with the `later` task."""
     edits = patch.edits.items()
     return {path: edit for path, edit in edits if later is None or edit.base is None or later.base(path) is not None}
 
 
 class _History:
-    """The commits of the earlier results on top of the sent files, and the state of the merge that combines them."""
+    """Builds the commit history that merges earlier results on top of the sent files."""
 
     def __init__(self, sent: bytes, store: Chunks) -> None:
         self._sent, self._store = sent, store
@@ -129,7 +132,7 @@ class _History:
         self._clashes: list[tuple[str, Edits, Fork, str]] = []  # results that conflict with the user's edits
 
     def add(self, part: Part, report: Report) -> str:
-        """Add the commits of a result, and return the last."""
+        """Add the commits from one earlier result, and return the last of those commits."""
         earlier = self._tree if part.sent == self._sent else BaseTree(part.sent, self._store)
         patch = Patch.stored(part.sent, part.result, self._store, Target.COMMITS, report, part.checked)
         # Under the same rules, a file missing from this task is not private: the user has deleted or renamed it.
@@ -154,7 +157,10 @@ class _History:
         return tip
 
     def mark(self, tips: Sequence[str]) -> None:
-        """Write conflict markers where the results that end at `tips` conflict with the user's edits."""
+        """Write conflict markers wherever an earlier result conflicts with the user's edits.
+
+        Only results whose last commit is in `tips` are considered.
+        """
         for tip, edits, fork, subject in self._clashes:
             if tip in tips:
                 merge = Merge(edits, self._files, subject, fork)
@@ -163,7 +169,10 @@ class _History:
                 self._uncommitted = marked | self._uncommitted
 
     def merge(self, other: str, subject: str) -> None:
-        """Merge a commit into the combination. Conflict markers stay uncommitted."""
+        """Merge the commit `other` into the combined history.
+
+        Any conflict markers are left as uncommitted changes.
+        """
         theirs, ours = self.ancestors(other), self._at(self._tip).writes
         base, new = self._base(self.ancestors(self._tip), theirs), self._at(other).writes
         committed, conflicts = self._merged(base, ours, new)
@@ -178,7 +187,7 @@ class _History:
             self._tip = self._commit((self._tip, other), f"Merge {subject}", self._between(ours, committed))
 
     def store(self, left_out: tuple[str, ...]) -> Combined:
-        """Store the combination as a result."""
+        """Store the combined changes in the same format as a task's result."""
         writes = {**self._at(self._tip).writes, **self._uncommitted}
         conflicts = tuple(f"{shown(path)}: {why}" for path, why in sorted(self._conflicts.items()))
         commits = [self._commits[one] for one in reversed(self.ancestors(self._tip)) if one != BASE]
@@ -253,7 +262,10 @@ class _History:
     def _add_commits(
         self, earlier: BaseTree, result: bytes, left_out: Container[bytes], gate: CommitFilter | None
     ) -> str:
-        """Add an agent's commits and return the last one, or BASE if they are corrupt or do not start at the base."""
+        """Add an agent's commits to the history, and return the last commit.
+
+        Return BASE if the commits are corrupt, or do not start at the conversation's base.
+        """
         names = {BASE: BASE}
         try:
             data = earlier.latest(result)
@@ -275,7 +287,10 @@ class _History:
         return names.get(last, BASE)
 
     def _replayed(self, changes: Writes, earlier: BaseTree, parent: str) -> Writes:
-        """Return a commit's changes, merged with the user's edits since `earlier`. Unsent files are left out."""
+        """Return a commit's changes, merged with the edits that the user has made since the `earlier` task was sent.
+
+        Files that are not sent are omitted.
+        """
         before = {path: was for path in changes if (was := earlier.sent(path)) != self._files.get(path)}
         if not before:
             return changes

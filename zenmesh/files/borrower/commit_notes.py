@@ -1,4 +1,4 @@
-"""Reports how the finished commits differ from the agent's work.
+"""Reports how the commits that `/commit` created differ from the agent's work.
 
 A hook can stage or unstage anything, so the report is based on the commits that git created, not on the plan.
 """
@@ -24,7 +24,7 @@ _MAX_LINE = 80  # characters
 
 
 class Made(NamedTuple):
-    """A commit that git created for the tree `planned`."""
+    """A commit that git created. `planned` is the tree that the commit was meant to have."""
 
     id: str
     subject: str

@@ -45,7 +45,7 @@ _MARKER = re.compile(rb"^<{7} ", re.MULTILINE)  # of a conflict, from `apply` or
 
 
 class Turn(NamedTuple):
-    """The root hashes of the files that a turn received and returned, and the beginning of its prompt."""
+    """One turn: the root hashes of the files that it received and returned, and the start of its prompt."""
 
     sent: bytes
     result: bytes
@@ -121,9 +121,9 @@ class Plan:
             self._check_rewrite()
 
     def admit(self, conversation: Conversation) -> None:
-        """Remove the files that may not be committed from the plan, using the same rules as for a branch.
+        """Remove from the plan any files that must not be committed. The rules are the same as for creating a branch.
 
-        Raises DirectoryError for an unresolved conflict.
+        Raises DirectoryError if a file has an unresolved conflict.
         """
 
         def leave_out(path: bytes, why: str) -> None:
@@ -183,7 +183,7 @@ class Plan:
         return _leading_to(self.history.last, steps), rest
 
     def lacking(self) -> set[bytes]:
-        """Return the files that the agent changed but that the commits omit, although no rule excludes them."""
+        """Return the files that the agent changed but that are left uncommitted, although no rule excludes them."""
         others = self._offered.keys() - self.final.keys() - set(self.merge.resolved if self.merge else ())
         edits = {path: edit for path in others if (edit := self._offered[path]).sent != edit.result}
         there = versions_in(self.disk.directory, self.start, edits)
@@ -222,7 +222,7 @@ class Plan:
             )
 
     def _follow(self, work: Work) -> None:
-        """Set `history`, `line` and `is_rewrite` from the commits that lead to the agent's HEAD."""
+        """Set the `history`, `line` and `is_rewrite` attributes from the commits that lead to the agent's HEAD."""
         last = work.commit_of(work.head)
         self.history = AgentHistory(self._base.record, self.disk.directory, self._data, work, last)
         line, first = work.line_to(last)
@@ -251,7 +251,10 @@ class Plan:
             )
 
     def _edits_of_line(self) -> list[dict[bytes, Edit]]:
-        """Return the edits of each commit in `line`, limited to the files that have uncommitted changes."""
+        """Return the edits in each of the agent's first-parent commits.
+
+        Only files that have uncommitted changes are included.
+        """
         paths, files, found = self.changed - self._unreachable.keys(), Changes(), []
         for commit in self.line:
             changes = {one.path: self._data.blob(one) for one in commit.changes if one.path in paths}
@@ -261,10 +264,10 @@ class Plan:
         return found
 
     def _changes_of(self, commit: Commit) -> Changes:
-        """Return the changes of one of the agent's commits that may be committed.
+        """Return the changes that may be committed from one of the agent's commits.
 
-        These are limited to the paths in `final`. A commit outside `line` may also contain file versions that are
-        already in the sent history.
+        The changes are limited to the paths in `self.final`. A commit that is not on the agent's first-parent chain
+        may also contain file versions that are already in the sent history.
         """
         if (replayed := self._replayed.get(commit.id)) is not None:
             paths = replayed.keys() & self.final
@@ -278,7 +281,10 @@ class Plan:
         }
 
     def _on_line(self, step: Step, commit: Commit, done: Changes) -> Step:
-        """Return `step` without the changes that the branch already has, and record the step's files in `done`."""
+        """Return `step` without the changes that the branch already contains.
+
+        `done` maps each path to its version on the branch so far, and is updated with the step's files.
+        """
         new = {path: blob for path, blob in step.changes.items() if blob != done[path]}
         taken = {path: blob for path, blob in self._replayed[commit.id].items() if path in (step.entries or ())}
         first, *merged = step.parents or (BASE,)
@@ -291,7 +297,7 @@ class Plan:
         return step._replace(parents=(first, *merged), changes=new, may_be_empty=False)
 
     def _rest(self, message: str, done: Changes) -> Step:
-        """Return the step from the agent's last commit to `final`."""
+        """Return the step that commits the agent's uncommitted changes, on top of the agent's last commit."""
         rest = {path: blob for path, blob in self.final.items() if self.is_rewrite or blob != done[path]}
         prompt = next((prompt for path, prompt in self._prompts.items() if path in rest), "")
         text = subject_of(prompt)
@@ -323,7 +329,10 @@ class Plan:
         return {path for theirs in self.history.theirs for path in theirs} & self.history.hers().keys()
 
     def _unresolved(self) -> list[bytes]:
-        """Return the files of a merge or a rebase that have more conflict markers than each side."""
+        """Return the files that a merge or rebase left in conflict.
+
+        These are the files that have more conflict markers than either side had.
+        """
         versions = {path: self.final[path] for path in self._merged_files() & self.final.keys()}
         others = self.history.foundations
         if self.merge:
@@ -374,9 +383,9 @@ class Plan:
     def _replay_commits(
         self, line_edits: Sequence[dict[bytes, Edit]], returned: Mapping[bytes, Edit]
     ) -> dict[str, Changes]:
-        """Replay the commits in `line` onto the user's commit, and return the changes of each by commit ID.
+        """Replay the agent's first-parent commits onto the user's commit, and return their changes by commit ID.
 
-        This also updates `final` for each file that the agent did not modify after committing it.
+        This also updates `self.final` for each file that the agent did not modify after committing it.
         """
         files, stuck, last, found = dict(self._old), set[bytes](), Changes(), dict[str, Changes]()
         for commit, given in zip(self.line, line_edits, strict=True):
@@ -397,7 +406,7 @@ class Plan:
         return found
 
     def _on_disk(self, edits: Mapping[bytes, Edit]) -> Edits:
-        """Return the edits that are at least partly in the working tree, omitting any that the user reverted."""
+        """Return the edits that are at least partly in the working tree, omitting edits that the user reverted."""
         back = {path: Edit(edit.result, edit.result, edit.base) for path, edit in edits.items()}
         merge = Merge(Edits(back), self._working)
         return Edits({path: one for path, one in edits.items() if path in merge.writes or path in merge.conflicts})

@@ -53,7 +53,7 @@ def check_commit(place: Path, *, concludes_merge: bool = False) -> str:
 
 
 class Rewrite(NamedTuple):
-    """The number of the user's commits that the agent's rewritten history replaces."""
+    """Counts the user's commits that the agent's rewritten history replaces, and how many of them were pushed."""
 
     replaced: int
     pushed: int  # how many of those were pushed
@@ -73,8 +73,8 @@ class Planned(NamedTuple):
 class Commits:
     """Commits the applied work of `turns`, which are ordered oldest first. Raises DirectoryError.
 
-    If a check has passed, `checked` is its tree ID or an empty string, and a warning reports any files that it did
-    not cover.
+    If a check has passed, `checked` is the ID of the tree that it ran on, or an empty string if that is unknown. A
+    warning then reports any files that the check did not cover.
     """
 
     turns: Sequence[Turn]
@@ -178,7 +178,7 @@ class _Maker:
         self.made: dict[str, Made] = {}
 
     def make(self, steps: Sequence[Step], rest: Step, *, user_message: str) -> str:
-        """Create the commits for `steps` and `rest`, and return the last one.
+        """Create a commit for each of `steps` and for the final step `rest`. Return the last commit.
 
         If git rejects a commit, the commits created before it are still reported.
         """
@@ -297,7 +297,7 @@ class _Maker:
 
 
 def _build_history(plan: Plan, steps: Sequence[Step], commit: Callable[[Step, str, Sequence[str]], str]) -> str:
-    """Build the agent's commits, and return the last."""
+    """Recreate the agent's commits, and return the last commit."""
     last = MERGE if plan.merge else plan.history.last
     return build(plan.writer, plan.start, steps, commit).get(last, last)
 
@@ -311,7 +311,7 @@ def _rewrite_of(plan: Plan) -> Rewrite | None:
 
 
 def _reset(place: Path, tree: str, paths: Collection[bytes]) -> None:
-    """Set these paths of the user's index to those of `tree`."""
+    """Reset `paths` in the user's index to their versions in `tree`."""
     if paths:
         # Pass the paths in a file. A pipe could be truncated if this process is killed, and a partial path can match
         # other files.

@@ -36,7 +36,10 @@ def comparison_of_packed(place: Path) -> Comparison:
 
 
 def _changed_files(place: Path, head: str) -> Letters:
-    """Return git's status letter for each indexed file that may differ from `head`, without reading any file."""
+    """Return git's status letter for each file in the index that may differ from the commit `head`.
+
+    No file contents are read.
+    """
     if not head:
         return {}
     options = "-z", "--name-status", "--relative", "--ignore-submodules"

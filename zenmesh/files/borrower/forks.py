@@ -1,6 +1,7 @@
 """Find the files that the user has added or deleted since sending a task, so that a merge can follow renames.
 
-Only files that may be sent are considered, so a rename never moves an agent's lines into or out of a private file.
+Only files that may be sent are considered. This ensures that following a rename never moves an agent's lines into or
+out of a private file.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ from zenmesh.files.trees.paths import in_git
 
 
 def fork_on_disk(conversation: Conversation, own: Overlay, include: Sequence[str]) -> Fork:
-    """Return the `Fork` for merging a result into the working tree.
+    """Return the merge base (`Fork`) for merging a result into the working tree.
 
     `own` is the working tree with any earlier apply of the task undone.
     """
@@ -36,7 +37,10 @@ def fork_on_disk(conversation: Conversation, own: Overlay, include: Sequence[str
 
 
 def fork_of_turn(patch: Patch, own: Overlay, paths: Callable[[], set[bytes]], rules: Rules) -> Fork:
-    """Return the `Fork` between a result and the files that the next turn may send, which `paths` lists."""
+    """Return the merge base (`Fork`) for merging a result into the next turn's files.
+
+    `paths` lists the files that the next turn may send.
+    """
     conversation = patch.conversation
 
     def moved() -> set[bytes]:
@@ -49,12 +53,12 @@ def fork_of_turn(patch: Patch, own: Overlay, paths: Callable[[], set[bytes]], ru
 
 
 def files_of(sent: SentTree) -> Overlay:
-    """Return the sender's own files at the time of sending."""
+    """Return the user's own versions of the files, as they were when the task was sent."""
     return Overlay(SentFiles(sent), {path: sent.base(path) for path in sent.local})
 
 
 def paths_of(sent: SentTree) -> set[bytes]:
-    """Return the paths of the sender's own files at the time of sending."""
+    """Return the paths of the user's own files, as they were when the task was sent."""
     return {entry.path for entry in sent.files() if entry.path not in sent.local}.union(filter(sent.base, sent.local))
 
 

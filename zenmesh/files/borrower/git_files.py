@@ -18,7 +18,10 @@ _CRLF, _LF = b"\r\n", b"\n"
 
 
 class GitFiles:
-    """Reads committed files under `place`. `sample` returns a working-tree version of a path."""
+    """Reads committed files under the directory `place`.
+
+    The `sample` callback returns a path's working-tree version.
+    """
 
     def __init__(self, place: Path, writer: CommitWriter, sample: Callable[[bytes], Blob | None]) -> None:
         self._place, self._writer, self._sample = place, writer, sample

@@ -53,10 +53,11 @@ def add_git(
     last_turn: tuple[bytes, bytes | None] | None = None,
     on_branch: bool = False,
 ) -> bytes:
-    """Add git data to the root of a repository that was just sent, and return the new root. Raises DirectoryError.
+    """Add git data to a repository that was just stored as `root`, and return the new root hash.
 
-    `last_turn` is the previous turn's sent root and result. With `on_branch` or `history`, the agent's branch gets
-    the same name as the user's current branch, and is renamed in later turns if the user switches branches.
+    `last_turn` contains the root hashes of the previous turn's files and result. If `on_branch` or `history` is true,
+    the agent's branch gets the same name as the user's current branch, and is renamed in later turns if the user
+    switches branches. Raises DirectoryError.
     """
     with as_directory_error():
         top, origin = root_of(root, store), origins.recall(root)
@@ -129,7 +130,7 @@ class _NextTurn:
         self._removals = Removals(place, old, edits_of(old.tree, result, store), new, self._paths)
 
     def private_in_history(self, head: str) -> list[bytes]:
-        """Return the files in the unsent commits up to `head` that the conversation must not send."""
+        """Return the files that the conversation must not send but that appear in the unsent commits up to `head`."""
         before = self._old.record
         known = [before.head, *before.history.refs.values()] if before and before.history else []
         paths = paths_in_history(self._place, head, known)
@@ -226,9 +227,10 @@ class _NextTurn:
             return dropped.get(one, one if one in known or moved_to is None else BASE)
 
         def merged(one: str) -> str:
-            """Return the new ID of a merge's additional parent.
+            """Return the new ID for a merge commit's second or later parent.
 
-            A commit from the sent history is kept until the user's branch contains it too, and then becomes BASE.
+            If that parent is from the sent history, it keeps its ID until the user's branch also contains it. After
+            that, it is replaced by BASE.
             """
             place = self._place
             if moved_to and one not in known and was_sent(one, moved_to, place):
@@ -255,7 +257,10 @@ class _NextTurn:
     def _carried(
         self, version: Version, blob: Blob | None, committed: Container[bytes], is_current: bool
     ) -> tuple[Version, Blob | None] | None:
-        """Return one of a commit's changes as the next turn should receive it, or None to drop it."""
+        """Return one change from one of the agent's commits, in the form that the next turn should receive.
+
+        Return None if the change should be dropped.
+        """
         path, removals, new = version.path, self._removals, blob
         if path in self._private or (self._is_excluded(path) and not self._new.sent(path)):
             return None
@@ -305,7 +310,7 @@ def _changed_submodules(place: Path, head: str) -> list[bytes]:
 
 
 def differing_paths(one: bytes, other: bytes, store: Chunks) -> set[bytes]:
-    """Return the paths whose entries differ between two roots. The pages that they share are not read."""
+    """Return the paths whose entries differ between two stored directories. Shared manifest pages are not read."""
     pages = [set(hashes_of(top.pages + top.extra.pages)) for top in (root_of(root, store) for root in (one, other))]
 
     def entries(names: set[bytes]) -> set[Entry]:

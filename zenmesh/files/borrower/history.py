@@ -107,7 +107,10 @@ def was_sent(commit: str, record: Sent | None, place: Path) -> bool:
 
 
 def hidden_files(top: Path) -> list[bytes]:
-    """Return the tracked files that the agent's git would show as changed without the borrower's settings."""
+    """Return the tracked files that would wrongly appear modified to the agent.
+
+    This happens because the agent's git does not have the borrower's settings.
+    """
     return git.unwatched_in(top) + sorted(git.filtered_among(top, git.names(_run(top, "ls-files", "-z"))))
 
 
@@ -136,7 +139,10 @@ def _refs(top: Path, *arguments: str) -> dict[str, str]:
 
 
 def _reusable(note: Path, top: Path, tips: list[str], shallow: tuple[str, ...], store: Chunks) -> list[_Layer]:
-    """Return the leading layers of the last send that are still in the store and reachable from `tips`."""
+    """Return the history layers from the last send that can be reused, oldest first.
+
+    A layer can be reused if it and all older layers are still in the store and reachable from `tips`.
+    """
     layers: list[_Layer] = []
     with suppress(OSError, msgspec.DecodeError, DirectoryError, ManifestError):
         old = msgspec.msgpack.decode(note.read_bytes(), type=list[_Layer])
@@ -150,7 +156,7 @@ def _reusable(note: Path, top: Path, tips: list[str], shallow: tuple[str, ...], 
 
 
 def _large(layers: list[_Layer]) -> int:
-    """Return how many of the oldest layers to keep when there are too many.
+    """Return how many of the oldest history layers to keep, for use when there are too many layers.
 
     The first layer is always kept. Each following layer is kept as long as it is at least as large as all later
     layers together.

@@ -55,9 +55,10 @@ class HookEdits:
         return {path: old for path, blob in current.items() if (old := self._original(path, blob))}
 
     def repeat(self, path: bytes, original: Blob, planned: Blob | None) -> Blob | None:
-        """Apply the hook's edits, from `original` to the file on disk, to the `planned` version of the file.
+        """Repeat a hook's edits on the `planned` version of a file.
 
-        Edits to lines that `planned` does not contain are skipped.
+        The edits are the difference between `original` and the file that is now on disk. Edits to lines that
+        `planned` does not contain are skipped.
         """
         rewritten = self._disk.get(path)
         if planned == original:

@@ -90,7 +90,10 @@ class IgnoreSearch:
 
 
 def _ways_to_files(place: Path, listed: Collection[bytes]) -> set[bytes]:
-    """Return the case-folded directories that may contain a `.zenmeshignore` or a misnamed one, and their parents."""
+    """Return the directories that must be searched for a `.zenmeshignore`, or for a misspelling of that name.
+
+    The result includes their parent directories, and all paths are case-folded.
+    """
     names = defaultdict[bytes, list[bytes]](list)
     for path in listed:
         directory, _, name = path.rpartition(b"/")
@@ -132,7 +135,10 @@ def _tops_above(place: Path) -> Iterator[Path]:
 
 
 def _only_in_git(top: Path, place: Path) -> Iterator[tuple[Path, str]]:
-    """Yield the directory and text of each applicable ignore file that a sparse checkout omits from the disk."""
+    """Yield the directory and text of each applicable ignore file that is in git but missing on disk.
+
+    Such files occur in a sparse checkout.
+    """
     for row in git.names(_ask(top, "ls-files", "-z", "-t", "--stage", "--", f":(glob)**/{IGNORE_FILE}")):
         about, _, path = row.partition(b"\t")
         (tag, mode, blob, _), file = about.split(), top / os.fsdecode(path)

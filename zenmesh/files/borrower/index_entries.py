@@ -31,7 +31,10 @@ class IndexEntries(NamedTuple):
 
 
 def read_entries(place: Path) -> IndexEntries | None:
-    """Summarize the index, or return None if git's unstable debug format has changed. Raises DirectoryError."""
+    """Summarize git's index. Raises DirectoryError.
+
+    Return None if the output of `git ls-files --debug`, whose format is not stable, is not recognized.
+    """
     # Without this setting, a sparse checkout hides skip-worktree while a file exists, but misses its deletion.
     text = git.run(place, "-c", "sparse.expectFilesOutsideOfPatterns=true", "ls-files", "-z", "-v", "--debug").stdout
     if sum(map(len, rows := _ENTRY.findall(text))) != len(text):

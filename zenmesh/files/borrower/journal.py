@@ -31,7 +31,7 @@ _Version = tuple[Kind, int | None, int, int]  # kind, mode, offset and size
 
 
 class Applied(msgspec.Struct, frozen=True, array_like=True):
-    """The task and the result that were applied."""
+    """Identifies one apply: the task, and the result that was applied."""
 
     task: str
     sent: bytes
@@ -57,8 +57,8 @@ class _Index(msgspec.Struct, array_like=True):
 class Journal(Edits):
     """The edits that undo an apply.
 
-    In each edit, `base` is what the apply wrote, `sent` is what was on disk just before, and `result` is the user's
-    file without any of the task's changes.
+    Each edit has three versions of the file. `base` is the version that the apply wrote, `sent` is the version that
+    was on disk just before the apply, and `result` is the user's file without any of the task's changes.
     """
 
     def __init__(self, applied: Applied, edits: dict[bytes, Edit], renames: Mapping[bytes, bytes]) -> None:
@@ -72,7 +72,7 @@ def file_of(place: Path, task: str) -> Path:
 
 
 def applies_of(place: Path, tasks: Iterable[str]) -> list[Applied]:
-    """Return the records of the applies that can still be undone for the given tasks, newest first.
+    """Return a record of each apply of the given tasks that can still be undone, newest first.
 
     Raises DirectoryError or OSError.
     """
@@ -96,7 +96,7 @@ def places() -> list[Path]:
 
 
 def write(place: Path, journal: Journal) -> None:
-    """Store a journal durably, and remove the oldest ones. Raises OSError."""
+    """Store a journal durably, and delete the oldest journals. Raises OSError."""
     folder = _folder(place)
     folder.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
     folder.mkdir(exist_ok=True)

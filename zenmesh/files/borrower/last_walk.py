@@ -66,7 +66,7 @@ class LastWalk(msgspec.Struct, array_like=True):
         return range(self.section_of(directory), self.section_of(directory + b"\1") + 1)
 
     def unchanged(self, stamps: Stamps) -> set[int]:
-        """Return the numbers of the sections that a walk would find unchanged."""
+        """Return the indexes of the directory sections that have not changed since the last walk."""
         numbers = set(range(len(self.keys)))
         for path in {path for path, _ in stamps.items() ^ self.stamps.items()}:
             modes = {one.get(path, (0, 0))[0] for one in (stamps, self.stamps)}
@@ -78,7 +78,7 @@ class LastWalk(msgspec.Struct, array_like=True):
 
 @dataclass(frozen=True, kw_only=True)
 class Candidates:
-    """The paths that a send may include, together with git's report of which ones have changed.
+    """The paths that may be sent, together with git's report of which of those paths have changed.
 
     Raises DirectoryError.
     """

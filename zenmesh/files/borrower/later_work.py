@@ -1,4 +1,4 @@
-"""Keep changes meant for later commits out of an earlier one when a hook stages whole files.
+"""Keep the changes that are planned for later commits out of the current commit, even if a hook stages whole files.
 
 The working tree already contains the changes of all planned commits. A formatting hook that runs `git add` would
 therefore put all of a file's changes into the first commit.
@@ -30,10 +30,10 @@ class LaterWork:
         self._before = {path: blob and Blob.of(blob.kind, blob.read()) for path, blob in blobs.items()}
 
     def left_out(self, step: Step, planned: str, commit: str) -> str:
-        """Return the tree of `commit` without the changes that belong to later commits, or "" if it contains none.
+        """Return the tree of `commit` without the changes that belong to later commits.
 
-        `planned` is the tree that was staged before the hook ran. The hook's edits to lines in that tree are
-        preserved.
+        Return "" if `commit` has no such changes. `planned` is the tree that was staged before the hook ran. The
+        hook's edits to lines in that tree are preserved.
         """
         plan = self._plan
         if not (later := self._later.get(step.id)):

@@ -40,7 +40,7 @@ class Measured:
 
 
 def measure(sent: bytes, start: bytes | None, result: bytes | None, check: str, store: Chunks) -> Measured:
-    """Compare `result` with the changes `start` that its task began with. Raises DirectoryError."""
+    """Measure a task's `result` relative to `start`, the changes that the task began with. Raises DirectoryError."""
     with as_directory_error(), remembering():
         tree = BaseTree(sent, store)
         before, after = _proposed(sent, start, store) if start else {}, _proposed(sent, result or start, store)

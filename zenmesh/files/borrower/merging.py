@@ -39,7 +39,7 @@ class Tree(Protocol):
 
 
 class Overlay:
-    """A tree as it would be after `writes`."""
+    """A view of a tree with the changes in `writes` applied on top."""
 
     def __init__(self, tree: Tree, writes: Mapping[bytes, Blob | None]) -> None:
         self.writes = dict(writes)
@@ -84,12 +84,16 @@ class Fork:
 
 
 class Merge:
-    """Merges a patch into the user's tree `ours`. `writes` maps each path to its new file, or to None to delete it.
+    """Merges a patch into the user's tree, `ours`.
 
-    `conflicts` maps each conflicting path to the reason. By default, the user's side wins a conflict. If a `label` is
-    given, conflicting lines get git-style markers that use it as the name of the patch's side. A conflicting file
-    from the patch is then also written if the user has no file at that path. Without `fork`, only the paths in the
-    patch are considered.
+    The `writes` attribute maps each path to its new file, or to None to delete it. `conflicts` maps each conflicting
+    path to the reason for the conflict.
+
+    By default, the user's side wins a conflict. If `label` is given, conflicting lines get git-style markers, with
+    `label` as the name of the patch's side. A conflicting file from the patch is then also written if the user has no
+    file at that path.
+
+    If `fork` is not given, only the paths in the patch are considered.
     """
 
     def __init__(self, patch: Edits, ours: Tree, label: str = "", fork: Fork | None = None) -> None:
@@ -115,7 +119,7 @@ class Merge:
         return not self.writes and not self.conflicts
 
     def _started(self, path: bytes, edit: Edit) -> Edit:
-        """Return the edit with `edit.sent` as its base, if that is the version that the user currently has.
+        """Return `edit`, with its base changed to `edit.sent` if the user's file currently matches that version.
 
         This happens after an earlier turn was applied, or after an interrupted apply.
         """
@@ -126,7 +130,10 @@ class Merge:
         )
 
     def _contested(self, fork: Fork | None, patched: Collection[bytes]) -> dict[bytes, Edit]:
-        """Return the paths that git must merge, with their edits. If renames matter, this is every changed path."""
+        """Return the paths that git must merge, with their edits.
+
+        If renames could affect the merge, all changed paths qualify.
+        """
         ours, edits = self._ours, self._edits
         both = {path: edit for path, edit in edits.items() if not _is_settled(edit, ours.get(path))}
         has_deletion = any(edit.result is None or ours.get(path) is None for path, edit in both.items())
@@ -144,7 +151,7 @@ class Merge:
     def _may_rename_a_directory(self) -> bool:
         """Return True if git's directory rename detection could move a file that the patch adds.
 
-        That requires one side to have emptied a directory.
+        This can only happen if one side of the merge has emptied a directory.
         """
         added = [path for path, edit in self._edits.items() if edit.base is None]
         deleted = {path for path, edit in self._edits.items() if edit.result is None}
@@ -188,7 +195,7 @@ class Merge:
     def _is_taken(self, path: bytes, versions: Unmerged) -> bool:
         """Return True if git's output for a conflicting path should be written.
 
-        It is written if it combines lines from both sides, or if it does not replace a file of ours.
+        The output is written if it combines lines from both sides, or if it does not replace one of the user's files.
         """
         if versions.has_two_files:
             return self.writes.get(path) not in (None, self._ours.get(path))
@@ -196,13 +203,16 @@ class Merge:
         return (bool(self._label) or only_moved) and versions.ours is None and not versions.displaced
 
     def _attributes(self, paths: Collection[bytes]) -> dict[bytes, Blob]:
-        """Return our `.gitattributes` files that apply to these paths."""
+        """Return the user's `.gitattributes` files that apply to `paths`."""
         names = b".gitattributes", *(directory + b"/.gitattributes" for directory in _directories_of(paths))
         files = ((name, self._ours.get(name)) for name in names)
         return {name: one for name, one in files if one and one.kind is not Kind.LINK and one.size < _MAX_ATTRIBUTES}
 
     def _refuse(self, fork: Fork) -> None:
-        """Turn each write that the rules reject into a conflict. The patch's own files have already been checked."""
+        """Turn each write that the file rules reject into a conflict.
+
+        The patch's own files are not checked here, because they have already been checked.
+        """
         edits = self._edits
         new = {
             path: blob for path, blob in self.writes.items() if path not in edits or blob is not edits[path].result
@@ -212,7 +222,10 @@ class Merge:
         self._withhold(refused)
 
     def _check_places(self) -> None:
-        """Record a conflict for each new file whose parent is a file, or whose path is a non-empty directory."""
+        """Record a conflict for each new file that cannot be created.
+
+        That is the case if its parent is a file, or if a non-empty directory exists at its path.
+        """
         blocked = {}
         for path in [path for path, blob in self.writes.items() if blob and self._ours.get(path) is None]:
             others = (*parents(path), *self._ours.below(path))

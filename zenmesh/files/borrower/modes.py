@@ -12,7 +12,10 @@ _KINDS = {b"100644": Kind.FILE, b"100755": Kind.PROGRAM}
 
 
 def kinds_in_git(directory: Path) -> dict[bytes, Kind]:
-    """Return the kind of each tracked file under `directory`, or {} if the modes on disk are reliable."""
+    """Return whether each tracked file under `directory` is executable, as a `Kind` taken from git's index.
+
+    Return {} if the file modes on disk are reliable, so that the index is not needed.
+    """
     try:
         if git.trusts_modes(directory):
             return {}

@@ -1,7 +1,7 @@
-"""Record the directory and rules of each sent root, so that later commands need only the task ID.
+"""Record the source directory and ignore rules of a task's files, so that later commands need only the task ID.
 
-These notes are stored per user under `$XDG_STATE_HOME`, because the node may run as another user and never sees local
-paths.
+These records are stored per user under `$XDG_STATE_HOME`, because the node may run as another user and never sees
+local paths.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ class Origin:
 
 
 def recall(root: bytes) -> Origin | None:
-    """Return the recorded origin of the sent files `root`, or None if this user has no record of them."""
+    """Return the recorded origin of the sent files with the hash `root`, or None if this user has no record."""
     try:
         return msgspec.convert(json.loads(_place(root).read_bytes()), Origin)
     except (OSError, ValueError, msgspec.ValidationError):
@@ -66,7 +66,7 @@ def copy(root: bytes, other: bytes) -> None:
 
 
 def keep_rules(later: bytes, earlier: bytes) -> None:
-    """Add the ignore rules of the turn `later` to those of the turn `earlier`.
+    """Add the ignore rules recorded for the turn `later` to the rules recorded for the turn `earlier`.
 
     This preserves newer exclusions when a conversation is rewound to the earlier turn.
     """
@@ -83,9 +83,10 @@ def add_excludes(root: bytes, patterns: Iterable[str]) -> None:
 
 
 def note_applied(sent: bytes, result: bytes, place: Path, *, applied: bool, rest: Iterable[bytes] = ()) -> None:
-    """Record that `result` was applied in `place`, or is no longer applied.
+    """Record whether `result` is currently applied in the directory `place`.
 
-    `rest` lists the paths that a partial apply left out. Nothing is recorded unless `sent` came from `place`.
+    For a partial apply, `rest` lists the paths that were not applied. Nothing is recorded unless the files in `sent`
+    came from `place`.
     """
     if (origin := recall(sent)) is not None and origin.directory == str(place):
         origin.applied = [one for one in origin.applied if one != result.hex()] + [result.hex()] * applied
@@ -147,7 +148,7 @@ def plan_file_of(task: str) -> Path | None:
 
 
 def left_out(top: Path) -> list[bytes]:
-    """Return the untracked files and directories that a repository's rules have previously excluded."""
+    """Return the untracked files and directories that a repository's ignore rules excluded in earlier scans."""
     try:
         return _left_out(top).read_bytes().split(b"\0")
     except OSError:

@@ -13,7 +13,10 @@ _HEADS = "refs/heads/"
 
 
 def other_work(work: Work) -> dict[str, str]:
-    """Map each branch and worktree that has commits beyond the agent's HEAD to its last commit."""
+    """Map each of the agent's other branches and worktrees to its last commit.
+
+    Only branches and worktrees with commits that are not in the agent's HEAD are included.
+    """
     tips = {name: tip for name, tip in work.refs.items() if name.startswith(_HEADS)}
     for tree in work.worktrees:
         tips[tree.head if tree.head.startswith(_HEADS) else tree.path] = tree.uncommitted or work.commit_of(tree.head)

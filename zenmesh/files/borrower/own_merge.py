@@ -25,9 +25,10 @@ _OPTIONS = "--quiet", "--no-ff", "--no-commit", "--no-squash", "--no-autostash",
 
 
 def start_merge(top: Path, commit: str, name: str) -> list[str]:
-    """Start to merge `commit`, called `name` in the message. Return the conflicting files. Raises DirectoryError.
+    """Start merging `commit` into the current branch, and return the conflicting files. Raises DirectoryError.
 
-    This is idempotent: if that merge is already in progress, nothing changes. `git merge --abort` undoes it.
+    `name` identifies the commit in the merge message. This is idempotent: if that merge is already in progress,
+    nothing changes. `git merge --abort` undoes it.
     """
     if merge_heads(top) != [commit]:
         if command := unfinished_command(top):
@@ -81,9 +82,10 @@ class OwnMerge:
         self.message = plain_message(git.run(place, "stripspace", "--strip-comments", stdin=text).stdout)
 
     def check_resolved_by(self, agents: Container[bytes]) -> None:
-        """Raise DirectoryError if a conflicting file is not among `agents`, the files that the agent changed.
+        """Raise DirectoryError unless the agent changed every conflicting file.
 
-        Looking for conflict markers is not enough, because some conflicts leave none.
+        `agents` lists the files that the agent changed. Looking for conflict markers is not enough, because some
+        conflicts leave none.
         """
         if others := [path for path in self.resolved if path not in agents]:
             raise _not_added(others)

@@ -58,10 +58,10 @@ class Target(Enum):
 
 
 class Patch(Edits):
-    """The conversation's changes that the user does not have yet, filtered to those allowed at `target`.
+    """The conversation's changes that the user does not have yet, limited to those allowed for the given `target`.
 
-    `left_out` contains the rejected edits, each of which is passed to `report`. `checked` is the ID of the tree on
-    which a check passed. A file that is not in that tree is rejected, unless `include` matches it.
+    Each rejected edit is stored in `left_out` and passed to the `report` callback. `checked` is the ID of the tree on
+    which a check passed. A file that is not in that tree is rejected, unless a pattern in `include` matches it.
     """
 
     def __init__(
@@ -95,7 +95,10 @@ class Patch(Edits):
         report: Callable[[bytes, str], None] = lambda path, what: None,
         checked: str | None = None,
     ) -> Patch:
-        """Return the patch using only the rules that were sent with the files, which are all that a node has."""
+        """Build a patch from stored data only, using the ignore rules that were sent with the files.
+
+        This is meant for nodes, which cannot read the user's directory.
+        """
         conversation = Conversation(sent, store, local=False)
         return cls(sent, result, store, report, conversation, target=target, checked=checked)
 
@@ -108,8 +111,8 @@ class Patch(Edits):
     def checked_tree(self) -> Mapping[bytes, Edit] | None:
         """The tree on which the check passed, as edits to the sent files, or None if it is unknown.
 
-        There are two candidates. A check on the lender covers all returned files, and a check on the user's node
-        covers only the filtered ones.
+        That tree depends on where the check ran. A check on the lender covers all returned files, and a check on the
+        user's node covers only the files that passed the filter.
         """
         if not self._checked:
             return None
@@ -125,7 +128,10 @@ class Patch(Edits):
 
     @cached_property
     def applied(self) -> set[bytes]:
-        """The paths whose edits were applied at some point. `Pending` determines whether they are still there."""
+        """The paths whose edits have been applied at some point.
+
+        Use `Pending` to find out whether they are still applied.
+        """
         conversation, result = self.conversation, self._result
         if result and conversation.survey and conversation.origin and conversation.was_applied(result):
             return conversation.origin.applied_among(result, self.edits)

@@ -29,10 +29,10 @@ from zenmesh.files.trees.store import Chunks
 
 
 class Pending:
-    """Compares a patch with the working tree. Raises DirectoryError or OSError.
+    """Compares a patch with the working tree, to find the edits that are missing. Raises DirectoryError or OSError.
 
-    `paths` contains the edits that are missing from the files. `taken_back` is the subset that was applied before.
-    `reworked` contains the edits that were once present and now conflict with the files.
+    `paths` contains the edits that are missing from the user's files. `taken_back` contains the missing edits that
+    had been applied earlier. `reworked` contains the edits that were once present and now conflict with the files.
     """
 
     def __init__(self, patch: Patch, tree: WorkingTree, include: Sequence[str] = ()) -> None:
@@ -79,9 +79,9 @@ def seems_applied(sent: bytes, result: bytes, store: Chunks) -> bool | None:
 
 
 def edits_behind(paths: Collection[bytes], edits: Edits, ours: Overlay) -> set[bytes]:
-    """Return the paths of the edits that caused a merge to write to, or conflict at, `paths`.
+    """Map the `paths` that a merge wrote or found in conflict back to the paths of the edits that caused this.
 
-    If one side of a rename is included, so is the other.
+    If either path of a rename is included in the result, so is the other.
     """
     found = edits.edits.keys() & paths
     if len(found) < len(paths):  # the merge has followed a file that the user has moved
@@ -106,10 +106,10 @@ def named(patch: Patch, names: Sequence[str]) -> set[bytes]:
 def reverted_applies(
     sent: SentTree, place: Path, applies: Sequence[journal.Applied]
 ) -> Iterator[tuple[str, list[bytes]]]:
-    """Yield each task whose applied changes the user has reverted, with the affected paths.
+    """Yield each task whose applied changes the user has since reverted, along with the reverted paths.
 
-    Only files that were reverted after `sent` was sent are included. `applies` must be ordered newest first. Raises
-    OSError.
+    A file is included only if it was reverted after the snapshot `sent` was taken. `applies` must be ordered newest
+    first. Raises OSError.
     """
     written = set[bytes]()  # paths whose current contents come from a later apply
     with working_tree(place) as tree:
@@ -136,7 +136,7 @@ def _is_readable(tree: WorkingTree, path: bytes) -> bool:
 
 
 def _committed(patch: Patch, paths: Collection[bytes]) -> set[bytes]:
-    """Return the paths whose edits arrived through git, for example by merging the agent's branch."""
+    """Return the paths whose edits the user received through git, for example by merging the agent's branch."""
     versions = {path: blob for path in paths if (blob := patch.edits[path].result)}
     since = versions and patch.sent_commit
     return once_committed(patch.conversation.place, since, versions) if since else set()

@@ -28,9 +28,10 @@ class Preview:
 
 
 def preview(send: Callable[[Chunks], bytes], node: Chunks) -> Preview:
-    """Run `send` against a temporary store, and list the files that it stored.
+    """Call the `send` function with a temporary store, and list the files that it stored.
 
-    Missing chunks are read from `node`, which is never written to. Raises DirectoryError.
+    Chunks that are not in the temporary store are read from `node`. Nothing is written to the node. Raises
+    DirectoryError.
     """
     with as_directory_error(), tempfile.TemporaryFile() as file:
         root = send(store := _Scratch(file, node))

@@ -1,4 +1,4 @@
-"""Find the uncommitted lines, whether the user's or the agent's, that the user has removed between two turns.
+"""Find uncommitted lines that the user removed between two turns, regardless of who wrote them.
 
 The conversation's base files and the agent's commits may still contain those lines. Both are sent to each later
 lender and end up on the branch, so the lines must be removed from both.
@@ -42,9 +42,9 @@ class Removals:
         return bool((lines := self._lines.get(path)) and lines & lines_of(blob))
 
     def base(self, path: bytes) -> Blob | None:
-        """Return a file's version in the conversation's base.
+        """Return a file's version in the conversation's base, without any lines that the user has removed.
 
-        If that version contains removed lines, the user's edit is merged into it first.
+        If the stored version contains such lines, the user's edit is merged into it.
         """
         if not self.are_in(path, base := self._old.base(path)):
             return base
@@ -62,6 +62,6 @@ class Removals:
     def merged(
         self, path: bytes, base: Blob | None, ours: Blob | None, theirs: Blob | None, label: str = ""
     ) -> Blob | None:
-        """Return git's merge of one file. With a `label`, a conflict gets markers."""
+        """Merge one file with git, and return the result. If `label` is given, conflicts are written with markers."""
         tree = Overlay(SentFiles(self._new.tree), {path: ours})
         return Merge(Edits({path: Edit(base, base, theirs)}), tree, label).writes.get(path, ours)

@@ -20,5 +20,8 @@ _KEY_SIZES = range(64, 16 * KIB)
 
 
 def looks_secret(path: bytes, size: int, read: Callable[[], bytes]) -> bool:
-    """Return True if a file looks like an `.env` file or a private key. `read` is called only for key-sized files."""
+    """Return True if a file looks like an `.env` file or a private key.
+
+    The `read` callback is only called if the file's size is plausible for a key.
+    """
     return bool(_ENV.fullmatch(path.rpartition(b"/")[2]) or (size in _KEY_SIZES and _KEY.search(read())))

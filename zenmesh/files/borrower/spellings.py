@@ -22,10 +22,10 @@ def folded(path: bytes) -> bytes:
 
 
 def respelled(place: Path, paths: Iterable[bytes], *, ignore_case: bool) -> dict[bytes, bytes]:
-    """Return the on-disk name of each of git's `paths` that is spelled differently on disk.
+    """Find the `paths` whose spelling on disk differs from git's spelling, and return their on-disk names.
 
-    Two spellings count as the same file only if git or the file system treats them as equal. On other systems, the
-    similarly named file is a separate one, and may be private.
+    Two spellings count as the same file only if git or the file system treats them as equal. Otherwise, a file with a
+    similar name is a separate file, and may be private.
     """
     top = os.fsencode(place)
 

@@ -52,7 +52,7 @@ class _Cache(msgspec.Struct, array_like=True):
 
 
 class _Walked(NamedTuple):
-    """A section found by the current walk."""
+    """A section of the directory listing, as found by the current walk."""
 
     key: bytes
     end: bytes  # the sort key of its last path
@@ -60,7 +60,7 @@ class _Walked(NamedTuple):
 
 
 def ends_section(path: bytes, size: int) -> bool:
-    """Return True if a section ends after this entry.
+    """Return True if this entry should be the last one in its section of the directory listing.
 
     The result depends only on this entry, so editing a file does not move the other section boundaries.
     """
@@ -120,7 +120,10 @@ def pack_walk(
 def _walk_with_cache(
     top: int, walk: Walk, store: NodeChunks, cache: _Cache, candidates: Candidates | None, rules: bytes, kinds: Kinds
 ) -> tuple[list[_Walked], dict[bytes, _Section], LastWalk | None]:
-    """Return all sections, the cached ones that need not be read, and the record for the next walk."""
+    """Walk the directory, using the cache to skip unchanged sections.
+
+    Return all sections, the cached sections that need not be read, and the record to save for the next walk.
+    """
     candidates = None if kinds else candidates  # a disk without modes may have no ctimes either
     if candidates and (last := _still_true(cache.last, candidates, rules)):
         stamps = candidates.look_at(unvouched := candidates.unvouched(last.unwatched), top)
@@ -150,10 +153,11 @@ def _walked(chosen: Iterable[Found], kinds: Kinds) -> list[_Walked]:
 
 
 def _walked_between(same: Container[bytes], last: LastWalk, walk: Walk) -> list[_Walked]:
-    """Return all sections, walking only those in `last` whose keys are not in `same`.
+    """Return all sections of the directory, walking only the sections that may have changed.
 
-    Return [] if a section boundary has disappeared, so that a walked section now extends into one that was skipped.
-    The caller must then walk everything.
+    `last` is the record of the previous walk, and `same` contains the keys of its unchanged sections. Return [] if a
+    section boundary has disappeared, so that a walked section now extends into a skipped section. The caller must
+    then walk everything.
     """
     changed = {number: list[Found]() for number, key in enumerate(last.keys) if key not in same}
     for found in walk(lambda one: any(number in changed for number in last.sections_below(one.path))):
@@ -231,7 +235,7 @@ class _SectionReader(Reader):
     _plain: list[tuple[bytes, int | None]]
 
     def read_section(self, top: int, section: list[Found]) -> bool:
-        """Pack the entries of one section. Return False if one was left out, or replaced since the walk."""
+        """Pack the entries of one section. Return False if any entry was skipped, or was replaced after the walk."""
         self._plain = []
         for above, group in groupby(section, lambda found: found.path[: -len(found.name)]):
             try:

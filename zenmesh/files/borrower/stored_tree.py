@@ -37,8 +37,8 @@ class StoredTree:
     def changed(self, writes: Writes, bases: Mapping[bytes, Entry | None]) -> bytes:
         """Store a copy of the tree with `writes` applied, and return its root hash.
 
-        The versions that were replaced are recorded in `Root.local`, where later patches use them as their base. An
-        entry in `bases` overrides the recorded version of its path.
+        The old version of each written file is recorded in `Root.local`, so that later patches can use it as their
+        base. If `bases` has an entry for a path, that version is recorded instead.
         """
         changes, root = self._changes(writes), self._root
         added = defaultdict[bytes, list[Entry]](list)  # by page
@@ -61,7 +61,10 @@ class StoredTree:
         return packer.finish(local=local.finish(), origin=root.origin, checkout=root.checkout, rules=root.rules)
 
     def _changes(self, writes: Writes) -> dict[bytes, Entry | None]:
-        """Return the new entry for each changed path, or None. A directory is removed with its last entry."""
+        """Return the new manifest entry for each changed path, or None for a deleted path.
+
+        A directory is deleted when its last entry is deleted.
+        """
         above = {parent for path in writes for parent in parents(path)}
         files = {path: blob for path, blob in writes.items() if blob}
         replaced = (entry.path for path in files for entry in self._entries.all_below(path))

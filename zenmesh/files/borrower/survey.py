@@ -27,10 +27,10 @@ from zenmesh.files.trees.paths import IGNORE_FILE, links_from, parents
 
 
 class DirectoryScan:
-    """A scan of the directory `place`, which must be a resolved path, either as a repository or as plain files.
+    """A scan of the directory `place`, either as a git repository or as plain files. `place` must be a resolved path.
 
-    With `note`, the currently excluded paths are recorded for later scans. When scanning plain files, directories
-    that match `exclude` are not searched. Raises DirectoryError or OSError.
+    If `note` is true, the currently excluded paths are recorded for later scans. When scanning plain files,
+    directories that match `exclude` are not searched. Raises DirectoryError or OSError.
     """
 
     def __init__(self, place: Path, *, repo: bool, note: bool = True, exclude: Sequence[str] = ()) -> None:
@@ -128,7 +128,7 @@ class DirectoryScan:
         return replace(GitRules.of(checkout, texts, tracked), ignore_case=git.ignores_case(self.place))
 
     def _held(self, prefix: bytes, note: bool) -> tuple[str, ...]:
-        """Return the untracked files that an earlier scan excluded but that no rule matches now."""
+        """Return the untracked files that an earlier scan excluded, but that no ignore rule matches any more."""
         top = self.place.parents[prefix.count(b"/") - 1] if prefix else self.place
         noted = origins.left_out(top)
         held = under(noted, [prefix + path for path in self.known.untracked])

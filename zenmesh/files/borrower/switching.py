@@ -26,7 +26,10 @@ _RENAMED = re.compile(rb"^Branch: renamed refs/heads/(\S+) to ", re.MULTILINE)
 
 
 class Switch(NamedTuple):
-    """The branch from which a turn was sent, and the one checked out now. An empty name is a detached HEAD."""
+    """A branch switch: the branch from which a turn was sent, and the branch that is checked out now.
+
+    An empty name stands for a detached HEAD.
+    """
 
     was: str
     now: str
@@ -83,7 +86,7 @@ def uncommitted(place: Path, known: git.ListedPaths, tree: str = "") -> set[byte
 
 
 def once_committed(place: Path, since: str, versions: Mapping[bytes, Blob]) -> set[bytes]:
-    """Return the paths that had exactly these versions in a commit between `since` and HEAD."""
+    """Return the paths whose version in `versions` appears in some commit between `since` and HEAD."""
     options = "--no-show-signature", "-z", "--format=", "--raw", "--no-abbrev", "--no-renames", "--relative"
     found = set[bytes]()
     for names in pathspecs(versions):

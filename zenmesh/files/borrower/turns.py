@@ -50,10 +50,11 @@ def send_next_turn(
     task: str = "",
     on_packed: Callable[[bytes], None] = lambda root: None,
 ) -> bytes:
-    """Store the files for the turn after the one that received `sent` and returned `result`. Raises DirectoryError.
+    """Store the files for a conversation's next turn. Raises DirectoryError.
 
-    The rules of earlier turns still apply. `task` is the ID under which `apply` recorded `result`. `on_packed` is
-    called with the root hash of the user's own files, which are also stored.
+    `sent` and `result` are the root hashes of the files that the previous turn received and returned. The ignore
+    rules of earlier turns still apply. `task` is the ID under which `apply` recorded `result`. The user's own files
+    are also stored, and `on_packed` is called with their root hash.
     """
     with Report(tell) as report, as_directory_error():
         conversation = Conversation(sent, store, directory)
@@ -127,7 +128,8 @@ def _carried(patch: Patch, switch: Switch | None, task: str, tell: Tell) -> dict
 def _kept(conflicts: set[bytes], conversation: Conversation, rules: Rules, switch: Switch | None) -> set[bytes]:
     """Return the conflicting paths for which the agent keeps its own version.
 
-    These are the conflicts caused by git operations. Where the user has an uncommitted edit, the user's version wins.
+    The agent keeps its version if the conflict was caused by a git operation, such as a pull. If the user has an
+    uncommitted edit to the file, the user's version wins.
     """
     survey, origin = conversation.survey, conversation.origin
     if not conflicts or survey is None or survey.checkout is None:

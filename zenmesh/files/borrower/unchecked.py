@@ -23,9 +23,9 @@ OWN_VERSION = Blob(Kind.FILE, -1, tuple)  # a placeholder for an unread user fil
 
 
 def still_checked(sent: bytes, result: bytes | None, checked: str | None, root: bytes, store: Chunks) -> str | None:
-    """Return the tree ID of `root` if the last turn's check passed on exactly its files, otherwise None.
+    """Return the tree ID of `root` if its files are exactly the files on which the last turn's check passed.
 
-    Raises DirectoryError.
+    Otherwise return None. Raises DirectoryError.
     """
 
     def blob(tree: SentTree, path: bytes) -> Blob | None:
@@ -42,7 +42,7 @@ def still_checked(sent: bytes, result: bytes | None, checked: str | None, root: 
 
 
 def tell_unchecked(patch: Patch, place: str, landed: Mapping[bytes, Blob | None], tell: Tell) -> None:
-    """Warn if the files at a destination differ from those on which the check passed.
+    """Warn if the files written to a destination differ from the files on which the check passed.
 
     The destination's files are the tree of `patch`, overlaid with `landed`. `place` names the destination in the
     warning, for example "the branch".
@@ -104,7 +104,10 @@ def _has_time_and_size(file: bytes, entry: Entry) -> bool:
 
 
 def _unsent(conversation: Conversation, sent: Mapping[bytes, Entry]) -> Iterator[bytes]:
-    """Yield the files that the task did not receive, if git tracks them or they would be sent now."""
+    """Yield the files in the user's directory that the task did not receive.
+
+    A file is included only if git tracks it, or if the current rules would allow it to be sent.
+    """
     survey = conversation.survey
     assert survey is not None, "an apply has a directory"
     if survey.checkout is None:

@@ -39,9 +39,9 @@ class Unresolved:
 def unresolved(
     sent: bytes, start: bytes, result: bytes | None, conflicts: Sequence[str], answer: str, store: Chunks
 ) -> Unresolved:
-    """Check the `result` of a task that started from `start` with these `conflicts`. Raises DirectoryError.
+    """Find out which merge conflicts a task has left unresolved in its `result`. Raises DirectoryError.
 
-    `start` and `conflicts` come from a `Combined`.
+    `start` and `conflicts` are the changes and conflicts that the task began with, as given by a `Combined`.
     """
     with as_directory_error(), remembering():
         tree = BaseTree(sent, store)

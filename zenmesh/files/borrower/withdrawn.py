@@ -18,7 +18,7 @@ from zenmesh.files.trees.store import Chunks
 
 
 def newly_excluded_files(sent: bytes, store: Chunks) -> str:
-    """Return a short list, for a message, of the files in `sent` that the ignore rules now exclude.
+    """Return a short text that lists the files in `sent` that the ignore rules now exclude, for use in a message.
 
     The result is "" if there are none, or if another user sent the files. Raises DirectoryError if the rules cannot
     be read.

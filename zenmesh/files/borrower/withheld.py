@@ -1,4 +1,7 @@
-"""Find files that are not sent even though no rule matches them: untracked secrets, and edits hidden from git."""
+"""Find files that are withheld even though no ignore rule matches them.
+
+These are untracked files that contain secrets, and tracked files whose edits are hidden from git.
+"""
 
 from __future__ import annotations
 

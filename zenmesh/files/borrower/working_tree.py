@@ -41,7 +41,7 @@ MAX_KEPT = 256 * MIB  # total bytes of small files to cache in memory
 
 @contextmanager
 def working_tree(directory: Path, *, lock: bool = False) -> Iterator[WorkingTree]:
-    """Open a working tree. With `lock`, wait for exclusive access."""
+    """Open a working tree. If `lock` is true, wait for exclusive access first."""
     with opened(directory) as top, closing(WorkingTree(directory, top)) as tree:
         if lock:
             with suppress(OSError):  # some network file systems have no locks
@@ -50,7 +50,7 @@ def working_tree(directory: Path, *, lock: bool = False) -> Iterator[WorkingTree
 
 
 class WorkingTree:
-    """The files in `directory`, which is open as `top`."""
+    """The files in a user's `directory`. `top` is an open descriptor for that directory."""
 
     def __init__(self, directory: Path, top: int) -> None:
         self.directory = directory
@@ -98,7 +98,10 @@ class WorkingTree:
         return found
 
     def change(self, writes: Mapping[bytes, Blob | None]) -> None:
-        """Write these files, and delete those mapped to None. Each must have been read with `get` first."""
+        """Write the files in `writes`, and delete the paths that it maps to None.
+
+        Each path must have been read with `get()` first.
+        """
         os.mkdir(STAGING, 0o700, dir_fd=self._top)
         undo = ExitStack()
         with opened(STAGING.encode(), self._top) as staging:
@@ -288,7 +291,10 @@ def _has_no_files(parent: int, name: bytes) -> bool:
 
 
 def _linked(parent: int, name: bytes, staging: int, old: bytes) -> bool:
-    """Hard-link the old file into `staging`. Return False if that fails, as for directories or some file systems."""
+    """Hard-link the old file into `staging`.
+
+    Return False if that fails, as it does for directories and on some file systems.
+    """
     try:
         os.link(name, old, src_dir_fd=parent, dst_dir_fd=staging, follow_symlinks=False)
     except OSError:

@@ -1,4 +1,4 @@
-"""The base of a conversation: the borrower's files when it began, plus the borrower's later commits."""
+"""Reads a conversation's base: the borrower's files at the first turn, updated with the borrower's later commits."""
 
 from __future__ import annotations
 

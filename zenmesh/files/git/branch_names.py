@@ -61,7 +61,10 @@ def check_name(
 
 
 def _use_of(name: bytes, common: Path) -> str:
-    """Describe how a worktree of the repository in `common` is using a branch, or return ""."""
+    """Describe how one of the repository's worktrees is using the branch `name`, or return "" if none is.
+
+    `common` is the repository's common git directory.
+    """
     for worktree in (common, *common.glob("worktrees/*")):
         for file, use in _IN_USE.items():
             with suppress(OSError):

@@ -38,11 +38,11 @@ class Step(NamedTuple):
 
 
 class CommitFilter:
-    """Checks each version of a file against the diff from `first` to `last`. Pass it the commits oldest first.
+    """Keeps content out of intermediate commits unless the overall diff, from `first` to `last`, shows it.
 
-    A change to a path that is not in the diff is dropped. A version with lines that are not in the diff is reported.
-    If the filter is `strict`, or the path is in `folded`, that version is also replaced by the final one, as with
-    `git commit --fixup`.
+    Pass it the commits oldest first. A change to a path that is not in the diff is dropped. A file version with lines
+    that are not in the diff is reported. If `strict` is true, or the path is in `folded`, that version is also
+    replaced by the file's final version, as with `git commit --fixup`.
     """
 
     def __init__(
@@ -86,9 +86,9 @@ class CommitFilter:
 def build(
     writer: CommitWriter, base: str, steps: Iterable[Step], commit: Callable[[Step, str, Sequence[str]], str]
 ) -> dict[str, str]:
-    """Build the steps on top of the commit `base`, and map each step to its commit. Empty steps are skipped.
+    """Create a commit for each step on top of the commit `base`, and return a map from steps to commits.
 
-    `commit` is called with a step, its tree and its parents, and creates the commit.
+    Empty steps are skipped. The `commit` callback creates each commit, given the step, its tree and its parents.
     """
     made = {BASE: base}
     for step in steps:

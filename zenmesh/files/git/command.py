@@ -92,7 +92,10 @@ def named_programs(directory: Path, environment: Mapping[str, str], pattern: str
 
 
 def changed_files(directory: Path, settings: Sequence[Setting], environment: Mapping[str, str]) -> dict[Setting, str]:
-    """Return each setting whose program may load a file with uncommitted changes, and that file."""
+    """Find the git settings whose programs may load a file with uncommitted changes.
+
+    Return each setting with that file.
+    """
     if not settings or not (top := _top_of(directory, environment)):
         return {}
     return _changed_below(top, top, settings, environment)
@@ -140,7 +143,10 @@ def _named_programs_off(directory: Path, words: Sequence[str], environment: Mapp
 
 
 def _with_safe_path(filters: Iterable[Setting], top: Path) -> dict[str, str]:
-    """Stop an installed Python filter from importing a working-tree file, such as `json.py`, as a module."""
+    """Prevent a git filter that runs an installed Python module from importing working-tree files.
+
+    For example, a `json.py` in the working tree must not shadow the standard library's module.
+    """
     last = {f"filter.{one.name}.{one.key}": one.value for one in filters}
     return {
         variable: f"export PYTHONSAFEPATH=1; {command}"
@@ -168,7 +174,10 @@ def _changed_below(
 
 
 def _first_changed(loaded: Loaded, top: Path, environment: Mapping[str, str]) -> Path | None:
-    """Return the first loaded file with uncommitted changes, asking the repository or submodule that contains it."""
+    """Return the first file in `loaded` that has uncommitted changes.
+
+    Each file's status is read from the repository or submodule that contains it.
+    """
     patterns = defaultdict[Path, list[str]](list)
     wanted = [(file.parent, _escaped(file.name)) for file in loaded.files]
     wanted += [(directory, f"**/*{suffix}") for directory, suffix in loaded.kinds]

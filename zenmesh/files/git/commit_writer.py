@@ -38,8 +38,8 @@ Entries = dict[bytes, bytes]  # the mode and object ID for each path from the re
 class CommitWriter:
     """Creates git objects in the repository at `top`. Paths are relative to `prefix`.
 
-    With `exact`, contents and modes are written without conversion. `variables` are environment variables for git.
-    Methods raise DirectoryError or OSError.
+    If `exact` is true, contents and modes are written without conversion. `variables` are environment variables for
+    git. Methods raise DirectoryError or OSError.
     """
 
     def __init__(
@@ -76,7 +76,7 @@ class CommitWriter:
         return self._trees[commit]
 
     def tree(self, parent: str, changes: Mapping[bytes, Blob | None], entries: Entries | None = None) -> str:
-        """Write a tree based on that of `parent`, and return its ID.
+        """Write a new tree based on the tree of the commit `parent`, and return its ID.
 
         Files in `changes` are stored as `git add` would store them, and None deletes a file. `entries` are added
         unchanged.
@@ -99,7 +99,7 @@ class CommitWriter:
         return self.ask("write-tree", "--missing-ok")
 
     def commit(self, tree: str, parents: Iterable[str], message: str, author: str = "") -> str:
-        """Create a commit under the user's name. `author` is as for `variables_of`."""
+        """Create a commit under the user's name. `author` is an optional raw author line: see `variables_of()`."""
         options = [word for parent in parents for word in ("-p", parent)]
         text = message.encode() + b"\n"
         commit = self._run("commit-tree", *options, tree, stdin=text, **variables_of(author)).decode().strip()
@@ -177,13 +177,16 @@ def missing_identity(top: Path, variables: Mapping[str, str] | None = None) -> d
 
 
 def variables_of(author: str) -> dict[str, str]:
-    """Return the environment variables that set a commit's author and date from a raw author line, or {} for ""."""
+    """Convert a raw git author line to the environment variables that set a commit's author and date.
+
+    Return {} if `author` is empty.
+    """
     match = _AUTHOR.fullmatch(author)
     return {f"GIT_AUTHOR_{part}": value for part, value in match.groupdict().items()} if match else {}
 
 
 def plain_message(message: bytes) -> str:
-    """Return a message without control characters, which `git log` would send to a terminal."""
+    """Remove control characters from a commit message, since `git log` would send them to the terminal."""
     text = _CONTROL.sub("", message.decode(errors="replace")[:MAX_MESSAGE])
     return "".join(letter for letter in text if ord(letter) & 0xFFFE != 0xFFFE).strip() or "(no message)"
 
@@ -195,7 +198,7 @@ def subject_of(request: str) -> str:
 
 
 def why_git_refuses(path: bytes, blob: Blob | None) -> str:
-    """Return why `git fsck` might reject a tree that contains this file, or ""."""
+    """Return the reason why `git fsck` might reject a tree that contains this file, or "" if there is none."""
     *above, name = (file_name(part).partition(":")[0].rstrip(". ") for part in re.split(rb"[/\\]", path))
     if name == ".gitmodules":
         return "configures submodules, which agents may not change"

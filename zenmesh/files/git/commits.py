@@ -60,7 +60,7 @@ RecordT = TypeVar("RecordT", "Sent", "Work")
 
 
 class Version(msgspec.Struct, frozen=True, array_like=True):
-    """The new state of one path."""
+    """The new version of one changed path: its mode, and where its contents are stored."""
 
     name: Name
     mode: Mode = "000000"
@@ -116,7 +116,7 @@ class Work(msgspec.Struct, frozen=True):
         return line[::-1], tip
 
     def foundations_of(self, tip: str) -> list[str]:
-        """Return the commits from the sent history that `tip` builds on, other than the base."""
+        """Return the commits from the sent history that `tip` is based on, other than the conversation's base."""
         commits = self.leading_to(tip)
         own = {BASE, *(commit.id for commit in commits)}
         parents = tip, *(parent for commit in commits for parent in commit.parents)
@@ -145,7 +145,7 @@ class History(msgspec.Struct, frozen=True):
 
 
 class Sent(msgspec.Struct, frozen=True):
-    """How the sent files relate to the borrower's repository."""
+    """Describes how the files sent with a task relate to the borrower's git repository."""
 
     head: str = ""  # the borrower's commit, or empty if there is none yet
     branch: str = "refs/heads/main"  # the branch that the agent starts on; empty for a detached HEAD
@@ -160,7 +160,7 @@ def digest_of(path: bytes) -> str:
 
 
 class GitData:
-    """Reads `Root.git`. Raises ManifestError."""
+    """Reads the git data that is stored with a task's files, in `Root.git`. Raises ManifestError."""
 
     def __init__(self, root: bytes, store: Chunks) -> None:
         self.contents = Contents(store)
@@ -221,7 +221,7 @@ def decode(data: bytes, kind: type[RecordT]) -> RecordT:
 
 
 def write_files(files: Mapping[str, Iterable[bytes]], store: Chunks, sections: Iterable[Listing] = ()) -> Listing:
-    """Store git data that consists of these files, plus `sections` that are already in the store."""
+    """Store a task's git data. It consists of `files`, plus any `sections` that are already in the store."""
     writer = ListingWriter(store)
     for section in sections:
         writer.add_section(section)

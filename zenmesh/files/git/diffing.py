@@ -30,7 +30,8 @@ _HEADER = 4096  # bytes at the start of a file's patch, in which its name is loo
 def patch_of(change: Edits, prefix: bytes, limit: int | None = None) -> bytes:
     """Return a patch for `git apply`, with `prefix` prepended to its paths. Raises DirectoryError.
 
-    With `limit`, return only that many bytes. Files far beyond the limit are not compared.
+    If `limit` is given, the patch is truncated to that many bytes, and files far beyond the limit are not compared at
+    all.
     """
     edits = change.edits
     if _size(edits) > MAX_DIFF:
@@ -52,7 +53,7 @@ def patch_of(change: Edits, prefix: bytes, limit: int | None = None) -> bytes:
 
 
 def missing_from(start: bytes, paths: Iterable[bytes], prefix: bytes = b"") -> list[bytes]:
-    """Return the changed `paths` that are not fully included in `start`, the truncated patch."""
+    """Return the changed `paths` whose diffs are missing or incomplete in the truncated patch `start`."""
     files = [{one.old_path, one.path} for one in files_of(start)]
     seen = set[bytes]().union(*files).difference(*files[-1:])
     return [path for path in paths if prefix + path not in seen]
@@ -85,7 +86,8 @@ def diff_of(edits: dict[bytes, Edit], prefix: bytes, limit: int) -> bytes:
 def count_lines(edits: dict[bytes, Edit], binary: int = 1) -> tuple[int, int]:
     """Return the numbers of lines that the edits add and remove. Raises DirectoryError.
 
-    A binary file counts as `binary` added lines. A file with too many lines to compare counts as fully rewritten.
+    The `binary` argument is the number of added lines to count for each binary file. A file with too many lines to
+    compare counts as fully rewritten.
     """
     if _size(edits) > MAX_DIFF:
         raise DirectoryError(f"the changed files exceed the limit of {MAX_DIFF // GIB} GiB")
@@ -146,7 +148,10 @@ def _path_in(patch: bytes) -> bytes:
 def _compare(
     edits: dict[bytes, Edit], prefix: bytes, *options: str, limit: int | None = None, attribute: str = "!diff"
 ) -> bytes:
-    """Diff both sides as objects in a scratch repository, so that no file is created with an agent-chosen name."""
+    """Diff the old and new versions as git objects in a scratch repository.
+
+    This avoids creating files on disk under names that the agent chose.
+    """
     sides = [(path, edit.base) for path, edit in edits.items()], [(path, edit.result) for path, edit in edits.items()]
     with tempfile.TemporaryDirectory(prefix="zenmesh-") as scratch:
         trees = []

@@ -13,10 +13,10 @@ _FILTERS = r"^filter\..*(crypt|sops|strongbox).*\."  # "crypt" is also in the na
 
 
 def encrypted_among(directory: Path, paths: Iterable[bytes]) -> set[bytes]:
-    """Return those of `paths` that git encrypts in this repository.
+    """Return the subset of `paths` that git encrypts in this repository.
 
-    The result is empty for a locked repository, which has no encryption filter configured and no plain text to
-    protect.
+    The result is empty if the repository is locked, because it then has no encryption filter configured and no plain
+    text to protect.
     """
     keys = git.run(directory, "config", "-z", "--name-only", "--get-regexp", _FILTERS, codes=(0, 1)).stdout
     if not (filters := {key.removeprefix(b"filter.").rpartition(b".")[0] for key in git.names(keys)}):

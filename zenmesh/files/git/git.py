@@ -85,13 +85,13 @@ def run(
     size: int = 0,
     hooks: bool = False,
 ) -> subprocess.CompletedProcess[bytes]:
-    """Run git. Raises DirectoryError unless its exit code is in `codes`. `scratch` ignores the user's git config.
+    """Run git, and raise DirectoryError unless its exit code is in `codes`.
 
-    In a scratch directory, git is `limited` by default, and OverLimit is raised if it exceeds its memory or time. The
-    limits grow with `size`, the number of bytes that git must keep in memory, such as all versions of the largest
-    file.
+    If `scratch` is true, the user's git config is ignored, and `limited` defaults to true. A limited git process
+    raises OverLimit if it exceeds its memory or time limit. The limits grow with `size`, the number of bytes that git
+    must keep in memory, such as all versions of the largest file.
 
-    Hooks run only with `hooks`, which requires the user's consent: see `git_command`.
+    Hooks run only if `hooks` is true, which requires the user's consent: see `git_command`.
     """
     if scratch:
         env = {"PATH": os.environ.get("PATH", os.defpath), "GIT_CONFIG_NOSYSTEM": "1", "GIT_ATTR_NOSYSTEM": "1"}
@@ -129,17 +129,23 @@ def top_of(directory: Path) -> Path:
 
 
 def directory_of(directory: Path) -> Path:
-    """Return the common git directory, with the config and hooks, of the repository that contains `directory`."""
+    """Return the common git directory of the repository that contains `directory`.
+
+    It holds the config and the hooks.
+    """
     return (directory / _line(directory, "rev-parse", "--git-common-dir")).resolve()
 
 
 def path_in_git(place: Path, name: str) -> Path:
-    """Return where git keeps one of its own files, such as `index`."""
+    """Return the path at which git stores one of its own files, such as `index`."""
     return place / _line(place, "rev-parse", "--git-path", name)
 
 
 def ignored_among(directory: Path, paths: list[bytes], scratch: bool = False) -> list[bytes]:
-    """Return the paths that git would ignore, each by the rules of its own repository or submodule."""
+    """Return the subset of `paths` that git would ignore.
+
+    A path in a submodule is matched against that submodule's rules.
+    """
     groups = defaultdict(list)
     is_top = cache(lambda one: os.path.lexists(directory / os.fsdecode(one) / ".git"))
     top_above = cache(lambda above: next((one + b"/" for one in parents(above + b"/") if is_top(one)), b""))
@@ -156,7 +162,7 @@ def ignored_among(directory: Path, paths: list[bytes], scratch: bool = False) ->
 
 
 def checkout_of(directory: Path, *, travels: bool = True) -> Checkout:
-    """Return the position of `directory` in its repository, and the ignore rules from files outside it.
+    """Return the location of `directory` within its repository, and the ignore rules defined outside that directory.
 
     Set `travels` if the result will be sent to a lender. Symlinks in the working tree are then skipped, since they
     may point to secrets.
@@ -173,9 +179,9 @@ def checkout_of(directory: Path, *, travels: bool = True) -> Checkout:
 
 
 def repository_paths(directory: Path, tell: Tell) -> list[bytes]:
-    """Return the files below `directory` that git does not ignore, with those of submodules. Raises DirectoryError.
+    """Return the files below `directory` that git does not ignore, including files in submodules.
 
-    A tracked file may be missing from the working tree.
+    A tracked file may be missing from the working tree. Raises DirectoryError.
     """
     with Report(tell) as report, as_directory_error(directory):
         known = known_in(directory)
@@ -295,7 +301,7 @@ def filtered_among(top: Path, paths: Iterable[bytes], by: Container[bytes] | Non
 
 
 def rules_in(text: bytes) -> bytes:
-    """Return the rules in an ignore file, without comments and each ending in a newline."""
+    """Return the rules in an ignore file, with comments removed and a newline after each rule."""
     lines = (line.removesuffix(b"\r") for line in text.removeprefix(BOM_UTF8).split(b"\n"))
     return b"".join(line + b"\n" for line in lines if line and not line.startswith(b"#"))
 

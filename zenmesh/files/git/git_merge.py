@@ -50,16 +50,20 @@ class Unmerged:
 
 @dataclass(frozen=True, slots=True)
 class Merged:
-    """The writes that turn our files into the merge, and the paths in conflict. None deletes a file."""
+    """The result of a merge: the writes that turn our files into the merged files, and the conflicting paths.
+
+    A write of None deletes the file.
+    """
 
     writes: dict[bytes, Blob | None]
     unmerged: dict[bytes, Unmerged]
 
 
 def merge_files(base: Files, ours: Files, theirs: Files, attributes: Files, label: str = "") -> Merged:
-    """Merge like `git merge`. `attributes` contains our `.gitattributes` files. Raises DirectoryError or OSError.
+    """Merge two sets of files as `git merge` would. Raises DirectoryError or OSError.
 
-    Conflicting lines get markers, with `label` as the name of their side. Without a label, our lines win.
+    `attributes` contains our side's `.gitattributes` files. If `label` is given, conflicting lines get markers, with
+    `label` as the name of the other side. Otherwise, conflicts are resolved in favor of our side.
     """
     with tempfile.TemporaryDirectory(prefix="zenmesh-") as directory:
         scratch = _Scratch(Path(directory), base, ours, theirs)
@@ -85,7 +89,10 @@ def _stranded(base: Files, one: Files, other: Files) -> list[bytes]:
 
 
 class _Scratch:
-    """A repository in the empty directory `place`, with a commit for the base and one for each side."""
+    """A scratch repository for one merge, with one commit for the base and one for each side.
+
+    It is created in the empty directory `place`.
+    """
 
     def __init__(self, place: Path, base: Files, ours: Files, theirs: Files) -> None:
         self._place, self._sides = place, (base, ours, theirs)
@@ -112,7 +119,7 @@ class _Scratch:
         return "AUTO_MERGE", git.names(self._run("ls-files", "-z", "--unmerged").stdout), not done.returncode
 
     def read(self, tree: str, rows: list[bytes]) -> Merged:
-        """Return how the merged tree differs from ours, and the versions that these index entries refer to."""
+        """Return how the merged tree differs from our tree, and the file versions in the unmerged index `rows`."""
         aside = re.compile(rf"~({self._our_label}|{self._theirs})(_\d+)?\Z".encode())
         stages = defaultdict[bytes, dict[int, _Object]](dict)
         for row in rows:
@@ -144,7 +151,10 @@ class _Scratch:
         return Blob.of(blob.kind, f"> {label}".encode(errors="replace").join([*named, rest]))
 
     def with_our_lines(self, blob: Blob, versions: Unmerged) -> Blob | None:
-        """Resolve each conflict in `blob` in favor of our side. `merge-tree` supports this only from git 2.43."""
+        """Resolve each conflict in `blob` in favor of our side.
+
+        `git merge-tree` cannot do this itself before git 2.43.
+        """
         sides = {"ours": versions.ours, "base": versions.base, "theirs": versions.theirs}
         if versions.base is None or any(one and one.size > MAX_MERGE for one in sides.values()):
             return versions.ours
@@ -167,7 +177,7 @@ class _Scratch:
         return self._ids[id(blob)]
 
     def _write(self, files: Files) -> None:
-        """Put files into the working tree, the only place where a merge looks for attributes."""
+        """Write files to the scratch working tree, which is the only place where a merge looks for attributes."""
         with opened(self._place) as top:
             for path, blob in files.items():
                 with (

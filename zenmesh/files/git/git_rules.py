@@ -28,7 +28,11 @@ class GitRules:
 
     @staticmethod
     def of(checkout: Checkout, texts: Iterable[tuple[bytes, bytes]], tracked: Iterable[bytes] = ()) -> GitRules:
-        """Combine the external rules in `checkout` with `texts`, the rules of inner directories. Later texts win."""
+        """Build a snapshot from the ignore rules defined outside and inside the sent directory.
+
+        `checkout` provides the outside rules, and `texts` provides the rules of the directories inside. Later entries
+        in `texts` take precedence.
+        """
         parts, joined = checkout.prefix.split(b"/"), defaultdict[bytes, bytes](bytes)
         for depth, text in enumerate(checkout.ignores):
             joined[b"".join(part + b"/" for part in parts[:depth])] += text

@@ -40,7 +40,10 @@ Blobs = Mapping[bytes, tuple[Kind, bytes]]  # the kind and object ID of each pat
 
 
 class PackWriter:
-    """Writes a pack and its index to the `.git` of the open directory `top`. Use it in a `with` statement."""
+    """Writes a git pack and its index. Use it in a `with` statement.
+
+    `top` is an open descriptor for the directory that contains `.git`.
+    """
 
     def __init__(self, top: int, name: str) -> None:
         self._top = top
@@ -110,7 +113,10 @@ class PackWriter:
 
 
 class GitWriter(PackWriter):
-    """Creates `.git` in the open directory `top`. Use it in a `with` statement."""
+    """Creates a `.git` directory inside the directory whose open descriptor is `top`.
+
+    Use it in a `with` statement.
+    """
 
     def __init__(self, top: int, checkout: Checkout) -> None:
         self._top = top
@@ -193,7 +199,7 @@ def _with_hash(rows: list[bytes]) -> bytes:
 
 
 def _outer_rules(checkout: Checkout) -> Iterator[bytes]:
-    """Yield the ignore rules from outside the sent directory that keep their meaning in the new repository."""
+    """Yield the ignore rules from outside the sent directory that still apply in the new repository."""
     depth = checkout.prefix.count(b"/")
     for level, text in enumerate(checkout.ignores):
         yield from (rule for rule in text.splitlines() if level == depth or b"/" not in rule[:-1])

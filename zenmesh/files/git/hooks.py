@@ -39,7 +39,7 @@ def hooks_directory(place: Path) -> Path:
 
 
 def commit_hooks(place: Path) -> list[str]:
-    """Return the names of the hooks that a commit would run. They are safe to print."""
+    """Return the names of the hooks that a commit would run. The names are safe to print."""
     directory = hooks_directory(place)
     files = [event for event in OF_A_COMMIT if os.access(directory / event, os.X_OK)]
     return [*files, *(shown(os.fsencode(name)) for name in configured_hooks(place, OF_A_COMMIT))]
@@ -58,10 +58,10 @@ def configured_hooks(place: Path, events: Sequence[str]) -> dict[str, str]:
 
 
 def check_programs(place: Path, sections: Container[str] = ("filter",), outcome: str = "committed") -> None:
-    """Raise DirectoryError if a program in these config sections may load a file with uncommitted changes.
+    """Raise DirectoryError if a program in these git config sections may load a file with uncommitted changes.
 
-    zenmesh disables such a filter rather than run it, so a commit would contain files that git should have encrypted
-    or stripped.
+    zenmesh would disable such a filter rather than run it, and the commit would then contain files that git should
+    have encrypted or stripped.
     """
     environment = git.environment()
     settings = [one for one in named_programs(place, environment) if one.section in sections]
@@ -86,7 +86,7 @@ def check_checkout(top: Path, paths: Collection[bytes], source: str) -> None:
 
 
 def changed_program(top: Path, paths: Iterable[bytes]) -> str:
-    """Describe the first of `paths` that a configured program may load. Return an empty string if there is none."""
+    """Describe the first file in `paths` that a program in the git config may load. Return "" if there is none."""
     environment = git.environment()
     incoming = {top / os.fsdecode(path) for path in paths}
     loads: dict[Setting, Loaded] = {}

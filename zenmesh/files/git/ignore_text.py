@@ -57,19 +57,22 @@ def flaw_in(text: str, directory: Path | None = None) -> str:
 
 
 def flaw_in_exclude(pattern: str, directory: Path | None) -> str:
-    """Return why an `--exclude` pattern cannot match in `directory`, or "". Unusual characters are allowed here."""
+    """Return the reason why an `--exclude` pattern cannot match anything in `directory`, or "" if it can.
+
+    Unlike in an ignore file, unusual characters are allowed.
+    """
     if pattern.startswith("#"):
         return "a leading #, which makes it a comment: write \\# instead"
     return (directory and _shell_path(pattern, directory, Path())) or _flaw_in_path(pattern)
 
 
 def patterns_in(text: str) -> list[str]:
-    """Return an ignore file's patterns, each in every form in which a file name may be encoded."""
+    """Return the patterns in an ignore file, with one variant for each encoding that file names may use."""
     return [one for line in text.splitlines() for one in _spellings(line.rstrip("\t"))]
 
 
 def _spellings(line: str) -> list[str]:
-    """Return a line's variants: accents may be in either Unicode form, and the locale may not be UTF-8."""
+    """Return an ignore pattern's variants for both Unicode forms of accented letters, and for non-UTF-8 locales."""
     forms = line, unicodedata.normalize("NFC", line), unicodedata.normalize("NFD", line)
     return list(dict.fromkeys([*forms, *(os.fsdecode(form.encode(errors="surrogateescape")) for form in forms)]))
 

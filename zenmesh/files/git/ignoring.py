@@ -107,7 +107,7 @@ class Ignores:
 
 
 def rule_for(path: bytes) -> bytes:
-    """Return a `.gitignore` line that matches this path, and almost no other."""
+    """Return a `.gitignore` line that matches `path` and as few other paths as possible."""
     return b"/" + re.sub(rb"[\r\n]", b"?", re.sub(rb"[][*?\\ ]", rb"\\\g<0>", path)) + b"\n"
 
 
@@ -129,7 +129,7 @@ def rules_of(lines: Iterable[str]) -> Iterator[Rule]:
 
 
 def never_matches(pattern: str) -> str:
-    """Return why a pattern is malformed, or ""."""
+    """Return the reason why an ignore pattern is malformed, or "" if it is valid."""
     if _TOKEN.sub("", pattern).endswith("\\"):
         return "it ends with a backslash"
     for token in _TOKEN.finditer(pattern):
@@ -147,7 +147,10 @@ def _parse(text: bytes) -> Iterator[Rule]:
 
 
 def _respell(token: re.Match[str]) -> str:
-    """Translate an escape or a set from git's syntax to that of `fnmatch`, and a separating slash to NUL."""
+    """Translate one token of an ignore pattern from git's syntax to `fnmatch` syntax.
+
+    The token is an escape sequence, a character set, or a path separator, which becomes NUL.
+    """
     if token[0] in ("/", "\\/"):
         return "\0"
     if token[1]:

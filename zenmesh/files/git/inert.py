@@ -32,7 +32,10 @@ _MEANINGFUL = re.compile(r"^(?=[ \t]*(?:[\w-]+-by[ \t]*:|zenmesh-|---|diff -|ind
 
 
 def quoted(message: str) -> str:
-    """Prefix "> " to each trailer such as Signed-off-by, and to each line that git treats as the end of a message."""
+    """Quote the lines of a commit message that git would interpret, by prefixing them with "> ".
+
+    These are trailers such as Signed-off-by, and lines that git treats as the end of the message.
+    """
     return _MEANINGFUL.sub("> ", message)
 
 

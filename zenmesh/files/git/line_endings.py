@@ -25,9 +25,9 @@ _BINARY = re.compile(rb"\0|\r(?!\n)")
 
 
 def normalized(edits: Mapping[bytes, Edit], base: Callable[[bytes], Blob | None]) -> dict[bytes, Edit]:
-    """Return the edits that `git add` would convert from CRLF to LF, with that conversion applied.
+    """Convert CRLF to LF in the edited files where `git add` would, and return only those converted edits.
 
-    `base` reads unchanged files. Raises DirectoryError.
+    The `base` callback reads unchanged files. Raises DirectoryError.
     """
     found = {path: edit.result for path, edit in edits.items() if edit.result and _has_returns(edit.result)}
     changed = {}
@@ -43,7 +43,7 @@ def normalized(edits: Mapping[bytes, Edit], base: Callable[[bytes], Blob | None]
 
 
 def converted_by_checkout(edits: Mapping[bytes, Edit], base: Callable[[bytes], Blob | None]) -> list[bytes]:
-    """Return the changed files that a checkout passes through a filter, or writes in another encoding."""
+    """Return the changed files that git would pass through a filter or re-encode during a checkout."""
     paths = [path for path, edit in edits.items() if edit.result and edit.result.kind is not Kind.LINK]
     rows = _attributes(paths, edits, base, "filter", "working-tree-encoding")
     return [path for path, *values in rows if not {b"unspecified", b"unset"}.issuperset(values)]

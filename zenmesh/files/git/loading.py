@@ -43,7 +43,7 @@ class Loaded:
 def loaded_by(
     command: str, directory: Path, top: Path, search_path: str, incoming: Set[Path] = frozenset()
 ) -> Loaded:
-    """Return what a command that runs in `directory` may load from the working tree `top`."""
+    """Return the files in the working tree `top` that `command` may load when it runs in `directory`."""
     loaded = Loaded()
     programs = (shutil.which(word, path=search_path) for word in _SHELL_WORD.findall(command))
     waiting = _named_in(command, [directory], top, incoming) | files_within(top, map(Path, filter(None, programs)))
@@ -65,13 +65,13 @@ def loaded_by(
 def runs_installed_module(command: str, directory: Path) -> bool:
     """Return True if `command` runs an installed Python module, as in `python -m nbstripout`.
 
-    Python would let files in `directory` shadow that module's imports.
+    This matters because files in `directory` could then shadow the modules that it imports.
     """
     return bool(_PYTHON_WITHOUT_SCRIPT.search(command)) and not _modules_in(command, directory, directory)
 
 
 def files_within(top: Path, places: Iterable[Path], incoming: Set[Path] = frozenset()) -> set[Path]:
-    """Return the `places` that are files in the working tree, and the files that they link to."""
+    """Return the paths in `places` that are files in the working tree, plus the targets of any that are symlinks."""
     ways = os.path.abspath, os.path.realpath
     files = set[Path]()
     for place in places:

@@ -35,7 +35,10 @@ class CommitFailed(DirectoryError):
 
 @dataclass(frozen=True, slots=True)
 class OwnGit:
-    """Options for running git. Without `must_sign`, a commit that cannot be signed is created unsigned."""
+    """Runs the user's git to create commits.
+
+    If a commit cannot be signed, it is created unsigned unless `must_sign` is true.
+    """
 
     hooks: bool = False
     must_sign: bool = False
@@ -134,9 +137,9 @@ def _merging(top: Path, merged: Sequence[str], message: str) -> Iterator[None]:
 
 
 def _was_made(top: Path, commit: str, variables: Mapping[str, str]) -> bool:
-    """Return True if `commit` matches the temporary index.
+    """Return True if the tree of `commit` matches the temporary index.
 
-    A match shows that our git process created the commit, rather than one in another terminal.
+    A match shows that our git process created the commit, rather than a git command in another terminal.
     """
     arguments = "diff-index", "--cached", "--quiet", commit, "--"
     return git.run(top, *arguments, codes=(0, 1, 128), variables=variables).returncode == 0

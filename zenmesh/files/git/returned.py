@@ -1,4 +1,4 @@
-"""The unfiltered edits that a task returned, and the hash that identifies a changed tree."""
+"""Reads the unfiltered edits that a task returned, and computes the hash that identifies the resulting tree."""
 
 from __future__ import annotations
 
@@ -40,7 +40,10 @@ def may_have_edits(sent: bytes, result: bytes, store: Chunks) -> bool:
 
 
 def tree_id(sent: bytes, edits: Mapping[bytes, Edit]) -> str:
-    """Return the hash of the files `sent` with these edits applied, ignoring timestamps, commits and packing."""
+    """Return a hash that identifies the tree produced by applying `edits` to the files in `sent`.
+
+    Timestamps, commits and the way that the files are packed do not affect the hash.
+    """
     digest = sha256(sent)
     for path, edit in sorted(edits.items()):
         if (blob := edit.result) != edit.sent:
@@ -49,7 +52,7 @@ def tree_id(sent: bytes, edits: Mapping[bytes, Edit]) -> str:
 
 
 def differing(one: Mapping[bytes, Edit], other: Mapping[bytes, Edit]) -> list[bytes]:
-    """Return the paths at which two sets of edits to the same files differ."""
+    """Return the paths that differ between two sets of edits. Both sets must be relative to the same files."""
 
     def result(edits: Mapping[bytes, Edit], path: bytes) -> Blob | None:
         return edits[path].result if path in edits else either[path].sent

@@ -43,7 +43,10 @@ T = TypeVar("T")
 
 @dataclass(frozen=True, order=True)
 class IgnoreFile:
-    """A `.zenmeshignore` above or below the sent directory. Both paths are empty or end with a slash."""
+    """A `.zenmeshignore` file in a directory above or below the sent directory.
+
+    The paths `above` and `below` are each either empty or end with a slash.
+    """
 
     text: str
     above: str = ""  # the path from the ignore file's directory down to the sent directory
@@ -90,7 +93,10 @@ class Rules:
         )
 
     def refused(self, paths: Collection[bytes], passed: GitRules | None = None) -> dict[bytes, str]:
-        """Map each file that must not be sent to the reason. `passed` are git rules that were already checked."""
+        """Map each file that must not be sent to the reason.
+
+        `passed` contains git ignore rules that have already been checked, and so can be skipped.
+        """
         found: dict[bytes, str] = dict.fromkeys(under(map(os.fsencode, self.withheld), paths), Refusal.WITHHELD)
         found |= dict.fromkeys(under(map(os.fsencode, self.held), paths), Refusal.HELD)
         for rules in self.git:
@@ -150,7 +156,10 @@ def under(places: Iterable[bytes], paths: Iterable[bytes]) -> list[bytes]:
 
 
 def outermost(paths: Collection[bytes], others: Iterable[bytes]) -> list[bytes]:
-    """Shorten a list of paths by replacing each with its highest parent directory that contains none of `others`."""
+    """Shorten a list of paths by collapsing whole directories.
+
+    Each path is replaced by its highest parent directory that contains none of the paths in `others`.
+    """
     used = {parent for path in others for parent in parents(path)} if paths else set()
     return sorted({min((one for one in parents(path) if one not in used), default=path) for path in paths})
 
@@ -173,7 +182,10 @@ def ignore_file_of(directory: Path) -> str:
 
 
 def validate_ignore_file(data: bytes, name: str, directory: Path | None = None) -> str:
-    """Decode and validate the `.zenmeshignore` called `name`. Raises DirectoryError if it is ambiguous."""
+    """Decode and validate a `.zenmeshignore` file. Raises DirectoryError if its contents are ambiguous.
+
+    `name` identifies the file in error messages.
+    """
     if len(data) > MAX_IGNORE_BYTES:
         raise DirectoryError(
             f"{name} exceeds the size limit of {MAX_IGNORE_BYTES // MIB} MiB: list directories instead of individual"

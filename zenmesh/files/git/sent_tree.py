@@ -48,13 +48,13 @@ class SentTree:
         return None if blob is None or blob.kind is Kind.LINK else blob
 
     def links_from(self, path: bytes) -> list[bytes]:
-        """Return each symlink followed when opening `path` in the sender's files, and finally the file itself."""
+        """Return the chain of symlinks that `path` resolves through in the sender's files, ending with the file."""
         return links_from(
             path, lambda one: blob.read() if (blob := self.base(one)) and blob.kind is Kind.LINK else None
         )
 
     def rules(self) -> Rules:
-        """Return the sender's rules, as far as they can be rebuilt from the files that were sent."""
+        """Return the sender's ignore rules, as far as they can be reconstructed from the files that were sent."""
         paths, name = self.base_paths(), os.fsencode(IGNORE_FILE)
         inner = (path for path in paths if path.endswith(b"/" + name))
         others = (IgnoreFile(self._text(path), below=os.fsdecode(path.removesuffix(name))) for path in inner)

@@ -123,7 +123,10 @@ def warnings_of(edits: Mapping[bytes, Edit]) -> list[str]:
 
 
 def _with_new_faults(texts: Mapping[bytes, Blob], edits: Mapping[bytes, Edit], gone: list[Blob]) -> dict[bytes, str]:
-    """Return the text files with a suspicious line that is neither in their old version nor in a deleted file."""
+    """Return the text files that contain a new suspicious line.
+
+    A line is not new if it was in the file's old version, or in a file that the change deletes.
+    """
     found, suspects = dict[bytes, str](), dict[tuple[bytes, bytes], str]()
     for path, blob in texts.items():
         for line in _unusual_lines(blob):
@@ -153,7 +156,7 @@ def _fault(line: bytes, *, may_pad: bool) -> str:
 
 
 def _unusual_lines(blob: Blob | None) -> Iterator[bytes]:
-    """Yield a file's lines, skipping blocks that cannot contain a suspicious one."""
+    """Yield a file's lines, skipping blocks that cannot contain a suspicious line."""
     for block in _blocks(blob):
         plain = block.replace(b"\r\n", b"\n")
         if (

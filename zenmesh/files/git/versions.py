@@ -19,7 +19,7 @@ _KINDS = {mode.encode(): kind for kind, mode in MODES.items()}
 
 
 def versions_in(place: Path, tree: str, paths: Collection[bytes]) -> dict[bytes, Blob]:
-    """Return the `paths` that exist in a commit or tree, as blobs that are read on demand."""
+    """Return the contents of each of `paths` that exists in a commit or tree, as blobs that are read on demand."""
 
     def blob(kind: Kind, size: bytes, name: bytes) -> Blob:
         return Blob(kind, int(size), cache(lambda: [git.run(place, "cat-file", "blob", name.decode()).stdout]))
@@ -35,12 +35,12 @@ def versions_in(place: Path, tree: str, paths: Collection[bytes]) -> dict[bytes,
 
 
 def changed_between(place: Path, old: str, new: str) -> list[bytes]:
-    """Return the paths below `place` in which two commits or trees differ."""
+    """Return the paths below the directory `place` that differ between two commits or trees."""
     return git.names(git.run(place, "diff-tree", "-r", "-z", "--name-only", "--relative", old, new).stdout)
 
 
 def with_lost_lines(place: Path, commits: Sequence[str], last: str) -> set[bytes]:
-    """Return the paths to which one of `commits` adds lines that the tree `last` no longer has."""
+    """Return the paths in which one of `commits` adds lines that are missing from the final tree, `last`."""
     found = set[bytes]()
     for commit in commits:
         options = "-r", "-z", "-c", "--root", "--no-commit-id", "--name-only"

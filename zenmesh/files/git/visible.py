@@ -79,8 +79,8 @@ def visible(line: str) -> str:
 def visible_lines(lines: Sequence[str], crlf: bool) -> list[str]:
     """Escape a file's lines for display.
 
-    With `crlf`, a trailing CR is hidden as part of the line ending. It is still shown after a backslash, where it
-    prevents a line continuation.
+    If `crlf` is true, a trailing CR is treated as part of the line ending and hidden. It is still shown after a
+    backslash, where it prevents a line continuation.
     """
     return [visible(line.removesuffix("\r") if crlf and not line.endswith("\\\r") else line) for line in lines]
 

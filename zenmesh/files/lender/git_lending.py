@@ -69,9 +69,9 @@ class LentRepository:
         self._settings[_EXCLUDE] = b"".join(rule for rule in rules if rule not in added)
 
     def receive(self, sent: bytes, made: Iterable[bytes]) -> None:
-        """Replace the git data with that of `sent`, and write the instructions for the `update` step.
+        """Replace the task's git data with the git data in `sent`, and write the instructions for the `update` step.
 
-        Packs that git already has are not written again.
+        Packs that the repository already has are not written again.
         """
         with as_directory_error("the repository's history"), opened(self._directory) as top:
             data = GitData(sent, self._store)
@@ -113,7 +113,10 @@ def _packs_in(entries: Mapping[str, Entry]) -> set[str]:
 
 
 def _is_held(entry: Entry, top: int) -> bool:
-    """Return True if `entry` is a pack or pack index that git still has. `git gc` removes them."""
+    """Return True if `entry` is a pack or pack index that still exists in the task's `.git`.
+
+    `git gc` may have removed it.
+    """
     with suppress(FileNotFoundError), parent_of(top, PACKS + entry.path) as (parent, name):
         return entry.path.startswith(b"pack-") and os.lstat(name, dir_fd=parent).st_size == entry.size
     return False
@@ -134,7 +137,10 @@ def has_in_git(directory: Path, name: bytes) -> bool:
 
 
 def stamp_of_refs(directory: Path) -> int | None:
-    """Return a number that changes with every commit, branch and stash, or None if changes cannot be detected."""
+    """Return a number that changes whenever the agent creates a commit, branch or stash.
+
+    Return None if such changes cannot be detected.
+    """
     stamps = []
     with suppress(OSError), opened(directory) as top, opened(b".git", top) as inner:
         for found in walk(inner):

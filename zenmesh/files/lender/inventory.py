@@ -60,7 +60,7 @@ class Inventory(msgspec.Struct):
         )
 
     def written(self) -> list[Item]:
-        """Return the items that are on the disk, with git's packs."""
+        """Return the items that have been written to disk, including git's pack files."""
         return [item for group in (*self.pages.values(), *self.packs.values()) for item in group if item.index_stamp]
 
     def save(self, file: Path) -> None:
@@ -119,9 +119,10 @@ def notes_mapped_writes(directory: Path) -> bool:
 
 
 def prune(directory: Path, inventory: Inventory, discard: Callable[[Path], None], by_ctime: bool = False) -> None:
-    """Mark the untouched items, and discard all other files. Raises DirectoryError.
+    """Mark the items that the agent left untouched, and discard all other files. Raises DirectoryError.
 
-    Agents must not have access to `directory`. With `by_ctime`, no file contents are read.
+    Agents must not have access to `directory`. If `by_ctime` is true, changes are detected without reading file
+    contents.
     """
     items = {item.entry.path: item for item in inventory.written()}
     for item in items.values():

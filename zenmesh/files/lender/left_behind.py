@@ -66,9 +66,9 @@ def whole_directories(paths: Sequence[bytes]) -> list[bytes]:
 def moved_into(
     ignored: Sequence[bytes], gone: Sequence[bytes], top: int, sent: bytes, store: Chunks
 ) -> list[tuple[bytes, bytes]]:
-    """Return the deleted files that appear to have moved into ignored paths, each with its new path.
+    """Find deleted files that the agent appears to have moved to an ignored path, and return their old and new paths.
 
-    A move preserves a file's size and modification time. A file that was also edited usually keeps its name.
+    A moved file is recognized by its size and modification time. If it was also edited, it is recognized by its name.
     """
     by_stamp, by_name = {}, {}
     with suppress(DirectoryError, ManifestError):  # after a migration, this node may not have the sent tree

@@ -78,9 +78,9 @@ class Baseline(msgspec.Struct):
 
 
 def receive(root: bytes, store: Chunks, directory: Path, repo: bool = False, caps: Caps | None = None) -> Baseline:
-    """Write `root` to a new or empty directory as `rsync -a` would. Raises DirectoryError.
+    """Write the files in `root` to a new or empty directory, preserving metadata as `rsync -a` does.
 
-    With `repo`, the directory becomes a git repository with one commit.
+    If `repo` is true, the directory becomes a git repository with one commit. Raises DirectoryError.
     """
     if repo:
         return receive_repository(root, store, directory, caps)[0]
@@ -102,7 +102,10 @@ def receive_repository(
     used: UsedTree | None = None,
     packer: PackJob | None = None,
 ) -> tuple[Baseline, Inventory]:
-    """Write `root` as a new git repository, moving unchanged files from `used`. Return baseline and inventory."""
+    """Write the files in `root` as a new git repository, and return its baseline and inventory.
+
+    If `used` is given, unchanged files are moved from that earlier task's directory instead of being written again.
+    """
     try:
         with filling(directory) as top:
             checkout = read_root(store.get(root)).checkout or Checkout()
@@ -198,7 +201,10 @@ def _candidates(
     skip: Skip,
     without: Container[bytes] = (),
 ) -> Iterator[Found]:
-    """Yield the paths that may be returned to the borrower. As in git, a sent file counts even if it is ignored."""
+    """Yield the paths that may be returned to the borrower.
+
+    A file that the borrower sent is included even if an ignore rule matches it, like a tracked file in git.
+    """
     if baseline.checkout is None:
         yield from walk(top, skip=skip, without=without)
         return

@@ -30,7 +30,7 @@ def move_out(source: Path, paths: Iterable[bytes], target: Path) -> None:
 def move_into(source: Path, target: Path, *, replace: bool) -> None:
     """Move everything in `source` into `target`, merging directories. Raises OSError or DirectoryError.
 
-    For any other name that exists in both, the one in `target` is kept unless `replace` is set.
+    If a file exists in both, the file in `target` is kept unless `replace` is true.
     """
 
     def join(old: int, new: int, place: Path, depth: int) -> None:

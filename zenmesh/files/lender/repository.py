@@ -42,7 +42,7 @@ PackJob = Callable[[dict[bytes, list[Entry]]], Packs]
 
 
 class UsedTree(NamedTuple):
-    """The directory of an earlier task, after `prune`.
+    """The directory of an earlier task, from which `prune()` has removed all modified files.
 
     It can be reused only once, because its files are moved out.
     """
@@ -54,7 +54,8 @@ class UsedTree(NamedTuple):
 class RepositoryWriter:
     """Writes a repository into the empty directory `top`. Raises ManifestError or OSError.
 
-    `packer` runs `write_packs_in` in another process. For a fresh tree, this process writes the files concurrently.
+    The `packer` callback runs `write_packs_in()` in another process. If no earlier tree is being reused, this process
+    writes the files concurrently.
     """
 
     def __init__(self, top: int, store: Chunks, used: UsedTree | None = None, packer: PackJob | None = None) -> None:
@@ -131,7 +132,7 @@ class RepositoryWriter:
             self._new.packs[page] = files
 
     def _compare(self) -> None:
-        """Clear `untouched` on every item that differs between the used tree and the new manifest."""
+        """Clear the `untouched` flag of each item that differs between the reused tree and the new manifest."""
         before, changed = _only_in(self._old, self._new), []
         for path, item in _only_in(self._new, self._old).items():
             old = before.pop(path, None)

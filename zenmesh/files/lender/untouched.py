@@ -12,10 +12,10 @@ from zenmesh.files.trees.disk import stamp
 
 
 class Untouched:
-    """The set of sent paths whose `stamps` are unchanged.
+    """The set of sent paths that the agent has not changed, judged by comparing their file stamps with `stamps`.
 
     A directory is included only if nothing in it is new or changed. A path is included only after it has been passed
-    to `see`, so a walk that ends early cannot hide a change. `prefix` is the path from the top of that walk to the
+    to `see()`, so a walk that ends early cannot hide a change. `prefix` is the path from the top of that walk to the
     task's directory.
     """
 

@@ -66,9 +66,11 @@ class Difference(NamedTuple):
 def update(
     directory: Path, store: Chunks, baseline: Baseline, old: bytes | None, changes: bytes, new: bytes | None
 ) -> Difference:
-    """Update `directory` from the files `old` plus the agent's `changes` to the files `new`, and update `baseline`.
+    """Update a task's directory in place for the next turn, and update `baseline` to match.
 
-    Raises DirectoryError if this cannot be done in place, after which the directory must not be given to an agent.
+    The directory must contain the files in `old` plus the agent's `changes`, and ends up containing the files in
+    `new`. Raises DirectoryError if the update cannot be done in place, after which the directory must not be given to
+    an agent.
     """
     with as_directory_error("the task's directory"), opened(directory) as top, remembering():
         before, after = _root(old, store), _root(new, store)
@@ -98,7 +100,7 @@ def update(
 
 
 def changed_files(old: Collection[bytes], new: Collection[bytes], store: Chunks) -> Iterator[bytes]:
-    """Yield the files in the manifest pages `new` that may differ from those in the pages `old`.
+    """Yield the files that may have changed between two lists of manifest pages, `old` and `new`.
 
     If the store no longer has an old page, its files count as changed.
     """
@@ -123,7 +125,10 @@ def _root(name: bytes | None, store: Chunks) -> Root:
 
 
 def _only_in(one: Root, other: Root, store: Chunks) -> Iterator[Entry]:
-    """Yield, in sorted order, the entries in the pages that `one` has and `other` lacks. Pages are read lazily."""
+    """Yield the entries from the manifest pages that are in `one` but not in `other`, in sorted order.
+
+    Pages are read lazily.
+    """
     shared = set(hashes_of(other.pages + other.extra.pages))
 
     def entries(listing: Listing) -> Iterator[Entry]:
@@ -137,9 +142,10 @@ def _only_in(one: Root, other: Root, store: Chunks) -> Iterator[Entry]:
 
 
 def _differing(before: Root, after: Root, store: Chunks) -> Iterator[tuple[Entry, bool]]:
-    """Yield the new entry for each path that differs, and whether it differs in more than its mode.
+    """Yield the new entry for each changed path, with a flag that is True if more than its mode has changed.
 
-    Contents are compared because small files share a chunk, so editing one changes the entries of all of them.
+    File contents must be compared, because small files share a chunk: editing one small file changes the manifest
+    entries of all files in that chunk.
     """
     readers = contents_in_order(store), contents_in_order(store)
     gone = ((order(entry), 0, entry) for entry in _only_in(before, after, store))
@@ -212,7 +218,7 @@ def _unlink(parent: int, name: bytes) -> None:
 
 
 def _place(top: int, entry: Entry, contents: Contents) -> os.stat_result:
-    """Put `entry` on the disk, and return its status."""
+    """Write the file, symlink or directory that `entry` describes to disk, and return its stat result."""
     with parent_of(top, entry.path) as (parent, name):
         with suppress(FileNotFoundError):
             if not _is_there(parent, name, entry, contents):

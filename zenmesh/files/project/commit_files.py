@@ -15,7 +15,10 @@ _KINDS = {mode.encode(): kind for kind, mode in MODES.items()}
 
 
 class CommitFiles:
-    """A commit's files, read on demand. A submodule appears as a file with its commit ID. Raises DirectoryError."""
+    """A commit's files, read on demand. Raises DirectoryError.
+
+    A submodule appears as a file that contains the submodule's commit ID.
+    """
 
     def __init__(self, repository: OwnRepository, commit: str) -> None:
         self._repository = repository

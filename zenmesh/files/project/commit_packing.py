@@ -48,7 +48,7 @@ _SUBMODULE = b"160000"
 
 
 class LocalChunks(Chunks, Protocol):
-    """The node's own store."""
+    """The interface of the node's local chunk store."""
 
     def __contains__(self, name: bytes, /) -> bool: ...
 
@@ -81,7 +81,10 @@ class CommitPacker:
         return self.pack_commit(tip, tip)
 
     def pack_commit(self, commit: str, base: str) -> bytes:
-        """Pack `commit` and return its root hash. The ignore files in `base` also apply. Raises DirectoryError."""
+        """Pack `commit` and return its root hash. Raises DirectoryError.
+
+        The ignore files in the commit `base` are applied in addition to the commit's own.
+        """
         repository, (last, root, chunks) = OwnRepository(self._top), self._last
         if (commit, base) == last and self._has(chunks):
             return root
@@ -152,7 +155,7 @@ def _select(
 
 
 def _check_settings(repository: OwnRepository, commit: str, files: dict[bytes, Row]) -> None:
-    """Raise DirectoryError if the project has settings that would be missing from an agent's copy."""
+    """Raise DirectoryError if the project's `.zenmesh.toml` would not take effect in an agent's copy."""
     if (row := files.get(FILE.encode())) is not None and row.kind is not Kind.LINK:
         return
     if file_of(repository, commit, FILE):  # raises for a directory or a broken symlink

@@ -1,4 +1,4 @@
-"""Select the agent's commits for a proposal's branch, so that they cannot introduce anything unreviewed.
+"""Select which of the agent's commits to keep on an accepted change's branch, so that nothing unreviewed gets in.
 
 The files in each commit must pass the `CommitFilter`. Commit messages are preserved, but any line that git would
 parse as a trailer or a patch is quoted.
@@ -38,9 +38,9 @@ class KeptCommit:
 def kept_commits(
     data: GitData, edits: Mapping[bytes, Edit], sent: Callable[[bytes], Blob | None], tell: Tell, strict: bool = False
 ) -> list[KeptCommit]:
-    """Return the agent's commits that lead to the proposed `edits`, parents first.
+    """Return the agent's commits that produce the proposed `edits`, with parents before their children.
 
-    `sent` reads the files that `edits` does not cover. Raises DirectoryError.
+    The `sent` callback reads the files that `edits` does not cover. Raises DirectoryError.
     """
 
     def final(path: bytes) -> Blob | None:
@@ -59,7 +59,7 @@ def kept_commits(
 def _commits(
     data: GitData, edits: Mapping[bytes, Edit], final: Callable[[bytes], Blob | None], gate: CommitFilter
 ) -> list[KeptCommit]:
-    """Return the commits, filtered through `gate`. Raises ManifestError."""
+    """Return the agent's commits, with their changes filtered by the `CommitFilter` `gate`. Raises ManifestError."""
     work = data.work() or Work()
     if work.problem:
         raise ManifestError(shown(work.problem.encode(errors="replace")))

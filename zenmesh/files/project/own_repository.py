@@ -1,4 +1,7 @@
-"""The repository that a pool works on. It may be bare or a worktree. Only its objects and branches are used."""
+"""Accesses the git repository that a pool works on, which may be a bare repository or a worktree.
+
+Only the repository's objects and branches are used.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +17,7 @@ FETCH_BYTES = 256 * MIB  # a fetch's resource limits allow for a file of this si
 
 
 class OwnRepository:
-    """Runs git on the repository at `top`, never on an enclosing one. All methods raise DirectoryError."""
+    """Runs git on the repository at `top`, never on an enclosing repository. All methods raise DirectoryError."""
 
     def __init__(self, top: Path) -> None:
         inner = top / ".git"
@@ -42,7 +45,7 @@ class OwnRepository:
         return self.run("rev-parse", "-q", "--verify", f"{name}^{{commit}}", may_fail=True).decode().strip()
 
     def is_ancestor(self, commit: str, other: str) -> bool:
-        """Return True if `other` is `commit`, or descends from it."""
+        """Return True if `commit` is an ancestor of the commit `other`, or is the same commit."""
         return not self.run("rev-list", "-1", commit, f"^{other}", "--")
 
     def merge_base(self, one: str, other: str) -> str:
@@ -54,7 +57,7 @@ class OwnRepository:
         return self.run("rev-parse", f"{commit}^{{tree}}").decode().strip()
 
     def tip(self, branch: str) -> str:
-        """Return the tip of a local branch, a remote branch such as origin/main, or a full ref."""
+        """Return the commit ID at the tip of `branch`, which may be a local branch, a remote branch or a full ref."""
         for ref in [branch] if branch.startswith("refs/") else [f"refs/heads/{branch}", f"refs/remotes/{branch}"]:
             if found := self.run("show-ref", "--verify", "--hash", ref, may_fail=True):
                 return found.decode().strip()
@@ -73,7 +76,7 @@ class OwnRepository:
         git.run(self.top, *arguments, variables=variables, limited=True, size=FETCH_BYTES)
 
     def _upstream(self, branch: str) -> tuple[str, str]:
-        """Return the remote of a branch, and the branch's ref there."""
+        """Return the remote that a branch tracks, and the branch's ref on that remote."""
         remotes = os.fsdecode(self.run("remote")).split()
         tracked = "for-each-ref", "--format=%(upstream:remotename) %(upstream:remoteref)", f"refs/heads/{branch}"
         remote, _, source = os.fsdecode(self.run(*tracked)).strip().partition(" ")
@@ -87,7 +90,10 @@ class OwnRepository:
         raise DirectoryError(f"{self.top} has no remote for branch {shown(os.fsencode(branch))}")
 
     def default_branch(self) -> str:
-        """Return the default branch. The checked-out branch is the last resort, since it may contain private work."""
+        """Return the repository's default branch.
+
+        The checked-out branch is used only as a last resort, since it may contain private work.
+        """
         remote = self.run("symbolic-ref", "-q", "refs/remotes/origin/HEAD", may_fail=True).strip()
         current = self.run("symbolic-ref", "-q", "HEAD", may_fail=True).strip()
         names = remote.removeprefix(b"refs/remotes/origin/"), b"main", b"master", current.removeprefix(b"refs/heads/")

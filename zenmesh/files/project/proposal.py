@@ -133,8 +133,8 @@ class Proposal:
         """Create the branch `name` in the repository at `top`, and return its name and commit.
 
         If a branch already contains the commit for `review`, that branch is returned, so retrying after a crash is
-        idempotent. With `inert`, commit messages neither trigger forge actions nor contain the request. `mask` hides
-        secrets in messages.
+        idempotent. If `inert` is true, commit messages neither trigger forge actions nor contain the borrower's
+        request. The `mask` callback hides secrets in the messages.
         """
         repository, mark = OwnRepository(top), f"{MARK}: {review}"
         if not repository.commit_of(self.commit):
@@ -164,7 +164,10 @@ class Proposal:
     def _write_commits(
         self, writer: CommitWriter, final: str, message: str, trailer: str, mark: str, written: Callable[[str], str]
     ) -> str:
-        """Write the commits up to the tree `final`, and return the last. Only that one has `mark`."""
+        """Write the branch's commits, ending with the tree `final`, and return the last commit.
+
+        Only the last commit gets the trailer `mark`.
+        """
         steps = [
             Step(one.id, one.parents, one.message, {path: edit.result for path, edit in one.edits.items()}, True)
             for one in self.commits
@@ -184,7 +187,7 @@ class Proposal:
     def _check_tree(self, repository: OwnRepository, tree: str) -> None:
         """Raise DirectoryError if the change would replace a file that the agent never received.
 
-        Changing the ignore rules is also an error.
+        It is also an error if the change would alter the ignore rules.
         """
         options = "-r", "-z", "--name-status", "--no-renames", "--ignore-submodules=none"
         rows = git.names(repository.run("diff-tree", *options, self.commit, tree))
@@ -201,7 +204,7 @@ class Proposal:
             )
 
     def _made(self, repository: OwnRepository, tree: str, mark: str) -> tuple[str, str] | None:
-        """Return an existing branch that contains this change's commit, and that commit."""
+        """If an existing branch already contains the commit for this change, return that branch and the commit."""
         options = "--no-show-signature", "--branches", "--basic-regexp", f"--grep=^{mark}$", "--format=%H %S %T"
         for row in repository.run("log", *options, f"^{self.commit}", "--").decode(errors="replace").splitlines():
             commit, branch, its_tree = row.split(" ")

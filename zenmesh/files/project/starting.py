@@ -50,9 +50,9 @@ class AcceptedChange(NamedTuple):
 
 
 def lacking(repository: OwnRepository, tip: str, changes: Sequence[AcceptedChange]) -> list[AcceptedChange]:
-    """Return the accepted changes that are not yet in the base branch at `tip`.
+    """Return the accepted changes that are not yet in the base branch, whose latest commit is `tip`.
 
-    Raises UnusableChange if the owner has deleted the branch of one without merging it.
+    Raises UnusableChange if the owner has deleted a change's branch without merging it.
     """
     covered, found = [tip], list[AcceptedChange]()
     for change in reversed(changes):  # a squash of the newest change also includes the earlier ones
@@ -81,7 +81,7 @@ def merged(repository: OwnRepository, tip: str, changes: Sequence[AcceptedChange
 
 
 def has_moved(repository: OwnRepository, tip: str, start: str) -> bool:
-    """Return True if the base at `tip` has changes that are not in the commit `start`."""
+    """Return True if `tip`, the base branch's latest commit, has changes that are not in the commit `start`."""
     if tip == start or repository.is_ancestor(tip, start):
         return False
     return repository.tree_of(tip) != repository.tree_of(start)
@@ -98,7 +98,7 @@ def _is_marked(repository: OwnRepository, change: AcceptedChange, *revisions: st
 
 
 def squash_of(repository: OwnRepository, change: AcceptedChange, tip: str) -> str:
-    """Return the first commit in the base that contains all of the change's edits, or ""."""
+    """Return the first commit on the base branch that contains all of the change's edits, or "" if there is none."""
     edits = _edits_of(repository, change)
     paths = [f":(literal){os.fsdecode(path)}" for path in list(edits.edits)[:_PATHS]]
     touching = repository.run("rev-list", "--reverse", tip, f"^{change.below}", "--", *paths).decode().split()
@@ -107,7 +107,11 @@ def squash_of(repository: OwnRepository, change: AcceptedChange, tip: str) -> st
 
 
 def _merge(repository: OwnRepository, tip: str, ours: str, change: AcceptedChange) -> str:
-    """Merge only the edits of `change` into `ours`, so that nothing that the base has dropped is reintroduced."""
+    """Merge the edits of `change` into the commit `ours`.
+
+    Only the change's own edits are merged, so that content which the base branch has since removed is not
+    reintroduced.
+    """
     edits, files = _edits_of(repository, change), CommitFiles(repository, ours)
     base, is_private = CommitFiles(repository, change.below), exclusion_in(repository, tip)
     merge = Merge(edits, files, fork=Fork(base, lambda: base.edits_to(files), _refusals))

@@ -1,4 +1,4 @@
-"""Wait for another process, such as git or the node, in a thread while the caller continues."""
+"""Wait for another process, such as git or the node, in a background thread, so that the caller can continue."""
 
 from __future__ import annotations
 
@@ -11,9 +11,10 @@ Value = TypeVar("Value")
 
 
 def in_background(work: Callable[[], Value]) -> Callable[[], Value]:
-    """Start `work` in a thread. Return a function that waits for it, and returns its result or raises its error.
+    """Start the function `work` in a thread.
 
-    Unlike an executor's threads, this one does not prevent the process from exiting after Ctrl-C.
+    Return a function that waits for `work` to finish, and then returns its result or raises its error. Unlike an
+    executor's threads, this thread does not prevent the process from exiting after Ctrl-C.
     """
     values, errors = list[Value](), list[BaseException]()
 

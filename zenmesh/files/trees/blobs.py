@@ -1,4 +1,4 @@
-"""File versions, whether their contents are in the store, on disk or in memory."""
+"""Represents versions of a file uniformly, whether their contents are in the chunk store, on disk or in memory."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Recognize by name the caches and reports that tools write on every run."""
+"""Recognize the caches and reports that tools write on every run, based on their file names."""
 
 from __future__ import annotations
 

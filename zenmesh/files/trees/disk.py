@@ -32,7 +32,10 @@ See = Callable[[bytes, os.stat_result], None]
 
 @dataclass(slots=True)
 class Found:
-    """One entry found by a walk. Its descriptors are valid only until the walk advances."""
+    """One entry found by a directory walk.
+
+    Its file descriptors are valid only until the walk moves to the next entry.
+    """
 
     path: bytes
     parent: int
@@ -61,7 +64,7 @@ def opened(path: Path | bytes, parent: int | None = None, flags: int = DIRECTORY
 def parent_of(top: int, path: bytes, made: list[bytes] | None = None) -> Iterator[tuple[int, bytes]]:
     """Yield a descriptor for the parent directory of `path`, and the last component of `path`.
 
-    If `made` is given, missing parent directories are created and appended to it.
+    If the list `made` is given, missing parent directories are created and appended to that list.
     """
     *above, name = path.split(b"/")
     here = os.dup(top)
@@ -126,7 +129,10 @@ def walk(top: int, prefix: bytes = b"", skip: Skip | None = None, without: Conta
 
 
 def _entered(found: Found) -> Found:
-    """Open a directory, or record why it cannot be sent. The caller closes `inner`."""
+    """Open a directory that the walk has found, or record why it cannot be sent.
+
+    The caller must close the `inner` descriptor.
+    """
     if len(found.path) > MAX_PATH:
         found.problem = f"has a path longer than {MAX_PATH} bytes"
     elif found.path.count(b"/") >= MAX_DEPTH - 1:
@@ -139,7 +145,10 @@ def _entered(found: Found) -> Found:
 
 
 def stamp(status: os.stat_result) -> int:
-    """Return a number that changes whenever a file does. For a directory only the mode counts."""
+    """Return a number that changes whenever a file is modified.
+
+    For a directory, the number depends only on its mode.
+    """
     if stat.S_ISDIR(status.st_mode):
         return status.st_mode
     return hash((status.st_mode, status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns))
@@ -182,11 +191,11 @@ def empty(directory: Path) -> None:
 
 
 def disk_usage(directory: Path, see: See | None = None) -> int:
-    """Return the disk usage of the contents of `directory` in bytes, counting at least 512 per entry.
+    """Return the disk usage of the contents of `directory` in bytes, counting at least 512 bytes per entry.
 
     Directories that their owner cannot read are made readable, since they could otherwise hide any amount of data.
-    `see` is called with each path, and with a directory after its contents. A path that is far too long to send may
-    be missing some components.
+    The `see` callback is called with each path, and a directory is passed after its contents. If a path is far too
+    long to send, some of its components may be omitted.
 
     Raises DirectoryError, including when a directory is moved during the count. In that case, retry later.
     """

@@ -44,7 +44,7 @@ class Conflict(DirectoryError):
 
 
 class Report:
-    """Reports a message for each affected path, up to `NAMED` paths per message.
+    """Emits a message for each affected path, but repeats the same message for at most `NAMED` paths.
 
     Use it in a `with` statement. On exit, it reports how many further paths were not listed.
     """
@@ -68,9 +68,9 @@ class Report:
 
 
 def left_out(what: str, advice: str = "") -> Coded:
-    """Return the message that says that something was not sent or applied.
+    """Return a message saying that `what` was not sent or not applied.
 
-    Its fixed suffix lets borrowers recognize such lines in a lender's log.
+    The message has a fixed suffix, which lets borrowers recognize such lines in a lender's log.
     """
     return Coded(Code.LEFT_OUT, frozen("log", Code.LEFT_OUT, what) + advice)
 

@@ -14,7 +14,7 @@ _MEMO: ContextVar[dict[Hashable, Any] | None] = ContextVar("memo", default=None)
 
 @contextmanager
 def remembering() -> Iterator[None]:
-    """Cache values until the block ends. The block must not change the repository that it reads."""
+    """Enable the read cache for the duration of the block. The block must not change the repository that it reads."""
     token = _MEMO.set({} if (outer := _MEMO.get()) is None else outer)
     try:
         yield
@@ -23,12 +23,15 @@ def remembering() -> Iterator[None]:
 
 
 def is_remembering() -> bool:
-    """Return True inside `remembering`."""
+    """Return True if called inside a `remembering()` block."""
     return _MEMO.get() is not None
 
 
 def remembered(key: Hashable, read: Callable[[], Value]) -> Value:
-    """Return the result of `read`. Inside `remembering`, it is called only once per key."""
+    """Call the `read` function and return its result.
+
+    Inside a `remembering()` block, the result is cached under `key`.
+    """
     if (memo := _MEMO.get()) is None:
         return read()
     if key not in memo:

@@ -36,7 +36,7 @@ class NodeChunks:
             self._done, self._total = 0, total()
 
     def put(self, chunk: bytes) -> bytes:
-        """Queue the chunk for upload, and return its hash. It is not sent if the node has it."""
+        """Queue a chunk for upload, and return its hash. The upload is skipped if the node already has the chunk."""
         name = sha256(chunk).digest()
         self._waiting[name] = chunk
         if len(self._waiting) >= TOGETHER:
@@ -55,9 +55,9 @@ class NodeChunks:
         return chunk
 
     def missing(self, names: bytes) -> set[bytes]:
-        """Return the chunks that the node lacks, given their concatenated hashes.
+        """Return the chunks that the node does not have. `names` contains the chunks' hashes, concatenated.
 
-        The query also renews the lifetime of the chunks that the node has.
+        The query also postpones the expiry of the chunks that the node does have.
         """
         questions = (names[at : at + _QUESTION] for at in range(0, len(names), _QUESTION))
         return {name for question in questions for name in hashes_of(self._call(MISSING, question))}

@@ -31,7 +31,7 @@ _PENDING = 4096  # maximum number of entries waiting for a shared chunk to end
 
 
 class ListingWriter:
-    """Writes one listing. Entries must be added in sorted order."""
+    """Writes one sorted list of manifest entries to the chunk store. Entries must be added in sorted order."""
 
     def __init__(self, store: Chunks) -> None:
         self._store = store
@@ -65,7 +65,7 @@ class ListingWriter:
         return Listing(self.entries, self.size, b"".join(self._pages))
 
     def end_section(self) -> Listing:
-        """Store what is pending, and return what was added since the last section."""
+        """End the current section: store any pending entries, and return the section's contents."""
         self._end_shared()
         self._end_page()
         (entries, size, pages), self._section = self._section, (self.entries, self.size, len(self._pages))
@@ -125,16 +125,25 @@ class Packer:
         self._extra = ListingWriter(store)
 
     def add(self, entry: Entry, pieces: Iterable[bytes] | None = None) -> None:
-        """Add an entry with its contents. Raises ManifestError, before reading, if it would exceed the caps."""
+        """Add an entry with its contents.
+
+        Raises ManifestError, without reading the contents, if the entry would exceed the size or entry count limits.
+        """
         self._caps.check(self._common.entries + self._extra.entries + 1, self._common.size + entry.size)
         (self._extra if entry.is_extra else self._common).add(entry, pieces)
 
     def end_section(self) -> Listing:
-        """End the current section and return it. Deletions and escaping symlinks belong to no section."""
+        """End the current section and return it.
+
+        Deletions, and symlinks that point outside the directory, are not part of any section.
+        """
         return self._common.end_section()
 
     def add_section(self, section: Listing) -> None:
-        """Add a section that `end_section` returned earlier. Raises ManifestError if it exceeds the caps."""
+        """Add a section that `end_section()` returned earlier.
+
+        Raises ManifestError if it exceeds the directory's limits.
+        """
         self._common.add_section(section)
         self._caps.check(self._common.entries + self._extra.entries, self._common.size)
 

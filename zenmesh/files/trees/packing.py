@@ -124,10 +124,10 @@ def snapshot(
 
 
 def pack(directory: Path, store: Chunks, skip: Tell | None = None) -> bytes:
-    """Store a directory in format version 1, in which equal contents give equal roots.
+    """Store a directory in manifest format version 1, in which identical contents always produce the same root hash.
 
-    That format has no modes, timestamps or escaping symlinks. Anything that cannot be sent raises DirectoryError, or
-    is skipped and reported to `skip` if that is given.
+    That format has no modes, timestamps or symlinks that point outside the directory. An entry that cannot be sent
+    raises DirectoryError. If the `skip` callback is given, the entry is skipped and reported to the callback instead.
     """
     packer = Packer(store)
     with Report(skip or (lambda _: None)) as report, as_directory_error(directory):

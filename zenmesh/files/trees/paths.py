@@ -20,7 +20,7 @@ _GIT = re.compile(rb"(?:\A|[/\\])(?:\.git|git~1)[. ]*(?:[/\\:]|\Z)", re.IGNORECA
 
 
 def in_git(path: bytes) -> bool:
-    """Return True if any component of `path` is equivalent to `.git` on some file system."""
+    """Return True if any component of `path` is a name that some file system would treat as `.git`."""
     visible = path if path.isascii() else _INVISIBLE.sub(b"", path)
     return visible.lower().find(b"git") >= 0 and _GIT.search(visible) is not None  # the search alone is slow
 
@@ -47,7 +47,10 @@ def parents(path: bytes) -> Iterator[bytes]:
 
 
 def links_from(path: bytes, target_of: Callable[[bytes], bytes | None]) -> list[bytes]:
-    """Return each symlink followed when opening `path`, and finally the file itself. `target_of` reads a symlink."""
+    """Return the chain of symlinks that `path` resolves through, ending with the file itself.
+
+    The `target_of` callback reads a symlink's target.
+    """
     links, waiting = list[bytes](), path.split(b"/")[::-1]
     here = b"/" if path.startswith(b"/") else b""
     while waiting and len(links) <= MAX_LINKS:

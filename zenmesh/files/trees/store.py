@@ -36,7 +36,10 @@ WRONG_SIZE = "the directory's size does not match its manifest"
 
 
 class Chunks(Protocol):
-    """A chunk store: the node's own, or a connection to it. Its errors propagate unchanged through this package."""
+    """The interface of a chunk store, which is either the node's own store or a connection to it.
+
+    This package does not catch or wrap the store's errors.
+    """
 
     def put(self, chunk: bytes) -> bytes: ...
     def settle(self) -> None: ...
@@ -80,7 +83,7 @@ class Contents:
 
 
 def root_of(name: bytes, store: Chunks) -> Root:
-    """Return the root of a directory. Raises ManifestError."""
+    """Read and return the root chunk of a stored directory's manifest. Raises ManifestError."""
     return remembered(("root", name), lambda: read_root(store.get(name)))
 
 
@@ -90,7 +93,10 @@ def page_of(name: bytes, store: Chunks) -> tuple[Entry, ...]:
 
 
 def listed(listing: Listing, store: Chunks) -> Iterator[Entry]:
-    """Yield the entries of a listing. Raises ManifestError if their number or size differs from what it declares."""
+    """Yield the entries of a listing.
+
+    Raises ManifestError if their count or total size differs from the declared value.
+    """
     count = size = 0
     for entry in (entry for page in hashes_of(listing.pages) for entry in page_of(page, store)):
         count, size = count + 1, size + entry.size
@@ -174,7 +180,7 @@ class Entries(Mapping[bytes, Entry]):
 
 
 def deleted(root: bytes, store: Chunks) -> list[str]:
-    """Return the paths that the change `root` deletes. Raises DirectoryError."""
+    """Return the paths that are deleted by the set of changes stored as `root`. Raises DirectoryError."""
     with as_directory_error():
         extra = listed(root_of(root, store).extra, store)
         return [os.fsdecode(entry.path) for entry in extra if entry.kind is Kind.DELETED]

@@ -25,16 +25,19 @@ _SPARE_LOADS = 4096  # chunk reads that are allowed in addition to those that th
 
 
 def restore(root: bytes, store: Chunks, directory: Path, caps: Caps | None = None) -> None:
-    """Write `root` exactly, with all symlinks, to an agent's new or empty directory. Raises DirectoryError."""
+    """Write the files in `root` to an agent's directory exactly as stored, including all symlinks.
+
+    The directory must be new or empty. Raises DirectoryError.
+    """
     with filling(directory) as top:
         write_tree(top, entries_of(root, store, caps), contents_in_order(store))
 
 
 def unpack(root: bytes, store: Chunks, directory: Path, caps: Caps | None = None, tell: Tell | None = None) -> None:
-    """Write `root` to a user's new or empty directory. Raises DirectoryError.
+    """Write the files in `root` to a user's directory, which must be new or empty. Raises DirectoryError.
 
-    Symlinks that point outside it are skipped, the umask applies, and a `.git` causes a warning. If the file system
-    treats two names as equal, a number is appended to the second.
+    Symlinks that point outside the directory are skipped, the umask is applied, and a `.git` entry causes a warning.
+    If the file system treats two names as equal, a number is appended to the second name.
     """
     real = Path(os.path.realpath(directory))
     with Report(tell or (lambda _: None)) as report, filling(real) as top:
@@ -104,10 +107,10 @@ def write_tree(
     moved: Callable[[Entry, int, bytes], bool] = lambda entry, parent, name: False,
     named: Callable[[Entry, int, bytes], bytes] = lambda entry, parent, name: name,
 ) -> None:
-    """Create validated entries under `top`. With `exact`, modes ignore the umask.
+    """Create validated manifest entries under the directory `top`. If `exact` is true, modes ignore the umask.
 
-    `written` is called with each finished entry. `moved` may move an entry into place from elsewhere, and returns
-    True if it did. `named` may change an entry's last component.
+    Three callbacks customize the process. `written` is called with each finished entry. `moved` may move an entry
+    into place from elsewhere, and returns True if it did. `named` may change the last component of an entry's path.
     """
     stack: list[tuple[int, Entry]] = []
 

@@ -105,7 +105,10 @@ def _folder(directory: Path) -> str:
 
 
 def _prompt(record: Record, content: object, reader: Reader) -> list[Message]:
-    """Return the messages that a person typed. Tool results and notifications also have the user role."""
+    """Return the text that the user typed in a transcript record.
+
+    Tool results and notifications also have the user role, and must be filtered out.
+    """
     origin = record.get("origin") or {"kind": "human"}
     if record.get("isMeta") or not isinstance(origin, dict) or origin.get("kind") != "human":
         return []
@@ -126,7 +129,10 @@ def _as_typed(text: str) -> str:
 
 
 def _plans(content: object) -> list[str]:
-    """Return the plans that the agent proposed, which appear only in tool calls and never in its messages."""
+    """Return the plans that the agent proposed.
+
+    In a transcript, plans appear only in tool calls, never in messages.
+    """
     calls = (block.get("input") for block in _blocks(content) if block.get("name") == "ExitPlanMode")
     return [plan for call in calls if isinstance(call, dict) and isinstance(plan := call.get("plan"), str)]
 

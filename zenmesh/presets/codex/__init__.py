@@ -48,9 +48,9 @@ def _command_in_javascript(command: str) -> Json:
 
 
 def _plain_form(message: str, form: Json) -> tuple[str, Json]:
-    """Normalize a Codex form: use each field's title as its question, and drop the free-text choice and field.
+    """Normalize a Codex question form, using each field's title as its question.
 
-    zenmesh accepts free text for any question, so those two are redundant.
+    The free-text option and field are dropped, because zenmesh accepts free text for any question.
     """
     fields = {}
     for key, field in form.get("properties", {}).items():
@@ -65,7 +65,7 @@ def _plain_form(message: str, form: Json) -> tuple[str, Json]:
 
 
 def _has_failed(meta: Json) -> bool:
-    """Detect a failed turn from its metadata, because Codex ends failed turns like successful ones."""
+    """Detect a failed turn from its metadata. In all other respects, Codex ends it like a successful turn."""
     match meta:
         case {"codex": {"threadStatus": {"type": "systemError"}}}:
             return True

@@ -103,7 +103,7 @@ class Codex(Program):
             yield from takewhile(partial(_is_before, end), reader.records(file))
 
     def _base_of(self, path: Path) -> tuple[Path, int] | None:
-        """Return the file that `path` continues, and the ordinal at which it branches off."""
+        """Return the older transcript file that `path` continues, and the position at which `path` branches off."""
         match next(Reader().records(path), None):
             case {"payload": {"history_base": {"thread_id": str(id_), "end_ordinal_exclusive": int(end)}}}:
                 for other in (*self.home.glob("sessions/**/rollout-*"), *self.home.glob("archived_sessions/*")):
@@ -143,7 +143,7 @@ class Codex(Program):
 
 
 def _prompt(event: Record, content: object, reader: Reader) -> list[Message]:
-    """Return the typed text of a prompt, and record its other parts as not transferred."""
+    """Return the text that the user typed in a prompt, and record the prompt's other parts as not transferred."""
     typed = []
     for text in texts_of(content):
         typed.append(words := _CONTEXT.sub("", text, count=1))
@@ -170,7 +170,7 @@ def _turns(messages: Sequence[Message]) -> list[list[Message]]:
 
 
 def _turn_records(thread: str, messages: Sequence[Message]) -> Iterator[tuple[str, Record]]:
-    """Yield each message twice: for the model, and as the event that Codex shows."""
+    """Yield two transcript records per message: the model's input, and the event that Codex displays."""
     turn = str(uuid4())
     yield "event_msg", {"type": "task_started", "turn_id": turn}
     for role, text in messages:

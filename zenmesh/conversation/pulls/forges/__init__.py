@@ -38,7 +38,10 @@ KNOWN = {"github.com": "gh", "gitlab.com": "glab", "codeberg.org": "https://code
 
 
 def forge_for(setting: str, programs: Programs, source: Remote, target: Remote, branch: str) -> Forge:
-    """Return the forge for a value in the `forges` table: a command or a Gitea URL. Raises ZenmeshError."""
+    """Return the forge client for an entry in the `forges` table, which is either a command or a Gitea URL.
+
+    Raises ZenmeshError.
+    """
     if setting.startswith(("https://", "http://")):
         from zenmesh.conversation.pulls.forges.gitea import Gitea  # httpx is slow to import
 

@@ -108,7 +108,7 @@ class Forge(ABC):
         return checks + [Check("unreadable checks", "unknown")] * (len(self.warnings) > earlier)
 
     def log(self, check: Check) -> str:
-        """Return the log of a check that has a `job`."""
+        """Return the log of a CI check. The check's `job` field must be set."""
         with self._parsing():
             return self._log(check.job)
 
@@ -183,9 +183,10 @@ class Forge(ABC):
 
 
 def unexplained(parent: Check, jobs: Iterable[Check]) -> list[Check]:
-    """Return `[parent]` if a workflow run or pipeline did not pass although all of its jobs passed or were skipped.
+    """Report a failed workflow run or pipeline (`parent`) if none of its jobs accounts for the failure.
 
-    This makes a failure visible when no job accounts for it. In all other cases, return an empty list.
+    Return `[parent]` if it did not pass although all of its jobs passed or were skipped. In all other cases, return
+    an empty list.
     """
     return [parent] if parent.state not in HARMLESS and all(job.state in HARMLESS for job in jobs) else []
 
@@ -209,7 +210,7 @@ def all_pages(page: Callable[[int], Iterable[Any] | None]) -> Iterator[Any]:
 def last_approvals(reviews: Iterable[tuple[int, str, str]]) -> dict[str, int]:
     """Return the ID of each reviewer's last approval, given the ID, author and state of every review.
 
-    An approval asks for no change, and supersedes the summaries of that reviewer's earlier reviews.
+    An approval requests no changes, so it supersedes the summaries of that reviewer's earlier reviews.
     """
     return {author: id_ for id_, author, state in sorted(reviews) if state == "APPROVED"}
 

@@ -1,4 +1,4 @@
-"""Calls a server over HTTP with the credentials, headers, CA certificates and proxy that git uses for it."""
+"""Sends HTTP requests to a server with the credentials, headers, CA certificates and proxy that git uses."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ _MAX_ERROR = 300  # characters
 
 
 class GitLogin:
-    """Calls `server` with git's settings for the repository at `url`. Raises OperationFailed."""
+    """Sends HTTP requests to `server`, using git's settings for the repository at `url`. Raises OperationFailed."""
 
     def __init__(self, programs: Programs, server: str, url: str) -> None:
         self._programs = programs

@@ -1,4 +1,4 @@
-"""Gitea and Forgejo, through their API, with git's credentials for the server."""
+"""Supports Gitea and Forgejo through their API, using git's credentials for the server."""
 
 from __future__ import annotations
 
@@ -68,7 +68,7 @@ def gitea_of(programs: Programs, remote: Remote) -> str:
 
 
 class Gitea(Forge):
-    """The Gitea or Forgejo at the URL `server`."""
+    """A client for the Gitea or Forgejo instance at the URL `server`."""
 
     def __init__(self, programs: Programs, server: str, source: Remote, target: Remote, branch: str) -> None:
         super().__init__(programs, ["git"], source, target, branch)
@@ -90,8 +90,8 @@ class Gitea(Forge):
     def _repositories(self) -> tuple[Any, Any]:
         """The source and target repositories, as the API describes them.
 
-        Other requests use the current names found in these rows, because the server redirects only GET requests after
-        a rename.
+        Other requests use the current repository names from this response. After a rename, the server would redirect
+        only GET requests that use the old name.
         """
         names = _name_of(self._source), _name_of(self._target)
         rows = {name: self._login.request("GET", f"/api/v1/repos/{name}").json() for name in dict.fromkeys(names)}

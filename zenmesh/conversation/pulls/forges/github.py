@@ -1,4 +1,7 @@
-"""GitHub, through `gh api`, which never prompts, reads request bodies from stdin, and needs no repository."""
+"""Supports GitHub through `gh api`.
+
+That command never prompts, reads request bodies from stdin, and does not need a local repository.
+"""
 
 from __future__ import annotations
 
@@ -51,7 +54,7 @@ _THREADS = """query($owner: String!, $name: String!, $number: Int!, $after: Stri
 
 
 class GitHub(Forge):
-    """GitHub, through `gh`."""
+    """A GitHub client that uses the `gh` command."""
 
     @cached_property
     def _names(self) -> tuple[str, str]:
@@ -205,7 +208,7 @@ class GitHub(Forge):
 
 
 def _check_of(row: Mapping[str, Any]) -> Check:
-    """Convert a check run, a workflow run or a job."""
+    """Convert a GitHub check run, workflow run or job to a `Check`."""
     return Check(row.get("name") or "workflow", _STATES.get(row["conclusion"], "unknown"), row.get("html_url") or "")
 
 

@@ -1,4 +1,4 @@
-"""GitLab, through `glab api`, which never prompts and reads request bodies from stdin."""
+"""Supports GitLab through `glab api`, which never prompts and reads request bodies from stdin."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ _TIMEOUTS = (  # newer versions split the first two reasons into the others
 
 
 class GitLab(Forge):
-    """GitLab, through `glab`."""
+    """A GitLab client that uses the `glab` command."""
 
     @cached_property
     def _projects(self) -> tuple[int, int, str]:
@@ -114,7 +114,7 @@ class GitLab(Forge):
         return self._jobs(pipeline) if tested == head else []
 
     def _jobs(self, pipeline: Mapping[str, Any]) -> list[Check]:
-        """Return the jobs of a pipeline, and those of its downstream pipelines that did not pass."""
+        """Return a pipeline's jobs, plus the jobs of any downstream pipeline that did not pass."""
         project, checks = f"projects/{pipeline['project_id']}", list[Check]()
         with self._optional("the jobs of a pipeline"):
             for row in self._pages(f"{project}/pipelines/{pipeline['id']}/jobs"):
