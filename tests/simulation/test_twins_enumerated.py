@@ -56,7 +56,10 @@ def hunted(name: str, **plan: object) -> Found:
 
 def test_a_quorum_of_two_is_found_immediately() -> None:
     found = hunted("quorum-less-one")
-    assert str(found.violation) == "certified: queen 1 believes PREPARE at height 8 on 2 of 4, and 3 decide"
+    assert (
+        str(found.violation)
+        == "certified: queen 1 accepted PREPARE at height 8 with weight 2 of 4, but a quorum requires 3"
+    )
 
 
 def test_vote_that_ignores_locks_causes_two_decisions() -> None:

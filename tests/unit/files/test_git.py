@@ -362,7 +362,7 @@ def test_another_branch_is_named_and_can_be_taken(talk):
     assert talk.branch() == ["rest"]
     assert talk.heard("worktree: side")
     assert talk.branch("side", source="side") == ["one", "two"]
-    with pytest.raises(files.DirectoryError, match="it has: side"):
+    with pytest.raises(files.DirectoryError, match="other branches: side"):
         talk.branch("x", source="typo")
 
 

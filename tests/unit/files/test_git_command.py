@@ -97,7 +97,7 @@ def test_filter_is_disabled_while_its_script_has_uncommitted_changes(talk, comma
 def test_changed_signing_or_login_program_is_not_run(talk):
     talk.at_home("git config gpg.program ./tool; git config commit.gpgSign true; git config core.sshCommand ./tool")
     mark = change_the_tool(talk)
-    with pytest.raises(files.DirectoryError, match=r"may run the uncommitted changes to tool"):
+    with pytest.raises(files.DirectoryError, match=r"could execute uncommitted changes in tool"):
         talk.commit()
     with pytest.raises(files.DirectoryError, match="could execute"):
         Programs(talk.home, prompts=False).git("fetch", "localhost:shop")

@@ -218,7 +218,7 @@ def test_reverting_commit_says_so(repo):
     talk.branch()
     sh(repo, "git push -q origin fix")
     talk.sent, talk.result = first
-    assert talk.branch()[-1] == f"Take back the changes since {sh(repo, 'git rev-parse fix~2')[:12]}"
+    assert talk.branch()[-1] == f"Revert the changes since {sh(repo, 'git rev-parse fix~2')[:12]}"
 
 
 def user_pull(repo, script):

@@ -61,7 +61,7 @@ def test_apply_reports_the_uncommitted_work_that_it_removes(talk, agent, expecte
     sh(talk.home, "echo mine >> a; echo private > notes")
     talk.turn(agent)
     talk.apply()
-    told = [text.partition("uncommitted work in ")[2].partition(". ")[0] for text in talk.told]
+    told = [text.partition("overwrote your uncommitted changes in ")[2].partition(". ")[0] for text in talk.told]
     assert "".join(told) == expected
 
 
@@ -70,4 +70,4 @@ def test_lines_applied_from_an_earlier_turn_are_not_the_users(talk):
     talk.apply()
     talk.turn("sed -i s/agent/better/ a")
     assert talk.apply() == ["a"]
-    assert not talk.heard("uncommitted work")
+    assert not talk.heard("overwrote")

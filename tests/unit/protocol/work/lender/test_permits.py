@@ -58,9 +58,9 @@ from wire.types import MessageType
         ({"swarm": "beta"}, {}, "gamma: the borrower did not name it with --to"),
         ({"budget": 1.0}, {}, "gamma: it costs 50 an hour, and the borrower's budget is 1"),
         ({}, {"knows": "shop"}, "gamma: the agent has read a lender's project"),
-        ({}, {"move_to": ("alpha",)}, "gamma: move_to does not name it"),
+        ({}, {"move_to": ("alpha",)}, "gamma: it is not listed in move_to"),
         ({}, {"blocked": ("gamma",)}, "gamma: the lender has blocked it"),
-        ({}, {"mode": Mode.ONCE}, "a plain program cannot go on elsewhere"),
+        ({}, {"mode": Mode.ONCE}, "a plain program cannot be resumed"),
     ],
 )
 def test_forbidden_move_reveals_nothing_and_drain_gives_the_reason(demands: Row, terms: Row, why: str) -> None:
