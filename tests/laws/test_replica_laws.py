@@ -72,9 +72,7 @@ def test_replicas_converge_in_any_order(first: Story, second: Story, other: Stor
 
 @pytest.mark.long
 @given(forked=forked_logs(), data=st.data())
-def test_forks_and_closes_cut_all_replicas_identically_in_any_order(
-    forked: ForkedLog, data: st.DataObject
-) -> None:
+def test_forks_and_closes_cut_all_replicas_identically_in_any_order(forked: ForkedLog, data: st.DataObject) -> None:
     main = forked.tongues[0]
     replicas = [replica_of(View(main.ring)) for _ in REPLICAS]
 
@@ -118,9 +116,7 @@ def test_batches_after_a_fork_are_masked(forked: ForkedLog, data: st.DataObject)
 
 @pytest.mark.long
 @given(forked=forked_logs(), data=st.data())
-def test_two_batches_at_one_position_convict_only_their_author(
-    forked: ForkedLog, data: st.DataObject
-) -> None:
+def test_two_batches_at_one_position_convict_only_their_author(forked: ForkedLog, data: st.DataObject) -> None:
     one, other = forked.tongues[0], forked.tongues[1]
     at = common_length(one.batches, other.batches)
     behind = min(len(one.batches), len(other.batches))

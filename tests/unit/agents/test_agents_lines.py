@@ -242,9 +242,7 @@ for line in heard():
         assert await driver.result("test-1", "late") == 2
 
 
-async def test_agent_that_never_reports_ready_is_flagged(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_agent_that_never_reports_ready_is_flagged(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A plain program in this mode either waits for its input or exits without any."""
     async with working(tmp_path, python("", mode=Mode.LINES)) as driver:
         assert 'set mode = "once"' in (await driver.heard(AgentGone)).reason

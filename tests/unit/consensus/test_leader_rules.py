@@ -55,9 +55,7 @@ def test_a_proposal_without_ballots_is_ordered_after_the_batch_delay(leader: Rep
 
 
 @pytest.mark.parametrize(("round_s", "waits_s"), [(0.001, 0.01), (0.1, 0.1), (5.0, 0.25)])
-def test_leader_waits_one_round_for_ballots(
-    leader: ReplicaHarness, round_s: float, waits_s: float
-) -> None:
+def test_leader_waits_one_round_for_ballots(leader: ReplicaHarness, round_s: float, waits_s: float) -> None:
     for tx in leader.ballots()[:4]:
         leader.submit(tx)
     core = leader.core(*leader.proposed())

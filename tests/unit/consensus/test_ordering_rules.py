@@ -69,9 +69,7 @@ REFUSED: list[object] = [
 
 
 @pytest.mark.parametrize(("body", "why"), REFUSED)
-def test_invalid_proposal_is_blamed_on_its_sender(
-    harness: ReplicaHarness, body: Body, why: str
-) -> None:
+def test_invalid_proposal_is_blamed_on_its_sender(harness: ReplicaHarness, body: Body, why: str) -> None:
     effects = harness.hear(PRE_PREPARE, body(harness), harness.others[2])
     [blame] = harness.of(Blame)
     assert blame.swarm == swarm(harness.others[2])

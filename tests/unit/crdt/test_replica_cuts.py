@@ -161,9 +161,7 @@ def test_a_different_batch_at_the_closing_position_is_fenced() -> None:
         pytest.param(3, 2, 2, id="fork right behind the close"),
     ],
 )
-def test_log_ends_at_the_earlier_of_fork_and_close_in_either_order(
-    fork_at: int, close_at: int, cut: int
-) -> None:
+def test_log_ends_at_the_earlier_of_fork_and_close_in_either_order(fork_at: int, close_at: int, cut: int) -> None:
     left, right = parted(1, 3, 3)
     one, other = receiver(left, 4), receiver(left, 4)
     one.receive_fork(fork_proof(left, right, fork_at))

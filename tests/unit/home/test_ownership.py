@@ -47,9 +47,7 @@ def test_files_created_by_root_belong_to_the_homes_user(theirs: Path, tmp_path: 
     assert precious.stat().st_uid == 0, "a name in the home does not make it theirs"
 
 
-def test_root_without_chown_permission_keeps_ownership(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_root_without_chown_permission_keeps_ownership(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Root may be unable to chown, as in a container without capabilities that writes to a host directory."""
 
     def refuse(*_: object, **__: object) -> None:

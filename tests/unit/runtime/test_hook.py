@@ -207,9 +207,7 @@ async def test_vote_that_the_node_cannot_accept_yet_is_retried() -> None:
 @pytest.mark.parametrize(
     ("retry_after_s", "deadline_s"), [(None, 60.0), (0.01, -1.0)], ids=["never", "after the deadline"]
 )
-async def test_vote_that_the_node_refuses_is_a_failure(
-    retry_after_s: float | None, deadline_s: float
-) -> None:
+async def test_vote_that_the_node_refuses_is_a_failure(retry_after_s: float | None, deadline_s: float) -> None:
     node = Node(Failure(kind=FailureKind.REJECTED, message="it voted already", retry_after_s=retry_after_s))
     async with running(answering("approve"), node) as hook:
         hook.ask(proposal(deadline_s=deadline_s))

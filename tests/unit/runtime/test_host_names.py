@@ -38,9 +38,7 @@ def server(monkeypatch: pytest.MonkeyPatch) -> Iterator[SlowServer]:
     slow.answers.set()
 
 
-async def test_late_dns_answer_is_used_for_the_next_dial(
-    server: SlowServer, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_late_dns_answer_is_used_for_the_next_dial(server: SlowServer, monkeypatch: pytest.MonkeyPatch) -> None:
     hosts = Hosts()
     with monkeypatch.context() as patch, pytest.raises(socket.gaierror, match="lookup timed out"):
         patch.setattr(names, "SEARCH_S", 0.0)

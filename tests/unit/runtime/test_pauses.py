@@ -82,9 +82,7 @@ async def test_pending_input_is_read_before_peers_are_judged_late(
     assert machine.told == ["heard", "too late"]
 
 
-async def test_permanently_slow_node_still_detects_timeouts(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_permanently_slow_node_still_detects_timeouts(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     machine = Patient(monkeypatch, costs=3 * SECOND)
     async with looping(machine, tmp_path) as network:
         while machine.told.count("heard") < 99 and "too late" not in machine.told:

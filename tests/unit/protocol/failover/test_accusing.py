@@ -228,9 +228,7 @@ def test_silence_after_a_refutation_is_accused_immediately_in_the_new_incarnatio
 
 
 @pytest.mark.parametrize(("told", "of", "counts"), [(0, 0, True), (1, 1, True), (1, 2, True), (2, 1, False)])
-def test_accusation_of_an_old_incarnation_is_ignored(
-    judge: Judge, told: int, of: int, counts: bool
-) -> None:
+def test_accusation_of_an_old_incarnation_is_ignored(judge: Judge, told: int, of: int, counts: bool) -> None:
     judge.tells(told)
     judge.hear("gamma", incarnation=of)
     judge.hear("delta", incarnation=of)

@@ -158,9 +158,7 @@ def test_gauges_count_members_by_health() -> None:
         (5, 3, "MINORITY", ["own"]),
     ],
 )
-def test_node_capabilities_depend_on_the_reachable_weight(
-    size: int, gone: int, state: str, can: list[str]
-) -> None:
+def test_node_capabilities_depend_on_the_reachable_weight(size: int, gone: int, state: str, can: list[str]) -> None:
     sim = settled(size)
     names = ("epsilon", "delta", "gamma", "beta")[-(size - 1) :][:gone]
     for name in names:

@@ -150,9 +150,7 @@ def test_an_effect_is_granted_once_over_all_attempts(reported: bool, outcome: st
 @pytest.mark.parametrize(
     ("losses", "gets_on", "state"), [(19, False, "DONE"), (20, False, "FAILED"), (20, True, "DONE")]
 )
-def test_task_is_abandoned_if_its_nodes_keep_dying_without_progress(
-    losses: int, gets_on: bool, state: str
-) -> None:
+def test_task_is_abandoned_if_its_nodes_keep_dying_without_progress(losses: int, gets_on: bool, state: str) -> None:
     """Nodes may restart for unrelated reasons, but a task may also be the cause of their crashes."""
     sim, agents = sim_of({"beta": (pool(),)})
     agents.takes, agents.effects = 4 * SECOND, ("step-0",)
