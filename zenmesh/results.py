@@ -1817,8 +1817,8 @@ class Quorum(TypedDict):
     reason: str
     """A human-readable explanation of `state`."""
     can: list[Literal["decide", "promise", "own"]]
-    """What is possible now: `decide` proposals, `promise` what needs no decision, and write and share its `own`
-    memory."""
+    """What this node can currently do: `decide` on proposals, make a `promise` that needs no decision, and write and
+    share its `own` memory."""
     remedy: str | None
     """How to restore the quorum; null if there is nothing to do."""
     weight: int

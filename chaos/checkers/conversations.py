@@ -1,7 +1,7 @@
 """A9: no acknowledged turn of a conversation is lost, and no checkpoint is replaced by an older one.
 
 A turn is acknowledged once its borrower has recorded it as done. A conversation is exempt if one of its hosts is
-Byzantine or has a lost or corrupted disk, and after a takeover in the borrower's swarm.
+Byzantine, if a host's disk was lost or corrupted, or if the borrower's swarm has had a takeover.
 """
 
 from __future__ import annotations

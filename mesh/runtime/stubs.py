@@ -67,7 +67,7 @@ INERT = frozenset({"dns.asyncresolver.Resolver", "dns.resolver.Resolver", "impor
 DEFERRED: Mapping[str, str] = {
     "calendar": "timestamps of protobuf",
     "google.protobuf.text_format": "messages as text",
-    "idna": "host names that are not ASCII, in trio",
+    "idna": "trio's support for non-ASCII host names",
     "pickle": "an error of protobuf's containers",
     "ssl": "TLS, in trio and libp2p",
     "statistics": "the median score of gossip peers; brings fractions",

@@ -61,7 +61,7 @@ SAID = {
     "transport": [f"it tries again after {NODE.dial_base // MILLISECOND} ms"],
     "consensus": [
         f"({REPLICA.batch_delay // MILLISECOND} to {REPLICA.batch_patience // MILLISECOND} ms)",
-        f"{REPLICA.pace.floor // SECOND} s, or four times the slowest of the last 64 rounds, at most "
+        f"the slowest of the last 64 rounds, clamped to between {REPLICA.pace.floor // SECOND} s and "
         f"{REPLICA.pace.slow // SECOND} s",
         f"with each view that fails, up to {REPLICA.pace.cap // SECOND} s",
         f"is more than {REPLICA.clock_window_ms // 1000} s before your wall clock",

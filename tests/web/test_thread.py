@@ -156,7 +156,7 @@ def test_turns_that_need_attention_are_listed_first_until_handled(scene: Scene) 
     heading, first, *_ = scene.bob.cli_text("status").splitlines()
     assert heading == "Waiting for you:"
     resume = f"`zenmesh chat --resume {alone.id[:8]}`"
-    assert first.endswith(f'in shop: the agent decided "Which colour?" without your input: {resume}')
+    assert first.endswith(f'in shop: the agent continued without your answer to "Which colour?": {resume}')
     scene.page.goto(f"{scene.url}/#/")
     rows = scene.page.get_by_role("region", name="Waiting for you").locator(".items > div")
     expect(rows.filter(has_text="touch applied")).to_contain_text(f"zenmesh task apply {applied.id[:8]}")

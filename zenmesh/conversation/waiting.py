@@ -48,7 +48,11 @@ def _items(client: Client, row: ConversationInfo) -> Iterator[Waiting]:
     if (questions := last.get("decided_alone")) and not last.get("read"):
         more = f" and {len(questions) - 1} more" if questions[1:] else ""
         yield _item(
-            row, last, "decided_alone", f'the agent decided "{_brief(questions[0])}"{more} without your input', resume
+            row,
+            last,
+            "decided_alone",
+            f'the agent continued without your answer to "{_brief(questions[0])}"{more}',
+            resume,
         )
     if last["state"] == "DONE" and last.get("plan"):
         yield _item(row, last, "plan", "its plan is awaiting approval", resume)

@@ -152,7 +152,7 @@ class Handshake(Service):
             self._context.dialer.failed(event.peer, event.cause, now)
 
     def linked(self, link: Link, now: Instant, out: Outbox) -> None:
-        assert link.hello is not None, "the link must be established"
+        assert link.hello is not None, "expected a link that has completed its handshake"
         self._context.dialer.note_version(link.peer, release_of(link.hello.software, link.features))
         self._context.dialer.established(link.peer)
 

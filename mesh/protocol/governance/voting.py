@@ -520,7 +520,8 @@ class Voting(Service):
     def _find_open(self, beginning: str) -> tuple[Proposal, Proposal]:
         """Find an open proposal by ID prefix, and return (proposal to vote on, proposal shown to the user).
 
-        The two differ only for a deferred proposal, where the vote is on its adoption. Raises UsageError.
+        The two differ only for a deferred proposal: that vote is cast on the proposal to adopt the rules that it
+        requires. Raises UsageError.
         """
         if beginning and not self._is_readable(beginning):  # another proposal must not receive the vote instead
             raise UsageError(f"proposal {beginning!r} is missing from its proposer's log, or was altered there")

@@ -149,7 +149,7 @@ class QueensRule(Service):
         propose a non-voting admission unless such a proposal exists.
         """
         asked, what = admission_of(proposal), "cannot admit the swarm"
-        assert asked is not None, "a non-member can only be waiting for admission"
+        assert asked is not None, "expected an admission proposal for this non-member"
         if asked.no_vote:
             return self._approve(proposal, now, out)
         is_proposed = any(one.no_vote for one in open_admissions(self._context, asked.certificate).values())

@@ -85,7 +85,7 @@ class OwnBranch:
         if edited:
             self.news.append(f"Your uncommitted changes are not pushed: {names_of(edited)}")
         if to.base == self._current != to.default and not (options.branch or to.open):
-            self.news.append(f"{to.base} is shared with others, so it is the base of the pull request")
+            self.news.append(f"{to.base} is a shared branch, so the pull request will target it from a new branch")
         if not to.is_start:
             back = f", and {to.base} is reset to {self._fork[:8]}" if to.base == self._current else ""
             self.news.append(f"Your commits move to the new branch {to.branch}, which is checked out{back}")

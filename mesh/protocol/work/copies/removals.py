@@ -59,7 +59,7 @@ class RemoveConversation(ServiceOperation):
 
 @dataclass(slots=True, eq=False)
 class _Removal:
-    """The state of one removal command, from its first page to its reply."""
+    """Tracks a removal command while its tasks are processed in pages, until the reply is sent."""
 
     request_id: int | None  # None if it was already answered, or began before a restart
     searches: deque[Search]

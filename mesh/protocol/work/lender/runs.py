@@ -238,7 +238,7 @@ class Runs(Service):
         return name in roster.runs or name in roster.stopping or self._backlogs.has(name) or self._grants.has(name)
 
     def unfetched(self) -> int:
-        """Count the results that wait for their borrowers."""
+        """Return the number of results that borrowers have not fetched yet."""
         return len(self._results)
 
     def has_result(self, peer: PeerId, run: str) -> bool:
