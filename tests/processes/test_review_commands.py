@@ -232,7 +232,7 @@ def test_a_turn_in_plan_mode_leaves_the_review_as_it_is(nodes, tmp_path):
     [
         ("--works-on {repo}/tests", "is not the root of a git repository"),
         ("--works-on {repo} --base nowhere", "has no branch nowhere"),
-        ("--works-on {repo} --open", "must be true"),
+        ("--works-on {repo} --open", "need a closed sandbox"),
         ("--works-on {repo} --notify no-such-program", "not found or is not executable"),
         ("--base main", "works_on"),
         ("--about 'two\nlines'", "one line"),
