@@ -235,7 +235,7 @@ def test_a_turn_in_plan_mode_leaves_the_review_as_it_is(nodes, tmp_path):
         ("--works-on {repo} --open", "need a closed sandbox"),
         ("--works-on {repo} --notify no-such-program", "not found or is not executable"),
         ("--base main", "works_on"),
-        ("--about 'two\nlines'", "one line"),
+        ("--about 'two\nlines'", "a single line"),
     ],
 )
 def test_lend_rejects_invalid_project_options(nodes, tmp_path, options, why):
