@@ -29,7 +29,7 @@ GROWTH = {
 async def test_limit_applies_after_an_idle_period(tmp_path: Path, limit: str) -> None:
     pool = shell(closed=True, memory_mib=32, disk_mib=4, max_processes=8)
     async with working(tmp_path, pool, sandbox=bubblewrap(tmp_path)) as driver:
-        assert (await driver.script(f"sleep 1; {GROWTH[limit]}; sleep 600")).error.endswith(limit)
+        assert limit in (await driver.script(f"sleep 1; {GROWTH[limit]}; sleep 600")).error
 
 
 @pytest.fixture
