@@ -115,7 +115,7 @@ def test_up_with_a_ticket_offers_the_switch_to_a_swarm_that_is_alone(tmp_path: P
         ticket = alice.invite()
         for answer, code, name in (("n", 6, "own"), ("y", 0, "team")):
             with Terminal(bob, tmp_path, "up", "--join", ticket, columns=200) as terminal:
-                terminal.shows("Leave the federation own, and join team? [y/n]")
+                terminal.shows("Leave the federation own and join team? [y/n]")
                 terminal.press(answer + ENTER)
                 assert terminal.exit_status() == code, terminal.text
             assert bob.status()["federation_name"] == name
