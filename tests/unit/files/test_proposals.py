@@ -194,7 +194,7 @@ def test_repeated_request_finds_its_branch_under_any_name(repo, tmp_path):
     ("name", "why"),
     [
         ("main", "exists"),
-        ("main/x", "beside main"),
+        ("main/x", "conflicts with branch main"),
         ("a..b", "not a valid"),
         ("-f", "not a valid"),
         ("a//b", "not a valid"),

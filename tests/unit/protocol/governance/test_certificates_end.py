@@ -72,7 +72,7 @@ def test_an_expiry_is_recorded_once_and_the_root_key_restores_the_vote() -> None
     sim.world.run_until(sim.equal)
     assert sim.node("alpha").context.chain.height == height + 1, "four said so, and it was ordered once"
     health = {row["swarm"]: row["health"] for row in result(sim.world.ask(sim["alpha"], GetMembers()))["members"]}
-    assert health["delta"] == {"state": "has expired", "since_ms": WALL_START_MS + 60_000, "accused_by": []}
+    assert health["delta"] == {"state": "expired", "since_ms": WALL_START_MS + 60_000, "accused_by": []}
     assert "has expired" in warnings(sim, "delta")[0]
     assert not sim.node("delta").services.find(ReplicaDriver).replica.voting
     assert result(propose(sim, "alpha"))["status"] == "APPROVED"
