@@ -93,7 +93,7 @@ def test_a_task_waits_for_the_window_and_moves_at_its_end() -> None:
     agents.takes = 90 * SECOND
     task = submit(sim)
     sim.world.run(5 * SECOND)
-    assert "the next window opens Fri 10:01 UTC+02:00, at 0.5 an hour" in shown(sim, task)["reason"]
+    assert "the next window opens Fri 10:01 UTC+02:00, at a cost of 0.5 an hour" in shown(sim, task)["reason"]
     sim.world.run_until(lambda: len(agents.runs) == 2)
     ask(sim, "gamma", Drain(undo=True))
     sim.world.run(65 * SECOND)

@@ -108,9 +108,9 @@ def test_a_blocked_swarm_gets_a_task_only_by_name():
     SimulatedAgents(sim, {"beta": (pool(),)})
     sim.form()
     sim.world.run(3 * SECOND)
-    assert "only with --to beta" in refused(sim, "alpha", TaskSubmit(type="indexer")).message
+    assert "specify --to beta" in refused(sim, "alpha", TaskSubmit(type="indexer")).message
     earlier_choice = TaskSubmit(type="indexer", swarms=("beta",), despite_block=())
-    assert "only with --to beta" in refused(sim, "alpha", earlier_choice).message
+    assert "specify --to beta" in refused(sim, "alpha", earlier_choice).message
     task = ask(sim, "alpha", TaskSubmit(type="indexer", swarms=("beta",)))
     assert task["warnings"] == ["beta is blocked, but may receive this task because it was specified with --to"]
     assert task["warning_codes"] == ["blocked_lender"]
