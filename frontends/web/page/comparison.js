@@ -6,7 +6,7 @@ import { cost, number, plural, shortId, visible } from "./format.js";
 import { badge, card, facts, muted, notice } from "./widgets.js";
 
 const VERDICTS = {
-    own_tests: "passed only with its tests",
+    own_tests: "passed only with its own tests",
     not_run: "could not run",
     unchanged: "changed nothing",
     no_result: "no result",

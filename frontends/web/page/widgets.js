@@ -7,7 +7,7 @@ const TONES = {
     good: ["done", "active", "approve", "approved", "free", "operational", "accepted", "passed"],
     busy: ["running", "busy", "leased", "booked", "open", "accepting", "working", "checking"],
     warn: ["queued", "moving", "draining", "starting", "uncertain", "taking over", "unreachable"],
-    attention: ["in review", "passed only with its tests"],
+    attention: ["in review", "passed only with its own tests"],
     bad: ["failed", "reject", "rejected", "expired", "aborted", "suspended", "quarantined", "offline"],
 };
 const SERIES = 6; // colours in style.css
