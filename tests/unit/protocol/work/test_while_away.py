@@ -110,7 +110,7 @@ def test_a_missing_command_points_to_project_init_unless_the_project_has_setting
         emit(sim, agents, step("test", output))
         warnings.append(ended(sim, task)["warnings"])
     (warning,), with_settings = warnings
-    assert "has no uv, pnpm, and" in warning
+    assert "not found in the sandbox: uv, pnpm." in warning
     assert "`zenmesh project init`" in warning
     assert with_settings == []
 
