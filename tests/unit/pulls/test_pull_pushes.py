@@ -347,8 +347,8 @@ def test_no_file_of_the_repository_chooses_a_program(repo, settings, monkeypatch
     [
         ("", "whose forge is not known"),
         ('forges."host:22" = "gh"', "without a port"),
-        ('[forges]\ngit.example.org = "gh"', "both in quotes"),
-        ('forges.localhost = "a \'b"', "both in quotes"),
+        ('[forges]\ngit.example.org = "gh"', "must be a quoted host name"),
+        ('forges.localhost = "a \'b"', "must be a quoted host name"),
         ('forges.localhost = "echo done"', "did not print the JSON"),
         ('forges.localhost = "false"', "false failed"),
         ('forges.localhost = "/no/such/forge"', "is not a file"),

@@ -94,7 +94,9 @@ FAILURES = [
     pytest.param("print('{}')", "invalid output", id="no choice"),
     pytest.param("print(json.dumps({'choice': 'maybe'}))", "invalid output", id="no such choice"),
     pytest.param("print(json.dumps({'choice': 'approve', 'reason': 5}))", "invalid output", id="reason"),
-    pytest.param("print(json.dumps({'choice': 'approve', 'reason': 'x' * 513}))", "more than 512 bytes", id="long"),
+    pytest.param(
+        "print(json.dumps({'choice': 'approve', 'reason': 'x' * 513}))", "exceeds the limit of 512 bytes", id="long"
+    ),
     pytest.param("print('[' * 10000)", "invalid output", id="nested"),
     pytest.param("while True: print('x' * 10000)", "its output exceeds the limit of 16384 bytes", id="endless"),
     pytest.param("os.kill(os.getpid(), 9)", "it exited with status -9", id="killed"),
