@@ -78,7 +78,8 @@ async def test_once_async_awaits_its_callbacks_and_delays_a_cancellation(tmp_pat
 async def work(task):
     async def happened(): return False
     async def pay():
-        task.progress(0.5)
+        try: task.progress(0.5)
+        except Interrupted: pass  # the cancellation can arrive before `progress` returns
         while not task._interrupted: await aio.sleep(0.001)
         for _ in range(10): await aio.sleep(0)
         task.say("paid")
