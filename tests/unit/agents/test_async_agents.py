@@ -118,7 +118,10 @@ async def test_cancelled_task_waits_for_its_threads(tmp_path: Path) -> None:
 import threading
 @agent()
 async def work(task):
-    def slow(): task.progress(0.5); task._changes.wait(lambda: task._ended); task.say("thread ended")
+    def slow():
+        try: task.progress(0.5)
+        except Interrupted: pass
+        task._changes.wait(lambda: task._ended); task.say("thread ended")
     await aio.to_thread(slow)"""
     async with working(tmp_path, pool_of(code)) as driver:
         run = await driver.start("test-1")
