@@ -36,9 +36,14 @@ def declared(*extras: str) -> set[str]:
 
 def on_demand() -> set[str]:
     """Return the packages that a make target, benchmark or test pins and installs into a separate environment."""
-    files = ("Makefile", "benchmarks/task_queues.py", "tests/support/small_model/__init__.py")
+    files = (
+        "Makefile",
+        "benchmarks/messages.py",
+        "benchmarks/task_queues.py",
+        "tests/support/small_model/__init__.py",
+    )
     text = "".join((ROOT / file).read_text() for file in files)
-    return {normal(name) for name in re.findall(r"([a-z][a-z0-9_-]*)==[0-9.]+", text)}
+    return {normal(name).removesuffix("-py") for name in re.findall(r"([a-z][a-z0-9_-]*)==[0-9.]+", text)}
 
 
 def entries(lock: str) -> Iterator[str]:
