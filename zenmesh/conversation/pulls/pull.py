@@ -143,7 +143,9 @@ class Pull:
             raise OperationFailed(
                 f"{to.branch} was pushed, but its pull request could not be saved: {error}"
             ) from error
-        facts, record = self._work.facts, PullRequestRecord.read(found.url)
+        facts = self._work.facts
+        # A URL is reused if its repository was deleted and created again, so a new pull request starts a new record.
+        record = PullRequestRecord(found.url) if self._is_new else PullRequestRecord.read(found.url)
         to.open, to.pushed.url, to.pushed.turns = found, found.url, list(facts.turns)
         to.remember()
         record.heads, record.conversation = list(dict.fromkeys([*record.heads, self._original, commit])), to.owner
