@@ -3,6 +3,7 @@
 import asyncio
 import json
 import os
+import re
 import socket
 import subprocess
 import sys
@@ -439,6 +440,9 @@ def test_pull_request_lifecycle(nodes, shop):
         chat.shows(question)
         chat.press(ENTER)
 
+    def wait_for_changes():
+        chat.wait_until(lambda: re.search(r"\d files? to apply", chat.text), "changes to apply")
+
     with chat_with("$ echo mine >> a") as chat:
         chat.shows("1 file to apply")
         chat.enter("/commit Add my line")
@@ -469,7 +473,7 @@ def test_pull_request_lifecycle(nodes, shop):
         assert "miner" not in chat.text
         chat.enter("/pr fix")
         choose("Send this to the agent: the conflict with origin/main?")
-        chat.shows("to apply")
+        wait_for_changes()
         chat.enter("/commit")
         chat.shows("The first commit concludes your merge")
         choose("Commit with this message?")
@@ -484,7 +488,7 @@ def test_pull_request_lifecycle(nodes, shop):
 
         decline_the_rest()
         choose(f"1 failed check, {len(many) + 1} comments?")
-        chat.shows("to apply")
+        wait_for_changes()
         sent = last_task(bob)["result"]
         assert all(f"> {one.text}" in sent for one in many)
         assert "> carol on a:4\n> Name it better" in sent
