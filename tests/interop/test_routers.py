@@ -56,7 +56,7 @@ def test_a_member_outside_joins_through_the_mapped_port(tmp_path, protocol):
 
         alice.run("--map-port", listen=ANYWHERE).wait_ready()
         assert mapped(alice.wait_until(mapped, "a mapping")) == [f"/ip4/{PUBLIC}/tcp/4150"]
-        assert f"by {protocol}" in alice.log()
+        assert f"({protocol})" in alice.log()
         bob.join(alice.invite())
         (link,) = bob.run(listen=ANYWHERE).wait_ready()["peers"]
         assert link["address"].startswith(f"/ip4/{PUBLIC}/tcp/4150")
