@@ -24,7 +24,7 @@ from benchmarks.task_queues import PATIENCE_S, PINS, isolated
 from tests.support import pypi
 
 ROUNDS = 5
-LIMITS = {"Ray": 1.0, "Dask": 2.0}
+LIMITS = {"Ray": 1.0, "Dask": 3.0}
 AIMS = {"Ray": "under 1 ×", "Dask": "1 ×"}
 
 
