@@ -366,4 +366,6 @@ def test_a_key_in_a_directory_that_another_pool_reads_gets_a_warning(home, tmp_p
     (tmp_path / "data").mkdir()
     key = shutil.copy("key", tmp_path / "data")
     assert "replaces the file" not in str(lend("x", "--model-url", URL, "--key-file", key, "--", "cat")["warnings"])
-    assert f"can read {key} if" in str(lend("y", "--read", "data", "--", "cat")["warnings"])
+    assert f"{key} is in a directory that agents can read" in str(
+        lend("y", "--read", "data", "--", "cat")["warnings"]
+    )
