@@ -1831,6 +1831,9 @@ class Quorum(TypedDict):
     """How many voters can crash without blocking decisions."""
     byzantine_faults_tolerated: int
     """How many malicious voters the federation tolerates."""
+    failure_tolerance: NotRequired[int]
+    """How many more voters can fail without blocking decisions, given the voters that this node can currently reach.
+    It is 0 if there is no quorum. Nodes older than 0.8 omit this field."""
 
 
 class BackupCopy(TypedDict):

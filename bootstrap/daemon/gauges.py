@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 
-from mesh.protocol.core.reachability import QuorumState, common_reach
+from mesh.protocol.core.reachability import QuorumState, common_reach, failure_tolerance
 from mesh.protocol.governance.replica_driver import ReplicaDriver
 from mesh.protocol.node.node import Node
 from mesh.protocol.node.status import Status
@@ -25,6 +25,7 @@ def gauges_of(node: Node) -> dict[str, int | float]:
         "node_height": context.chain.height,
         "node_epoch": context.chain.epoch,
         "node_quorate": int(seen.state is QuorumState.QUORATE),
+        "node_failure_tolerance": failure_tolerance(context, now),
         "node_weight_in_reach": seen.weight,
         "node_view": node.services.find(ReplicaDriver).replica.view,
         "node_open_proposals": len(context.chain.standing.open),

@@ -4,8 +4,8 @@ The node recomputes its state after every event. The first of these rules that a
 
 1. INIT: the node's swarm is no longer a member of a federation.
 2. RECOVERING: the node was its swarm's queen, and another node has taken over.
-3. OPERATIONAL: the node is in sync with the federation, and is either connected to more than half of the voters or
-   has no other member to connect to.
+3. OPERATIONAL: the node is in sync with the federation, and is connected to more than half of the voters. A voter
+   counts itself. In a large federation, only the voters among the node's neighbours are considered.
 4. OPERATIONAL: the node is the only voter, and either was operational before or has no link to a member.
 5. RECOVERING: the node was operational before.
 6. SYNCING: the node is connected to a member, but is not in sync yet.
@@ -42,12 +42,20 @@ class LifecycleInputs(NamedTuple):
     fenced: bool = False  # this node was its swarm's queen, and is a backup now
     gone: str = ""  # why this swarm is no longer a member, for display
     voters: int | None = None  # number of members that have or had a vote; None means all
+    voters_linked: int | None = None  # how many of `voters` are linked or are this node; None if all members vote
     sole_voter: bool = False  # this node is the only voter, may sign, and has waited for others to connect
 
     @property
     def missing(self) -> int:
-        """The number of additional links that this node needs to reach a majority of the voters, counting itself."""
-        return max(0, (self.members if self.voters is None else self.voters) // 2 - self.linked)
+        """The number of additional voters that this node must connect to in order to reach a majority of them."""
+        present, voters = self.attendance
+        return max(0, voters // 2 + 1 - present) if voters else 0
+
+    @property
+    def attendance(self) -> tuple[int, int]:
+        """The number of voters that are linked or are this node, and the number of all voters."""
+        present = self.linked + 1 if self.voters_linked is None else self.voters_linked
+        return present, self.members if self.voters is None else self.voters
 
 
 def lifecycle_of(seen: LifecycleInputs) -> Lifecycle:
@@ -76,6 +84,8 @@ def lifecycle_reason(state: Lifecycle, seen: LifecycleInputs) -> str:
             return "no member address is known: searching the LAN and the bootstrap addresses"
         case Lifecycle.CONNECTING:
             return f"connecting to {others} other member(s)"
+        case Lifecycle.SYNCING if seen.in_step and seen.missing:
+            return _too_few_voters(seen)
         case Lifecycle.SYNCING:
             return f"connected to {seen.linked} of {others} other member(s), fetching the shared state"
         case Lifecycle.OPERATIONAL:
@@ -91,5 +101,10 @@ def lifecycle_reason(state: Lifecycle, seen: LifecycleInputs) -> str:
                     " to do"
                 )
             if seen.missing:
-                return f"connected to only {seen.linked} of {others} other member(s): waiting for {seen.missing} more"
+                return _too_few_voters(seen)
             return "catching up with the other members"
+
+
+def _too_few_voters(seen: LifecycleInputs) -> str:
+    present, voters = seen.attendance
+    return f"only {present} of {voters} voter(s) can be reached: waiting for {seen.missing} more"

@@ -36,6 +36,17 @@ def quorum_remedy(status: Mapping[str, Any]) -> str:
     return str(status["quorum"]["remedy"])
 
 
+def tolerance_text(quorum: Mapping[str, Any] | None) -> str | None:
+    """Say how many more voters can fail.
+
+    Return None if there is no quorum, or if the federation is too small ever to tolerate a failure.
+    """
+    if not quorum or "failure_tolerance" not in quorum or "decide" not in quorum["can"] or quorum["total"] < 3:
+        return None
+    count = quorum["failure_tolerance"]
+    return f"failure tolerance {count}: {count or 'no'} more can fail without blocking decisions"
+
+
 def quorum_facts(quorum: dict[str, Any], governed_by: str) -> dict[str, object]:
     """Return rows for `facts()` that show the quorum's state, its rule, and how to restore it.
 

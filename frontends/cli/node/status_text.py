@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 from frontends.cli.asking import Result
 from frontends.cli.governance.decision_text import details_of_row
-from frontends.cli.node.health_text import LOST_VOTERS_HINT, POWERS, quorum_remedy
+from frontends.cli.node.health_text import LOST_VOTERS_HINT, POWERS, quorum_remedy, tolerance_text
 from frontends.cli.work.waiting import waiting_lines
 from frontends.text.times import duration_text
 from wire.text import counted, shortened
@@ -92,6 +92,7 @@ def summary(status: Result, activity: Activity) -> dict[str, object]:
         "swarm": f"{status['swarm']} (project {status['project']}){role}{federation}",
         "node": f"{doing}, running for {duration_text(status['uptime_s'])}",
         "members": _members(status) if member else None,
+        "voters": tolerance_text(status["quorum"]) if member else None,
         "relays": ", ".join(relay["name"] for relay in status.get("relays", ()) if relay["connected"]) or None,
         "agents": [*_agents(activity), *_terms(status, activity)] if member else None,
         "sandbox": ", ".join(f"{pool['type']}: {pool['isolation']}" for pool in status.get("pools", ())) or None,

@@ -170,6 +170,18 @@ def common_reach(context: Context, now: Instant) -> Reach:
     return replace(seen, state=QuorumState.DEGRADED, apart=tuple(map(context.name_of, apart)), mend=CARRY)
 
 
+def failure_tolerance(context: Context, now: Instant) -> int:
+    """Return how many more voters can fail without blocking decisions. It is 0 if there is no quorum.
+
+    This assumes the worst case, in which the voters with the highest weights fail first. A voter that is reachable
+    but cannot vote, or that reports that it cannot reach a quorum, has already failed.
+    """
+    voters, of_swarm = context.chain.validators(), context.links.of_swarm
+    able = [one for one in reach(context, now).able if (link := of_swarm(one)) is None or link.quorate is not False]
+    able.sort(key=lambda swarm: voters.weight([swarm]))
+    return sum(voters.is_quorum(able[:left]) for left in range(1, len(able)))
+
+
 def quorate(context: Context, now: Instant) -> bool:
     """Whether this node can reach a quorum and, if it is a voter, is able to vote."""
     voters = context.chain.validators()

@@ -23,13 +23,14 @@ class LifecycleTracker(Service):
         self._sync = sync
         self._was_operational = False
         self._starting = True  # members that are online may not have linked yet
-        self._seen: tuple[int, int, bool, bool] | None = None  # the inputs of the last computed state
+        self._seen: tuple[int, int, int, bool, bool] | None = None  # the inputs of the last computed state
 
     def end_step(self, now: Instant, out: Outbox) -> None:
         """Recompute the state if one of its main inputs changed, or if no other member is connected."""
         context = self._context
         self._starting = now < context.started + context.config.startup_patience
-        seen = context.links.established, context.chain.epoch, self._sync.in_step(), self._is_sole_voter()
+        links, near = context.links.changes, len(context.voters_near())
+        seen = links, near, context.chain.epoch, self._sync.in_step(), self._is_sole_voter()
         if seen == self._seen and context.links.others(context.me.swarm):
             return
         self._seen = seen
@@ -48,7 +49,7 @@ class LifecycleTracker(Service):
         context = self._context
         if context.lifecycle in (Lifecycle.INIT, Lifecycle.OPERATIONAL):
             return []
-        others = [one for one in context.chain.members() if one.swarm != context.me.swarm and not one.no_vote]
+        others = [one for one in context.chain.members() if one.swarm != context.me.swarm and one.certified_weight]
         return sorted(one.name for one in others if context.links.of_swarm(one.swarm) is None)
 
     def reason(self) -> str:
@@ -57,6 +58,8 @@ class LifecycleTracker(Service):
 
     def _inputs(self) -> LifecycleInputs:
         context = self._context
+        near, me = context.voters_near(), context.chain.member(context.me.swarm)
+        own = int(me is not None and me.certified_weight > 0)
         return LifecycleInputs(
             gone=self._signing.gone(),
             fenced=self._signing.replaced(),
@@ -65,7 +68,8 @@ class LifecycleTracker(Service):
             addresses_known=context.links.established > 0 or context.dialer.knows_any(context.chain.members()),
             in_step=self._sync.in_step(),
             was_operational=self._was_operational,
-            voters=context.chain.state.membership.electorate,
+            voters=own + len(near),
+            voters_linked=own + sum(context.links.of_swarm(swarm) is not None for swarm in near),
             sole_voter=self._is_sole_voter(),
         )
 

@@ -6,7 +6,7 @@ from typing import cast
 
 from consensus.membership import Member
 from mesh.protocol.core.context import Context
-from mesh.protocol.core.reachability import common_reach, in_reach
+from mesh.protocol.core.reachability import common_reach, failure_tolerance, in_reach
 from mesh.protocol.failover.health import HealthOf
 from mesh.protocol.governance import expiry, margin
 from mesh.protocol.governance.proofs import name_of
@@ -71,4 +71,5 @@ def quorum(context: Context, now: Instant) -> results.Quorum:
         "rule": voters.rule.name.value,
         "crash_faults_tolerated": voters.crashes_tolerated,
         "byzantine_faults_tolerated": voters.liars_tolerated,
+        "failure_tolerance": failure_tolerance(context, now),
     }

@@ -154,6 +154,7 @@ class Links:
         self._pings: list[tuple[Instant, int, Link]] = []  # a heap with one valid entry for each probed link
         self._numbers = 0
         self._round_trips: dict[PeerId, int] = {}  # by peer, ordered from the oldest measurement to the newest
+        self.changes = 0  # incremented whenever a link closes, is established, or is reclassified
         self.wanted = 0  # the number of links that this node should have
         self.fenced = False  # this node is a queen with backups, and needs fresh pongs to write
         self._adapted: Instant = 0
@@ -177,6 +178,7 @@ class Links:
         link = self._links.pop(peer, None)
         self._waiting.pop(peer, None)
         if link is not None:
+            self.changes += 1
             self._established.pop(peer, None)
             self._unplan(link)
             self._forget_queen(link)
@@ -210,6 +212,7 @@ class Links:
         peer = link.peer
         if self._links.get(peer) is not link:
             return
+        self.changes += 1
         if link.swarm is not None and link.queen and link.established:
             self._queens[link.swarm] = link
         if link.established == (peer in self._established):

@@ -38,15 +38,9 @@ def test_each_row_of_the_table_gives_its_lifecycle_state(surroundings: Lifecycle
 @pytest.mark.parametrize(
     ("surroundings", "says"),
     [
-        pytest.param(
-            seen(2, 0, True, False, True), "connected to only 0 of 1 other .* waiting for 1 more", id="the only one"
-        ),
-        pytest.param(
-            seen(5, 1, True, True, True), "connected to only 1 of 4 other .* waiting for 1 more", id="two of five"
-        ),
-        pytest.param(
-            seen(6, 1, True, False, True), "connected to only 1 of 5 other .* waiting for 2 more", id="two of six"
-        ),
+        pytest.param(seen(2, 0, True, False, True), "only 1 of 2 voter.* waiting for 1 more", id="the only one"),
+        pytest.param(seen(5, 1, True, True, True), "only 2 of 5 voter.* waiting for 1 more", id="two of five"),
+        pytest.param(seen(6, 1, True, False, True), "only 2 of 6 voter.* waiting for 2 more", id="two of six"),
         pytest.param(seen(3, 2, True, False, True), "catching up", id="linked again"),
         pytest.param(seen(1, 0, False, False, True), "catching up", id="alone, own log not confirmed"),
     ],
@@ -82,3 +76,10 @@ def test_a_departed_node_has_no_other_state_and_says_why() -> None:
 @pytest.mark.parametrize("state", list(Lifecycle))
 def test_every_state_has_a_description(state: Lifecycle) -> None:
     assert lifecycle_reason(state, seen(3, 1, True, False, False))
+
+
+@pytest.mark.parametrize(("voters", "present", "missing"), [(3, 0, 2), (3, 1, 1), (3, 2, 0), (1, 0, 1), (4, 2, 1)])
+def test_links_to_non_voting_members_do_not_count(voters: int, present: int, missing: int) -> None:
+    here = seen(20, 10, True, True, True)._replace(voters=voters, voters_linked=present)
+    assert here.missing == missing
+    assert lifecycle_of(here) is (Lifecycle.RECOVERING if missing else Lifecycle.OPERATIONAL)

@@ -47,7 +47,7 @@ def test_when_the_only_other_member_stops_the_reason_says_how_many_are_missing()
     sim = formed("alpha", "beta")
     sim.world.stop(sim["beta"])
     sim.world.run(10 * SECOND)
-    assert reason(sim, "alpha") == "connected to only 0 of 1 other member(s): waiting for 1 more"
+    assert reason(sim, "alpha") == "only 1 of 2 voter(s) can be reached: waiting for 1 more"
     put(sim, "alpha")
     sim.world.start(sim["beta"])
     sim.settle()
