@@ -33,14 +33,14 @@ from tests.support.bare_libp2p import bare_host, ed25519_keys
 
 ROUND = TProtocol("/round/1")
 SIZE = 400  # bytes, about the size of a vote
-ASKER, LEADER = 0, 1
+REQUESTER, LEADER = 0, 1
 SEED = 1  # of the first node's key
 
 
 class Who(Enum):
     """The senders or the receivers of a step."""
 
-    ASKER = "the asker"
+    REQUESTER = "the asker"
     LEADER = "the leader"
     EACH = "each"
 
@@ -60,7 +60,7 @@ class Pattern(StrEnum):
     COLLECTED = "collected"
 
 
-_PROPOSED = (Step(Who.ASKER, Who.EACH), Step(Who.EACH, Who.LEADER), Step(Who.LEADER, Who.EACH))
+_PROPOSED = (Step(Who.REQUESTER, Who.EACH), Step(Who.EACH, Who.LEADER), Step(Who.LEADER, Who.EACH))
 _TO_ALL = (Step(Who.EACH, Who.EACH),)
 _COLLECTED = (Step(Who.EACH, Who.LEADER), Step(Who.LEADER, Who.EACH))
 PATTERNS = {
@@ -88,8 +88,8 @@ def rounds(nodes: int, pattern: Pattern, count: int) -> list[float]:
             _tell(process, addresses)
         for process in far:
             assert _line(process) == "linked", "every process has a stream to every other"
-        _tell(far[ASKER], "begin")
-        took: list[float] = json.loads(_line(far[ASKER]))
+        _tell(far[REQUESTER], "begin")
+        took: list[float] = json.loads(_line(far[REQUESTER]))
         return took
 
 
@@ -169,7 +169,7 @@ class _Node:
 
     @staticmethod
     def _among(who: Who, node: int) -> bool:
-        return who is Who.EACH or node == {Who.ASKER: ASKER, Who.LEADER: LEADER}[who]
+        return who is Who.EACH or node == {Who.REQUESTER: REQUESTER, Who.LEADER: LEADER}[who]
 
 
 async def _run(nodes: int, me: int, pattern: Pattern, count: int) -> None:
@@ -178,15 +178,15 @@ async def _run(nodes: int, me: int, pattern: Pattern, count: int) -> None:
         async with bare_host(ed25519_keys(me + SEED)) as host, trio.open_nursery() as nursery:
             host.host.set_stream_handler(ROUND, node.take)
             _say(host.address)
-            for number, address in enumerate(json.loads(await _told())[me + 1 :], me + 1):
+            for number, address in enumerate(json.loads(await _read_line())[me + 1 :], me + 1):
                 stream = await host.host.new_stream(await host.connect(address), [ROUND])
                 nursery.start_soon(node.link, number, stream)
             await node.linked.wait()
             _say("linked")
-            await _told()
-            if me == ASKER:
+            await _read_line()
+            if me == REQUESTER:
                 _say(json.dumps([await _timed(node, number) for number in range(count)]))
-                await _told()
+                await _read_line()
             nursery.cancel_scope.cancel()
 
 
@@ -201,7 +201,7 @@ async def _timed(node: _Node, number: int) -> float:
     return time.perf_counter() - start
 
 
-async def _told() -> str:
+async def _read_line() -> str:
     return await trio.to_thread.run_sync(sys.stdin.readline)
 
 

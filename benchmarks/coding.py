@@ -132,7 +132,7 @@ def _turns(alice: Home, bob: Home, model: ScriptedModel, directory: Path) -> Ite
     for turn in range(TURNS + 1):  # the first one sends the repository
         wait_idle(alice, "coder")
         wait_quiet(alice)
-        direct.append(_turn_at_home(model, model.prompt("Work.", *steps), repo, directory / f"home{turn}"))
+        direct.append(_local_turn(model, model.prompt("Work.", *steps), repo, directory / f"home{turn}"))
         start = time.perf_counter()
         submit(bob, model.prompt("Work.", *steps), "--type", "coder", "--repo", repo, "--wait", "--apply")
         lent.append(time.perf_counter() - start)
@@ -147,7 +147,7 @@ def _turns(alice: Home, bob: Home, model: ScriptedModel, directory: Path) -> Ite
         yield Figure(name=f"a lent turn, {when}", value=more, ratio=took / base, aim=aim, limit=limit)
 
 
-def _turn_at_home(model: ScriptedModel, prompt: str, repo: Path, home: Path) -> float:
+def _local_turn(model: ScriptedModel, prompt: str, repo: Path, home: Path) -> float:
     """Return the duration of a local turn in seconds, run in the repository itself.
 
     The adapter acts as the editor.

@@ -55,14 +55,14 @@ def decide(home: Home, target: str) -> None:
 def _latencies(homes: Sequence[Home], decisions: int) -> tuple[list[float], float]:
     """Return the seconds that each decision took, and the mean CPU seconds per node and decision."""
     leader = homes[0].status()["consensus"]["leader"]
-    asker = next(home for home in homes if home.name != leader)
+    requester = next(home for home in homes if home.name != leader)
     for number in range(WARM_UP):
-        decide(asker, f"warm{number}")
+        decide(requester, f"warm{number}")
     pids = [int(home.status()["pid"]) for home in homes]
     before, took = sum(map(cpu_seconds, pids)), []
     for number in range(decisions):
         start = time.perf_counter()
-        decide(asker, f"t{number % 50}")
+        decide(requester, f"t{number % 50}")
         took.append(time.perf_counter() - start)
     return took, (sum(map(cpu_seconds, pids)) - before) / decisions / len(homes)
 

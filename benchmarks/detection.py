@@ -72,11 +72,11 @@ def _serfs() -> list[float]:
             time.sleep(STEADY_S)
             victim = agents.pop()
             victim.kill()
-            took.append(_until(agents, partial(_told, victim.name)))
+            took.append(_until(agents, partial(_has_noticed, victim.name)))
     return took
 
 
-def _told(name: str, agent: serf.Agent) -> bool:
+def _has_noticed(name: str, agent: serf.Agent) -> bool:
     return agent.sees().get(name) == "failed"
 
 

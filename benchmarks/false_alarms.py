@@ -31,10 +31,10 @@ SEED = 1
 def run() -> Iterator[Figure]:
     with tempfile.TemporaryDirectory() as directory, Federation(Path(directory)) as federation:
         homes = federation.govern(*(f"n{number}" for number in range(NODES)), default="approve")
-        before = [told(home) for home in homes]
+        before = [trace_counts(home) for home in homes]
         with _no_free_moment():
             stops = _hang(homes)
-        after = [told(home) for home in homes]
+        after = [trace_counts(home) for home in homes]
     suspected, failed = (
         sum(late[kind] - early[kind] for early, late in zip(before, after, strict=True)) for kind in KINDS
     )
@@ -50,7 +50,7 @@ def run() -> Iterator[Figure]:
 KINDS = (TraceKind.SUSPECTED, TraceKind.FAILED)
 
 
-def told(home: Home) -> dict[TraceKind, int]:
+def trace_counts(home: Home) -> dict[TraceKind, int]:
     """Count the suspicions and the failures in a node's log."""
     text = home.log_path.read_text()
     return {kind: len(re.findall(rf"zenmesh: {kind.value} swarm=", text)) for kind in KINDS}

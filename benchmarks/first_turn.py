@@ -20,7 +20,7 @@ import psutil
 from benchmarks.coding import lacks_agents
 from benchmarks.report import Figure, left_out, over
 from benchmarks.repositories import make_repository
-from benchmarks.talking import ANSWER, FILES, Turn, at_home
+from benchmarks.talking import ANSWER, FILES, Turn, local_editor
 from tests.support import earlier, npm
 from tests.support.coding import KEY, await_rest, lend
 from tests.support.processes import Federation, Launch
@@ -47,7 +47,7 @@ def run() -> Iterator[Figure]:
         repo, release = make_repository(top / "repo", FILES), earlier.build(top / "release", RELEASE)
         before = _lent(model, repo, top / "before", release.launch, ("env", f"PYTHONPATH={release.packages}"))
         now = _lent(model, repo, top / "now", subprocess.Popen, ())
-        with at_home(model, repo, top / "home") as editor:
+        with local_editor(model, repo, top / "home") as editor:
             home = editor.take(Turn(model, repo)).to_model_s
     yield Figure(name="at home, the model gets the first prompt", value=f"{home:.2f} s")
     yield Figure(name=f"lent, with {RELEASE}", value=f"{before.wall_s:.2f} s, and {before.cpu_s:.2f} s of CPU")

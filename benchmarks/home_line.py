@@ -39,9 +39,9 @@ def run() -> Iterator[Figure]:
 
 
 def _figures(name: str, ours: Cost, gits: Cost, limit: float) -> Iterator[Figure]:
-    for way, size, base in (("up", ours.up, gits.up), ("down", ours.down, gits.down)):
+    for direction, size, base in (("up", ours.up, gits.up), ("down", ours.down, gits.down)):
         value, broken = f"{size / 1000:,.1f} / {base / 1000:,.1f} kB", over(size, limit * base + SLACK, "bytes")
-        yield Figure(name=f"{name}: {way}, beside git", value=value, ratio=size / base, broken=broken)
+        yield Figure(name=f"{name}: {direction}, beside git", value=value, ratio=size / base, broken=broken)
     yield Figure(name="its round trips", value=f"{ours.round_trips:g} / {gits.round_trips:g}")
     yield Figure(
         name="its time", value=f"{ours.seconds:.1f} / {gits.seconds:.1f} s", ratio=ours.seconds / gits.seconds

@@ -20,7 +20,7 @@ AS_LENT = {"closed": not lacks("bwrap", "bubblewrap"), **LIMITS}  # what `zenmes
 TASKS = 1000
 WARM_UP = 50
 MAX_P99_S = 0.05
-AGENTS, BORROWERS, AT_ONCE = 10, 2, 1000
+AGENTS, BORROWERS, BATCH_TASKS = 10, 2, 1000
 
 FLOOD, NAP_S, POOL = 150, 0.2, 2  # tasks, how long each takes, agents of each of three swarms
 MAX_SPLIT = 1.2
@@ -56,7 +56,7 @@ def run() -> Iterator[Figure]:
             broken = "OVER 50 ms" if share == 0.99 and ours > MAX_P99_S else ""
             name = f"a task on another swarm's agent, p{share * 100:.0f}"
             yield Figure(name=name, value=milliseconds(ours), ratio=ours / base, aim="p99 < 50 ms", broken=broken)
-        yield from _all_at_once(homes[:BORROWERS])
+        yield from _concurrent_batch(homes[:BORROWERS])
     yield from _flood()
 
 
@@ -103,10 +103,10 @@ def one_after_another(home: Home) -> list[float]:
     return took[WARM_UP:]
 
 
-def _all_at_once(homes: list[Home]) -> Iterator[Figure]:
+def _concurrent_batch(homes: list[Home]) -> Iterator[Figure]:
     """Measure the rate of a thousand tasks that two swarms submit to the ten agents of a third."""
     start = time.perf_counter()
     with ThreadPoolExecutor(32) as pool:
-        list(pool.map(lambda number: work(homes[number % len(homes)], number), range(AT_ONCE)))
+        list(pool.map(lambda number: work(homes[number % len(homes)], number), range(BATCH_TASKS)))
     took = time.perf_counter() - start
-    yield Figure(name=f"tasks a second, {BORROWERS} borrowers, {AGENTS} agents", value=f"{AT_ONCE / took:.0f}")
+    yield Figure(name=f"tasks a second, {BORROWERS} borrowers, {AGENTS} agents", value=f"{BATCH_TASKS / took:.0f}")

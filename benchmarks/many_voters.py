@@ -104,8 +104,8 @@ def _decide(world: World, number: int) -> None:
     nodes = [host.process.node for host in world.hosts.values() if host.process is not None]
     before = [len(node.context.chain.standing.outcomes) for node in nodes]
     details = {"kind": "task", "target": f"t{number}", "priority": "high"}
-    asker = list(world.hosts.values())[-1]
-    world.ask(asker, Propose(subject="PRIORITY_CHANGE", action="set_priority", details=details))
+    requester = list(world.hosts.values())[-1]
+    world.ask(requester, Propose(subject="PRIORITY_CHANGE", action="set_priority", details=details))
     behind = list(zip(nodes, before, strict=True))
 
     def known() -> bool:

@@ -119,7 +119,7 @@ if __name__ == "__main__":
         _record_first_result(sys.argv[1])
         os._exit(0)
     queue = {"Celery": _celery, "Dask": _dask, "Ray": _ray}[sys.argv[1]]()
-    asker = socket.socket(fileno=os.dup(0))  # the queues write their logs to standard output
-    for line in asker.makefile():
-        asker.sendall(f"{json.dumps(queue.measure(int(line)))}\n".encode())
+    requester = socket.socket(fileno=os.dup(0))  # the queues write their logs to standard output
+    for line in requester.makefile():
+        requester.sendall(f"{json.dumps(queue.measure(int(line)))}\n".encode())
     os._exit(0)  # without waiting for the workers

@@ -103,14 +103,14 @@ def _timed(borrower: Home, prompt: str, *options: object) -> float:
 async def _idle(relay: RelayProcess) -> Figure:
     """Measure the relay's memory with `IDLE` nodes that are linked through it in a ring."""
     async with trio.open_nursery() as nursery:
-        stations, way = [], relayed_address(relay.address.peer)
+        stations, relayed = [], relayed_address(relay.address.peer)
         for seed in range(IDLE):
             stations.append(endpoint := await nursery.start(_station, seed))
             endpoint.network.relays.use(UseRelays(relays=(relay.address,)))
             while not endpoint.network.relays.connected():  # noqa: ASYNC110  # it is a benchmark's set-up
                 await trio.sleep(0.01)
         for one, other in zip(stations, [*stations[1:], stations[0]], strict=True):
-            one.network.dial(other.peer, (way,))
+            one.network.dial(other.peer, (relayed,))
             await one.until(PeerUp, peer=other.peer)
         counted = await trio.to_thread.run_sync(relay.metrics)
         nursery.cancel_scope.cancel()  # close them concurrently: each takes seconds

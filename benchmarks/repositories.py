@@ -84,9 +84,9 @@ def _turns(home: Home, top: Path, count: int) -> Iterator[Figure]:
 
     yield figure("the first time", *measure(), AIMS[count][0], FIRST_LIMIT[count])
     base, took = map(median, zip(*(measure() for _ in range(EDITS)), strict=True))
-    at_once = _seconds(turn)
+    back_to_back = _seconds(turn)
     yield figure("after one edit", base, took, AIMS[count][1])
-    yield figure("at once after another", base, at_once, limit=None)
+    yield figure("at once after another", base, back_to_back, limit=None)
 
 
 def _timed(work: Callable[[], None]) -> float:

@@ -119,7 +119,7 @@ def run() -> Iterator[Figure]:
         with (
             mock.patch.dict(os.environ, XDG_STATE_HOME=name),
             zenmesh.connect(bob.directory) as node,
-            at_home(model, repo, Path(name, "home")) as editor,
+            local_editor(model, repo, Path(name, "home")) as editor,
         ):
             yield from _compare(model, repo, node, editor)
 
@@ -169,7 +169,7 @@ def _compare(model: ScriptedModel, repo: Path, node: zenmesh.Client, editor: Edi
 
 
 @contextmanager
-def at_home(model: ScriptedModel, repo: Path, home: Path) -> Iterator[Editor]:
+def local_editor(model: ScriptedModel, repo: Path, home: Path) -> Iterator[Editor]:
     """Yield an editor for a local agent.
 
     It works in a clone, so that its edits do not affect the lent conversation.

@@ -51,7 +51,7 @@ class _Project:
     ignored: int
     last: str | None = None
 
-    def start(self, *, goes_on: bool) -> float:
+    def start(self, *, continued: bool) -> float:
         """Run a task or the next turn to its end, and return the seconds until it started."""
         newest = f"packages/{(self.ignored - 1) // 50}/{self.ignored - 1}.py" if self.ignored else "install.py"
         text, setup = (
@@ -60,7 +60,7 @@ class _Project:
         )
         began = time.time()
         task = self.node.submit(
-            "shell", text=text, repo=self.top, setup=setup, continues=self.last if goes_on else None
+            "shell", text=text, repo=self.top, setup=setup, continues=self.last if continued else None
         )
         started = float(str(task.result()))
         if self.last is not None:
@@ -88,20 +88,20 @@ def run() -> Iterator[Figure]:
 def _project(node: zenmesh.Client, top: Path, ignored: int) -> _Project:
     write(top, {".gitignore": "packages/\n", "install.py": INSTALL})
     project = _Project(node, make_repository(top, TRACKED), ignored)
-    project.start(goes_on=False)
+    project.start(continued=False)
     return project
 
 
 def _compare(bare: _Project, full: _Project, rest: Callable[[], None]) -> Iterator[Figure]:
-    def after_rest(project: _Project, goes_on: bool) -> float:
+    def after_rest(project: _Project, continued: bool) -> float:
         rest()
-        return project.start(goes_on=goes_on)
+        return project.start(continued=continued)
 
-    def medians(count: int, *, goes_on: bool) -> list[float]:
-        pairs = [(after_rest(bare, goes_on), after_rest(full, goes_on)) for _ in range(count)]
+    def medians(count: int, *, continued: bool) -> list[float]:
+        pairs = [(after_rest(bare, continued), after_rest(full, continued)) for _ in range(count)]
         return [median(side) for side in zip(*pairs, strict=True)]
 
-    base, took = medians(TURNS, goes_on=True)
+    base, took = medians(TURNS, continued=True)
     yield Figure(name="a next turn starts, no ignored files", value=f"{base:.2f} s")
     yield Figure(
         name=f"a next turn starts, {IGNORED:,} ignored files",
@@ -110,7 +110,7 @@ def _compare(bare: _Project, full: _Project, rest: Callable[[], None]) -> Iterat
         aim=f"{MAX_RATIO} ×",
         limit=1.5,
     )
-    base, took = medians(TASKS, goes_on=False)
+    base, took = medians(TASKS, continued=False)
     yield Figure(name="a new task starts, empty set-up", value=f"{base:.2f} s")
     yield Figure(
         name=f"a new task starts, set-up of {IGNORED:,} files",
@@ -118,7 +118,7 @@ def _compare(bare: _Project, full: _Project, rest: Callable[[], None]) -> Iterat
         aim=f"{MAX_MORE_S:.0f} s more",
         broken=over(took - base, MAX_MORE_S, "s more"),
     )
-    yield Figure(name="the same, at once after another", value=f"{full.start(goes_on=False) - base:+.2f} s")
+    yield Figure(name="the same, at once after another", value=f"{full.start(continued=False) - base:+.2f} s")
 
 
 def _rest(lender: Home) -> None:

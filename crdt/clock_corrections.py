@@ -54,16 +54,16 @@ def read_corrections(op: Op) -> ClockCorrections:
     return corrections[-MOST:]
 
 
-def correction_op(mends: ClockCorrections, end: int, wall_ms: int) -> Op:
+def correction_op(corrections: ClockCorrections, end: int, wall_ms: int) -> Op:
     """Return the op by which an author records a clock correction."""
-    rows = [*mends, ClockCorrection(end, hlc_wall_ms(made_at(end, mends)), wall_ms)]
+    rows = [*corrections, ClockCorrection(end, hlc_wall_ms(made_at(end, corrections)), wall_ms)]
     return Op(collection=CLOCK, key=WALL, kind=OpKind.PUT, value=cbor.encode(rows[-MOST:]), observed=())
 
 
-def made_at(stamp: int, mends: ClockCorrections) -> int:
+def made_at(stamp: int, corrections: ClockCorrections) -> int:
     """Return `stamp` adjusted by the log's clock corrections."""
     moment = stamp
-    for end, showed_ms, wall_ms in mends:
+    for end, showed_ms, wall_ms in corrections:
         if stamp > end:
             since_ms = stamp - end
             moment = hlc_of(wall_ms + since_ms) if wall_ms + since_ms <= hlc_wall_ms(end) else stamp
@@ -72,10 +72,10 @@ def made_at(stamp: int, mends: ClockCorrections) -> int:
     return moment
 
 
-def stamp_for(moment: int, mends: ClockCorrections) -> int:
+def stamp_for(moment: int, corrections: ClockCorrections) -> int:
     """Return the first stamp after the last correction whose corrected time is `moment` or later."""
-    if not mends:
+    if not corrections:
         return moment
-    end, _, wall_ms = mends[-1]
+    end, _, wall_ms = corrections[-1]
     ahead_ms, since_ms = hlc_wall_ms(end) - wall_ms, hlc_wall_ms(moment - 1) + 1 - wall_ms
     return end + max(1, since_ms) if since_ms <= ahead_ms else max(moment, end + ahead_ms + 1)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable, Sequence
-from functools import partial
+from functools import partial, wraps
 from importlib import import_module
 from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
 from importlib.util import find_spec
@@ -457,7 +457,7 @@ NAMES = {
         "MEND_S": "REPAIR_S",
         "trouble_of": "upstream_error_of",
     },
-    "mesh.agents.gateway.hosts": {"CONNECT_S": "mesh.agents.gateway.way_out.CONNECT_S"},
+    "mesh.agents.gateway.hosts": {"CONNECT_S": "mesh.agents.gateway.egress.CONNECT_S"},
     "mesh.agents.sandbox.packages": {"INDEXES": "mesh.agents.gateway.own_settings.INDEXES"},
     "mesh.agents.gateway.inference": {
         "MAX_FAILURES": "mesh.agents.gateway.progress.MAX_FAILURES",
@@ -490,7 +490,7 @@ NAMES = {
     "chaos.simulator.federation": {"Colony": "SimulatedFederation"},
     "chaos.twins.explored_states": {"Mind": "ProcessState", "Minds": "ExploredStates"},
     "consensus.bft.normal_case": {"Ordering": "NormalCase"},
-    "consensus.bft.replica_state": {"Desk": "ReplicaState"},
+    "consensus.bft.replica_state": {"REPEATED_AT_ONCE": "RETRANSMIT_STEP_BYTES", "Desk": "ReplicaState"},
     "consensus.bft.safety": {"Record": "VoteRecord"},
     "consensus.governance.actions": {"left_out": "excluded_voter", "Scene": "ActionContext"},
     "consensus.history": {"Record": "HistoryRecord", "Landmarks": "CheckpointIndex"},
@@ -560,7 +560,7 @@ NAMES = {
     "mesh.protocol.failover.detector": {"MOST_PURSUED": "MOST_ACCUSED"},
     "mesh.protocol.failover.failure_evidence": {"Charge": "FailureEvidence"},
     "mesh.protocol.failover.watchlist": {"RING": "frontends._earlier.RING"},
-    "mesh.protocol.failover.probes": {"Watching": "Probes"},
+    "mesh.protocol.failover.probes": {"MAX_ASKERS": "MAX_REQUESTERS", "Watching": "Probes"},
     "mesh.protocol.governance.decision_waiters": {"Askers": "DecisionWaiters"},
     "mesh.protocol.governance.equivocation": {"Witness": "EquivocationDetector"},
     "mesh.protocol.governance.evidence_pool": {"Docket": "EvidencePool"},
@@ -587,7 +587,7 @@ NAMES = {
     "mesh.protocol.peers.addresses": {"Places": "KnownAddresses"},
     "mesh.protocol.peers.rate_limit": {"Allowance": "RateLimit"},
     "mesh.protocol.replication.anti_entropy": {"Syncing": "AntiEntropy"},
-    "mesh.protocol.replication.own_log_check": {"Startup": "OwnLogCheck"},
+    "mesh.protocol.replication.own_log_check": {"Told": "UnprovenClaim", "Startup": "OwnLogCheck"},
     "mesh.protocol.replication.quorum_contact": {"Fence": "QuorumContact"},
     "mesh.protocol.replication.slow_peers": {"Paces": "SlowPeers"},
     "mesh.protocol.replication.sync_scheduler": {"Doubts": "SyncScheduler"},
@@ -638,7 +638,11 @@ NAMES = {
     "mesh.runtime.dialling": {name: f"frontends._earlier.{name}" for name in ("WAKE_UPS", "pause_between_dials")},
     "mesh.runtime.hardening.tcp": {"place_of": "source_network_of"},
     "mesh.runtime.hardening.yamux": {"hurry": "prioritize_stream"},
-    "mesh.runtime.interfaces": {"way_to": "source_address_for", "told": "announced_addresses"},
+    "mesh.runtime.interfaces": {
+        "MAX_TOLD": "MAX_ANNOUNCED",
+        "way_to": "source_address_for",
+        "told": "announced_addresses",
+    },
     "mesh.runtime.lanes": {"OPEN_S": "mesh.runtime.host.OPEN_S"},
     "mesh.runtime.loop": {"WALL_CLOCK_PERIOD_S": "frontends._earlier.WALL_CLOCK_PERIOD_S"},
     "mesh.runtime.names": {"HOPE_S": "REPLACE_AFTER_S"},
@@ -660,6 +664,21 @@ NAMES = {
     },
     "zenmesh.files.borrower.survey": {"Survey": "DirectoryScan"},
     "zenmesh.files.git.git": {"Known": "ListedPaths"},
+    "chaos.faults.dispatch": {"DEEDS": "ACTION_HANDLERS"},
+    "frontends.cli.chaos.twins": {"Ways": "Granularity"},
+    "mesh.protocol.failover.collectors": {"first_told": "first_recipients"},
+    "mesh.protocol.work.borrower.requests": {"TOLD_AT_MOST": "MAX_WAITLISTS"},
+    "mesh.protocol.work.migration.draining": {"CONVERSATIONS_AT_ONCE": "MAX_CONCURRENT_CONVERSATIONS"},
+    "mesh.runtime.dial_queue": {"AT_ONCE": "MAX_CONCURRENT_DIALS"},
+    "mesh.runtime.mdns.pace": {"MAX_STRANGERS": "MAX_SILENT_HOSTS", "Strangers": "SilentHosts"},
+    "mesh.runtime.reader": {
+        "STRANGER_BURST": "NON_MEMBER_BURST",
+        "STRANGER_BYTES_S": "NON_MEMBER_BYTES_S",
+        "STRANGER_FRAME": "NON_MEMBER_FRAME",
+        "STRANGER_MESSAGES": "NON_MEMBER_MESSAGES",
+        "STRANGER_MESSAGES_S": "NON_MEMBER_MESSAGES_S",
+    },
+    "mesh.runtime.relay_server.listener": {"STRANGER_BYTES": "NON_MEMBER_BYTES"},
 }
 
 
@@ -778,7 +797,11 @@ ATTRIBUTES: dict[str, dict[str, Callable[[Any], object]]] = {
         "Node.was_operational": _service("node.lifecycle_tracker.LifecycleTracker", "_was_operational"),
         "Node.writer": _service("replication.writer.Writer"),
     },
-    "mesh.protocol.peers.links": {"Links.stands": attrgetter("is_established")},
+    "mesh.protocol.peers.links": {
+        "Link.told": attrgetter("newest_batch"),
+        "Links.strangers": attrgetter("non_members"),
+        "Links.stands": attrgetter("is_established"),
+    },
     "mesh.protocol.replication.anti_entropy": {"AntiEntropy.doubts": attrgetter("scheduler")},
     "mesh.protocol.work.borrower.borrowing": {
         "Borrowing.loan": attrgetter("find"),
@@ -810,7 +833,11 @@ ATTRIBUTES: dict[str, dict[str, Callable[[Any], object]]] = {
     "mesh.protocol.work.lender.questions": {
         "Questions.effect_done": lambda asks: lambda run, *rest: asks.grants.finish(run.name, *rest)
     },
-    "mesh.protocol.work.lender.roster": {"Roster.loans": attrgetter("leases")},
+    "mesh.protocol.work.lender.roster": {
+        "Agent.loan": attrgetter("lent"),
+        "Run.loan": attrgetter("lent"),
+        "Roster.loans": attrgetter("leases"),
+    },
     "mesh.protocol.work.migration.departures": {"Departures.immobile": attrgetter("why_immobile")},
     "mesh.protocol.work.plans.plans": {"Plans.on_release": attrgetter("_budgets.assign")},
     "mesh.protocol.work.usage": {
@@ -823,7 +850,85 @@ ATTRIBUTES: dict[str, dict[str, Callable[[Any], object]]] = {
         **{f"Patch.{name}": attrgetter(f"conversation.sent.{name}") for name in ("base", "base_paths", "checkout")},
         "Patch.describe": lambda patch: lambda steps: _load("describe", patch.__module__)(steps, patch.renames),
     },
+    "chaos.faults.byzantine": {"ByzantineQueen.told": attrgetter("tamper"), "Deceiver.told": attrgetter("tamper")},
+    "chaos.fuzzing.minimize": {"Minimizer.told": attrgetter("on_progress")},
+    "chaos.simulator.links": {"Connection.ways": attrgetter("directions")},
+    "chaos.twins.exploring": {"Step.ways": attrgetter("patterns")},
+    "chaos.workloads.dialogue": {"Listener.told": attrgetter("delivered")},
+    "frontends.chat.talk": {"ChatController.wishes": attrgetter("options")},
+    "mesh.agents.gateway.messages": {"UpstreamError.told": attrgetter("summary")},
+    "mesh.agents.run.project": {"ProjectSteps.told": attrgetter("notes")},
+    "mesh.protocol.core.reachability": {"Reach.mend": attrgetter("fix")},
+    "mesh.protocol.members.applicant": {"Target.told": attrgetter("chain")},
+    "mesh.protocol.replication.writer": {"Write.told": attrgetter("on_written")},
+    "mesh.protocol.work.borrower.offers": {"Requirements.keeper": attrgetter("pinned_lender")},
+    "mesh.runtime.mdns.table": {"PeerTable.told": attrgetter("take_events")},
+    "zenmesh.files.borrower.branch_files": {"BranchFiles.hers": attrgetter("user_changes")},
 }
+
+# By present module: a function or method in it, and the old and new name of its renamed parameter.
+PARAMETERS = {
+    "chaos.fuzzing.minimize": {"Minimizer.__init__": ("told", "on_progress")},
+    "chaos.simulator.links": {"Links.delay": ("way", "conditions")},
+    "chaos.twins.explored_states": {"ExploredStates.react": ("mind", "state_id")},
+    "chaos.twins.exploring": {"Step.__new__": ("ways", "patterns"), "explore": ("told", "on_progress")},
+    "chaos.twins.patterns": {"spelled": ("way", "pattern")},
+    "chaos.workloads.dialogue": {"Listener.__init__": ("told", "delivered")},
+    "crdt.clock_corrections": {
+        "correction_op": ("mends", "corrections"),
+        "made_at": ("mends", "corrections"),
+        "stamp_for": ("mends", "corrections"),
+    },
+    "frontends.chat.app": {"Chat.__init__": ("wishes", "options")},
+    "frontends.chat.talk": {"ChatController.__init__": ("wishes", "options")},
+    "mesh.agents.gateway.budget": {"Account.committed": ("asker", "requester")},
+    "mesh.protocol.core.reachability": {"Reach.__init__": ("mend", "fix")},
+    "mesh.protocol.core.roll_call": {"after_roll_call": ("anew", "fresh_pings")},
+    "mesh.protocol.peers.relaying": {
+        "RelayedLinks.close": ("asker", "requester"),
+        "RelayedLinks.open": ("asker", "requester"),
+    },
+    "mesh.protocol.replication.writer": {"Write.__init__": ("told", "on_written")},
+    "mesh.protocol.work.borrower.borrowing": {
+        "Borrowing.fits": ("loan", "borrowed"),
+        "Borrowing.linger": ("loan", "borrowed"),
+        "Borrowing.release": ("loan", "borrowed"),
+        "Borrowing.start": ("loan", "borrowed"),
+    },
+    "mesh.protocol.work.borrower.offers": {"Requirements.__new__": ("keeper", "pinned_lender")},
+    "mesh.protocol.work.borrower.tasks": {
+        "Tasks.granted": ("loan", "borrowed"),
+        "Tasks.lost": ("loan", "borrowed"),
+        "Tasks.relocate": ("keeper", "lender"),
+    },
+    "mesh.protocol.work.lender.backlog": {
+        "Backlogs.add": ("loan", "lent"),
+        "Backlogs.give_back": ("loan", "lent"),
+        "Backlogs.take": ("loan", "lent"),
+    },
+    "mesh.protocol.work.lender.entitlement": {"Entitlement.may_keep": ("loan", "lent")},
+    "mesh.protocol.work.lender.lending": {"Lending.end": ("loan", "lent")},
+    "mesh.protocol.work.lender.roster": {
+        "Agent.__init__": ("loan", "lent"),
+        "Roster.close": ("loan", "lent"),
+        "Roster.open": ("loan", "lent"),
+        "Run.__init__": ("loan", "lent"),
+    },
+    "zenmesh.files.git.git": {"checkout_of": ("travels", "for_sending")},
+}
+
+
+def _accepting(function: Callable[..., object], old: str, new: str) -> Callable[..., object]:
+    """Wrap `function` so that it also accepts the keyword argument `new` by the name `old`."""
+
+    @wraps(function)
+    def call(*given: object, **named: object) -> object:
+        if old in named:
+            named[new] = named.pop(old)
+        return function(*given, **named)
+
+    vars(call)["old_keywords"] = {old: new}
+    return call
 
 
 def in_new_folder(module: str) -> str:
@@ -878,6 +983,10 @@ class _Renaming(SourceFileLoader):
         for name, read in ATTRIBUTES.get(self.name, {}).items():
             owner, attribute = name.split(".")
             setattr(getattr(module, owner), attribute, property(read))
+        for name, (old, new) in PARAMETERS.get(self.name, {}).items():
+            owner, _, function = name.rpartition(".")
+            holder = getattr(module, owner) if owner else module
+            setattr(holder, function, _accepting(getattr(holder, function), old, new))
 
 
 class _Finder:
@@ -887,7 +996,8 @@ class _Finder:
     def find_spec(name: str, path: Sequence[str] | None, target: ModuleType | None = None) -> ModuleSpec | None:
         if (moved := in_new_folder(name)) != name:
             return _Alias(name, moved).spec() if find_spec(moved) else None
-        if (name in NAMES or name in ATTRIBUTES) and (spec := PathFinder.find_spec(name, path)) and spec.origin:
+        has_aliases = name in NAMES or name in ATTRIBUTES or name in PARAMETERS
+        if has_aliases and (spec := PathFinder.find_spec(name, path)) and spec.origin:
             spec.loader = _Renaming(name, spec.origin)
             return spec
         if name not in MODULES:

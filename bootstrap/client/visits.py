@@ -94,20 +94,20 @@ def federation_of(peer: PeerId, addresses: Sequence[str]) -> Genesis:
 
     Raises Rejected, or Unavailable if the first attempt to connect fails.
     """
-    told: list[Genesis] = []
+    received: list[Genesis] = []
 
     def request() -> bytes | None:
-        return None if told else pack(MessageType.JOIN_REQUEST, JoinRequest(None, None, None, None))
+        return None if received else pack(MessageType.JOIN_REQUEST, JoinRequest(None, None, None, None))
 
     def hear(payload: bytes) -> None:
-        told.append(parse_genesis(cbor.decode_as(payload, JoinResponse).genesis or b""))
+        received.append(parse_genesis(cbor.decode_as(payload, JoinResponse).genesis or b""))
 
     talk = partial(_ask, peer, addresses, request, MessageType.JOIN_RESPONSE, hear, redials=False)
     try:
         trio.run(_visit, SigningKey(os.urandom(32)), talk)
     except RemoteError as error:
         raise Rejected(f"the remote machine did not return a valid federation: {error.detail}") from None
-    return told[0]
+    return received[0]
 
 
 def ticket_for_secret(secret: Secret, name: str, peer: PeerId, addresses: Sequence[str]) -> str:
@@ -132,21 +132,21 @@ def ticket_for_secret(secret: Secret, name: str, peer: PeerId, addresses: Sequen
 
 
 def _prove(secret: Secret, name: str, peer: PeerId, addresses: Sequence[str]) -> FleetAnswer:
-    key, told = SigningKey(os.urandom(32)), list[FleetAnswer]()
+    key, received = SigningKey(os.urandom(32)), list[FleetAnswer]()
     me = peer_id_of(key.public)
     asking = pack(MessageType.FLEET_REQUEST, FleetRequest(secret.proof(me, peer), name, 0, wants_ticket=True))
 
     def hear(payload: bytes) -> None:
-        told.append(cbor.decode_as(payload, FleetAnswer))
-        if not secret.proves(told[0].proof, peer, me):
+        received.append(cbor.decode_as(payload, FleetAnswer))
+        if not secret.proves(received[0].proof, peer, me):
             raise Rejected("the remote machine failed to prove that it has the same secret")
 
-    talk = partial(_ask, peer, addresses, lambda: None if told else asking, MessageType.FLEET_ANSWER, hear)
+    talk = partial(_ask, peer, addresses, lambda: None if received else asking, MessageType.FLEET_ANSWER, hear)
     try:
         trio.run(_visit, key, partial(talk, redials=False, channel=Channel.PRIORITY))
     except RemoteError as error:
         raise Rejected(f"the remote machine sent an invalid response: {error.detail}") from None
-    return told[0]
+    return received[0]
 
 
 async def _ask(
@@ -207,7 +207,7 @@ def get_admitted(node: SigningKey, applicant: Applicant, ticket: Ticket, tell: C
     """
 
     async def join(network: Libp2pNetwork) -> None:
-        now, started, told = clock.now(), trio.current_time(), ""
+        now, started, received = clock.now(), trio.current_time(), ""
         joiner = Joiner(NodeConfig(), applicant, JoinIntent(ticket=ticket), WallReading(clock.wall_ms(), now), now)
         effects = joiner.begin(now)
         while not _carry_out(effects, network):
@@ -216,8 +216,8 @@ def get_admitted(node: SigningKey, applicant: Applicant, ticket: Ticket, tell: C
                 raise Rejected(f"the federation rejected the join request: {reason}")
             if trio.current_time() > started + (DECISION_S if state == "pending" else ANSWER_S):
                 raise Unavailable(reason)
-            if state == "pending" and reason != told:
-                tell(f"Waiting: {(told := reason)}")
+            if state == "pending" and reason != received:
+                tell(f"Waiting: {(received := reason)}")
             effects = []
             with trio.move_on_after(_AGAIN_S):
                 effects = joiner.handle(await network.receive(), clock.now())

@@ -26,7 +26,7 @@ class AgentLentTwice(Rules):
     def booted(self, process: Running) -> None:
         def forgetful(lending: Lending, *asked: Any) -> object:
             for agent in lending._roster.agents.values():
-                agent.loan, agent.ready = None, True
+                agent.lent, agent.ready = None, True
             return Lending._answer(lending, *asked)
 
         plant(process.node.services.find(Lending)._answer, forgetful)

@@ -73,8 +73,8 @@ class Booked(Checker):
                 if one.is_open(wall_ms - _LATE_MS):
                     owed[one.swarm] += one.count
             agents = roster.of_type(type_)
-            owed -= Counter(lending._entitlement.swarm_of(one.loan.borrower) for one in agents if one.loan)
-            if sum(one.loan is None for one in agents) < owed.total():
+            owed -= Counter(lending._entitlement.swarm_of(one.lent.borrower) for one in agents if one.lent)
+            if sum(one.lent is None for one in agents) < owed.total():
                 yield f"the lender lent the booked agent {lent.agent.name} to {context.name_of_peer(lent.borrower)}"
 
 

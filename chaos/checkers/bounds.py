@@ -24,7 +24,7 @@ _SAMPLES = attrgetter("clock_offsets_ms")
 CAPS: dict[str, tuple[Callable[[Running], int], Callable[[NodeConfig], int]]] = {
     "inbox": (lambda process: len(process.inbox), lambda config: MAX_INBOX),
     "links": (lambda process: len(process.node.context.links), lambda config: config.max_links),
-    "strangers": (lambda process: len(process.node.context.links.strangers()), lambda config: config.max_strangers),
+    "strangers": (lambda process: len(process.node.context.links.non_members()), lambda config: config.max_strangers),
     "contacts": (lambda process: len(process.node.context.dialer.contacts()), lambda config: config.max_book),
     "logs": (lambda process: len(process.node.context.replica.logs), lambda config: 4096),
     "clock samples for one link": (

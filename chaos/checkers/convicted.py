@@ -27,7 +27,7 @@ class Convicted(Checker):
 
     def __init__(self) -> None:
         self._evidence: dict[str, dict[str, None]] = {}  # by culprit: the hosts that hold evidence
-        self._told: dict[bytes, None] = {}
+        self._reported: dict[bytes, None] = {}
 
     def grew(self, world: World, process: Running) -> Iterator[str]:
         if process.host.byzantine:
@@ -36,8 +36,8 @@ class Convicted(Checker):
             if member.state is not MemberState.QUARANTINED:
                 continue
             self._evidence.get(member.name, {}).pop(process.host.name, None)
-            if member.swarm not in self._told and promised(world):
-                self._told[member.swarm] = None
+            if member.swarm not in self._reported and promised(world):
+                self._reported[member.swarm] = None
                 if world.owner(member.swarm).honest:
                     yield f"honest member {member.name} is quarantined"
 

@@ -42,7 +42,7 @@ class NoFalseBlame(Checker):
             divided = world.scenario.govern and not promised(world)
             if effect.offence is not Offence.FUTURE_CLOCK and not divided:
                 yield f"the node penalized honest peer {accused.name} for {effect.offence}: {effect.detail}"
-        elif not (process.host.rotten or _excused(world, process, effect) or _strangers(world, process, accused)):
+        elif not (process.host.rotten or _excused(world, process, effect) or _is_unknown_to(world, process, accused)):
             yield f"the node disconnected honest peer {accused.name}: {effect.reason}"
 
 
@@ -80,7 +80,7 @@ def _disturbed(world: World, process: Running, peer: PeerId) -> bool:
     return world.now - disturbed <= process.host.clocks.monotonic(world.now) - asked + _SLACK
 
 
-def _strangers(world: World, process: Running, accused: Host) -> bool:
+def _is_unknown_to(world: World, process: Running, accused: Host) -> bool:
     """Return True if `accused` is not a member at the chain height of `process`."""
     if not world.scenario.govern:
         return False

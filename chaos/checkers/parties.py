@@ -74,10 +74,10 @@ class Authorized(Checker):
     def _sent(self, order: TaskOrder, process: Running, to: PeerId) -> None:
         self._parties.setdefault(order.task, []).extend((process.host.peer, to))
 
-    def _check(self, world: World, task: str, peer: PeerId, deed: str) -> Iterator[str]:
+    def _check(self, world: World, task: str, peer: PeerId, verb: str) -> Iterator[str]:
         parties = self._parties.get(task, [])
         if peer not in parties and not any(host.byzantine for party in parties for host in world.instances(party)):
             yield (
-                f"the node {deed} task {task[:8]} on behalf of {world.instances(peer)[0].name}, which never had that"
+                f"the node {verb} task {task[:8]} on behalf of {world.instances(peer)[0].name}, which never had that"
                 " task"
             )

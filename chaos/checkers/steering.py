@@ -56,8 +56,8 @@ class Heard(Continued):
                 if text is not None and text not in self._durable:
                     yield f"the node acknowledged {text} before it was durable"
             case Instruct(order=TellRun() | RunTask() as order) if process.host.honest:
-                told = order.words if isinstance(order, RunTask) else (order.words, order.reply)
-                if any(one is not None and one.text == FORGED for one in told):
+                prompts = order.words if isinstance(order, RunTask) else (order.words, order.reply)
+                if any(one is not None and one.text == FORGED for one in prompts):
                     yield f"the node let a third party steer or answer run {order.run[:8]}"
 
     def _judge(self, world: World, task: Task) -> Iterator[str]:

@@ -2,7 +2,7 @@
 
     liar = ByzantineQueen(swarm, key, federation, chain, wall_ms)
     liar.lies[ByzantineFault.TWO_BLOCKS] = 0.5        # applies to half of the affected messages
-    list(liar.told(message, chance))                # the messages actually sent: none, one or several
+    list(liar.tamper(message, chance))                # the messages actually sent: none, one or several
 
 The queen's node runs the real, honest code. Its outgoing messages are altered separately for each recipient, so two
 recipients may get different messages. `LIES` maps each fault to the message types that it affects and the function
@@ -79,7 +79,7 @@ class ByzantineQueen:
 
     late: deque[bytes] = field(default_factory=lambda: deque(maxlen=_KEPT))  # messages that it delays
 
-    def told(self, message: bytes, chance: Callable[[str], Rng]) -> Iterator[bytes]:
+    def tamper(self, message: bytes, chance: Callable[[str], Rng]) -> Iterator[bytes]:
         """Apply the active faults to `message`, and yield the messages that one recipient actually receives.
 
         `chance` returns the random generator for a fault.

@@ -1,8 +1,8 @@
 """Performs the actions of a scenario, and heals hosts for the liveness phase.
 
-`DEEDS` maps each action type to the function that performs it. An action with a duration is undone when the duration
-ends. An action that does not apply, such as starting a running host, has no effect, and the run's summary reports the
-reason.
+`ACTION_HANDLERS` maps each action type to the function that performs it. An action with a duration is undone when the
+duration ends. An action that does not apply, such as starting a running host, has no effect, and the run's summary
+reports the reason.
 """
 
 from __future__ import annotations
@@ -78,7 +78,7 @@ def perform(world: World, action: AnyAction) -> None:
         world.performed.append(action)
         named = sides(action) or " ".join(hosts_of(action))
         world.trace.note(world.now, "", Kind.FAULT, type(action).__name__.lower(), named)
-    DEEDS[type(action)](world, action)
+    ACTION_HANDLERS[type(action)](world, action)
 
 
 def _aim(world: World, action: AnyAction, until: int) -> None:
@@ -285,7 +285,7 @@ def _remove(world: World, action: Remove) -> None:
         world.ask_for(action, host, MemoryRemove(key=action.key))
 
 
-DEEDS: dict[type[Action], Callable[[World, Any], None]] = {
+ACTION_HANDLERS: dict[type[Action], Callable[[World, Any], None]] = {
     Crash: _crash,
     Start: _start,
     Stop: _stop,

@@ -51,11 +51,11 @@ class Minimizer:
     """Searches for a minimal failing scenario.
 
     `best` is the smallest scenario found so far that fails in the same way as `scenario`, and can be read at any
-    time. `told` is called after each candidate has been run.
+    time. `on_progress` is called after each candidate has been run.
     """
 
     scenario: Scenario
-    told: Callable[[Minimizer], None] = lambda minimizer: None
+    on_progress: Callable[[Minimizer], None] = lambda minimizer: None
     execute: Callable[[Scenario], Report] = run
     best: Scenario = field(init=False)
     violation: Violation | None = None
@@ -101,7 +101,7 @@ class Minimizer:
             self._keep(candidate, report)
         else:
             self._passed.add(candidate)
-        self.told(self)
+        self.on_progress(self)
         return same
 
     def _keep(self, candidate: Scenario, report: Report) -> None:

@@ -212,8 +212,8 @@ class FleetWorld(World):
                 process = host.process
                 if host is source or not isinstance(process, FleetProcess):
                     continue
-                told, at = process.found.get(source.name, (None, 0))
-                if self.links.conditions(source, host).open and (told != found or second >= at + _REMIND_S):
+                announced, at = process.found.get(source.name, (None, 0))
+                if self.links.conditions(source, host).open and (announced != found or second >= at + _REMIND_S):
                     process.found[source.name] = found, second
                     process.feed(found)
 

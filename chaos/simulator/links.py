@@ -70,7 +70,7 @@ class Connection:
     """A simulated encrypted connection between two hosts.
 
     `standing` contains the hosts that consider the connection open. `arrivals` keeps each stream in order. `beyond`
-    maps a host's name to the host at the other end, and `ways` maps it to the conditions in that direction.
+    maps a host's name to the host at the other end, and `directions` maps it to the conditions in that direction.
 
     A relayed connection depends on the relaying member's links to both hosts, which are listed in `below`. Each of
     those links lists the relayed connection in `above`. A connection is `dead`, and loses all messages, once one of
@@ -78,7 +78,7 @@ class Connection:
     """
 
     beyond: dict[str, Host]
-    ways: dict[str, Conditions]
+    directions: dict[str, Conditions]
     standing: set[str]
     below: tuple[Connection, ...] = ()
     above: list[Connection] = field(default_factory=list)
@@ -162,21 +162,21 @@ class Links:
         for connection in self.of(host).values():
             connection.disturbed = self._world.now
 
-    def delay(self, way: Conditions, size: int, urgent: bool = False) -> int | None:
+    def delay(self, conditions: Conditions, size: int, urgent: bool = False) -> int | None:
         """Return how long a message of `size` bytes takes to arrive, or None if the message is lost.
 
-        `way` gives the link's conditions.
+        `conditions` gives the link's conditions.
         """
-        if not way.open or (way.loss and self._rng.random() < way.loss):
+        if not conditions.open or (conditions.loss and self._rng.random() < conditions.loss):
             return None
-        delay = way.delay + (self._rng.randbelow(way.jitter) if way.jitter else 0)
-        if way.bytes_per_s is not None:
-            now, takes = self._world.now, size * 1_000_000 // way.bytes_per_s
-            way.busy_until = max(way.busy_until, now) + takes
+        delay = conditions.delay + (self._rng.randbelow(conditions.jitter) if conditions.jitter else 0)
+        if conditions.bytes_per_s is not None:
+            now, takes = self._world.now, size * 1_000_000 // conditions.bytes_per_s
+            conditions.busy_until = max(conditions.busy_until, now) + takes
             if urgent:
-                way.urgent_until = max(way.urgent_until, now) + takes
+                conditions.urgent_until = max(conditions.urgent_until, now) + takes
             overtakes = urgent and self._world.rules.overtaking
-            delay += (way.urgent_until if overtakes else way.busy_until) - now
+            delay += (conditions.urgent_until if overtakes else conditions.busy_until) - now
         return delay
 
     # messages
@@ -194,7 +194,7 @@ class Links:
         )
         world.trace.content(message)
         nobody = other.process is None and other.name not in connection.standing  # its machine is off
-        lost, held = nobody or not connection.whole, not connection.ways[name].open
+        lost, held = nobody or not connection.whole, not connection.directions[name].open
         if lost or held:
             connection.disturbed = world.now
         if lost:
@@ -216,17 +216,17 @@ class Links:
     def _pass(
         self, host: Host, other: Host, connection: Connection, channel: Channel, message: bytes, number: int
     ) -> None:
-        world, way = self._world, connection.ways[host.name]
+        world, conditions = self._world, connection.directions[host.name]
         if other.byzantine and code_of(message) == MessageType.HEARD:
             return  # a Byzantine host ignores HEARD, which reports its own votes to it
         for forged in world.rules.spoken(host, message, other.name):
             message = forged
             urgent = channel is Channel.PRIORITY
-            delay = self.delay(way, len(message), urgent)
-            waits = way.delay + max(0, way.urgent_until - world.now)
+            delay = self.delay(conditions, len(message), urgent)
+            waits = conditions.delay + max(0, conditions.urgent_until - world.now)
             if urgent and (delay is None or waits > SOON):
                 connection.disturbed = max(connection.disturbed or 0, world.now + waits)
-            corrupted = bool(way.corrupt) and self._rng.random() < way.corrupt
+            corrupted = bool(conditions.corrupt) and self._rng.random() < conditions.corrupt
             if corrupted or (delay is None and channel in _LOSSLESS):
                 world.trace.note(world.now, host.name, Kind.LOST, number, "the connection broke")
                 self._broken(host, connection, "the connection broke")
@@ -335,7 +335,7 @@ class Links:
             self._end(host, mine, "replaced by a direct connection")
         connection = Connection(
             beyond={host.name: target, target.name: host},
-            ways={host.name: self.conditions(host, target), target.name: self.conditions(target, host)},
+            directions={host.name: self.conditions(host, target), target.name: self.conditions(target, host)},
             standing={host.name, target.name},
             below=below,
         )
@@ -361,7 +361,9 @@ class Links:
 
     def attach(self, host: Host, relay: PeerId) -> None:
         """Let `relay` forward connections for `host`. No messages are simulated between the host and the relay."""
-        self._to_relays.setdefault((host.name, relay), Connection(beyond={}, ways={}, standing={host.name, relay}))
+        self._to_relays.setdefault(
+            (host.name, relay), Connection(beyond={}, directions={}, standing={host.name, relay})
+        )
 
     def detach(self, host: Host, relay: PeerId) -> None:
         """Close the connection between `host` and `relay`, along with every connection that is relayed over it."""
@@ -415,8 +417,8 @@ class Links:
         half = self.of(target).get(source.peer)
         if half is not None and half.other(target) is None:
             self._tell(source, target, half, "the other side went away")
-        way = self.conditions(source, target)
-        behind, way.behind = way.behind, []
+        conditions = self.conditions(source, target)
+        behind, conditions.behind = conditions.behind, []
         for pass_on in behind:
             pass_on()
 
@@ -439,18 +441,18 @@ class Links:
             self._world.later(0, lambda: self._tell(host, other, connection, "the other side closed"))
 
     def _tell(self, source: Host, target: Host, connection: Connection, reason: str) -> None:
-        way = self.conditions(source, target)
-        if way.open and connection.whole:
-            self._world.later(way.delay, lambda: self._end(target, connection, reason))
+        conditions = self.conditions(source, target)
+        if conditions.open and connection.whole:
+            self._world.later(conditions.delay, lambda: self._end(target, connection, reason))
 
     def _close_relayed(self, carrier: Host, carried: Connection, end: Host) -> None:
         """Notify the host `end` that its relayed connection has closed.
 
         The cause is that the relaying member, `carrier`, lost its connection to the other host.
         """
-        way, link = self.conditions(carrier, end), self.of(carrier).get(end.peer)
-        if way.open and link in carried.below and link.other(carrier) is end:
-            self._world.later(way.delay, lambda: self._end(end, carried, "its carrier lost the other end"))
+        conditions, link = self.conditions(carrier, end), self.of(carrier).get(end.peer)
+        if conditions.open and link in carried.below and link.other(carrier) is end:
+            self._world.later(conditions.delay, lambda: self._end(end, carried, "its carrier lost the other end"))
 
     def _end(self, host: Host, connection: Connection, reason: str) -> None:
         """Notify `host` that a connection has ended."""

@@ -95,7 +95,7 @@ class Rules:
         if rate is None and (deceiver is None or not deceiver.lies):
             return (message,)
         chance = self._chances.of(host.name, to, message)
-        said = (message,) if deceiver is None else deceiver.told(message, chance.split)
+        said = (message,) if deceiver is None else deceiver.tamper(message, chance.split)
         return said if rate is None else self._lied(host.name, said, rate, chance.split("lie"))
 
     def _lied(self, name: str, messages: Iterable[bytes], rate: float, rng: Rng) -> Iterator[bytes]:

@@ -135,29 +135,33 @@ class ExploredStates:
             self._contents.append(content)
         return number
 
-    def react(self, mind: int, inputs: tuple[Input, ...], now: Instant) -> tuple[int, tuple[Letter, ...]]:
+    def react(self, state_id: int, inputs: tuple[Input, ...], now: Instant) -> tuple[int, tuple[Letter, ...]]:
         """Apply `inputs` to a process state, and return the new state's number and the messages sent.
 
-        `mind` is the number of the starting state. Raises Broken if an invariant is violated.
+        `state_id` is the number of the starting state. Raises Broken if an invariant is violated.
         """
-        key = mind, inputs, now
+        key = state_id, inputs, now
         known = self._memo.get(key)
         if known is None:
-            known = self._memo[key] = self._compute(self.known[mind], inputs, now)
+            known = self._memo[key] = self._compute(self.known[state_id], inputs, now)
         return known
 
-    def _compute(self, mind: ProcessState, inputs: tuple[Input, ...], now: Instant) -> tuple[int, tuple[Letter, ...]]:
+    def _compute(
+        self, state: ProcessState, inputs: tuple[Input, ...], now: Instant
+    ) -> tuple[int, tuple[Letter, ...]]:
         self.reactions += 1
-        chain = self.council.copy_of(mind.chain)
-        replica = self._load(mind, chain)
-        said = dict(mind.said)
+        chain = self.council.copy_of(state.chain)
+        replica = self._load(state, chain)
+        said = dict(state.said)
         letters: dict[Letter, None] = {}
         for source, number in inputs:
-            for content, to in self._deliver(mind.process, replica, chain, source, self._contents[number], now, said):
+            for content, to in self._deliver(
+                state.process, replica, chain, source, self._contents[number], now, said
+            ):
                 for target in self.council.processes_of(to):
-                    if target != mind.process:
-                        letters[mind.process, target, self.content(content)] = None
-        return self._number(mind.process, replica, chain, tuple(said.items())), tuple(letters)
+                    if target != state.process:
+                        letters[state.process, target, self.content(content)] = None
+        return self._number(state.process, replica, chain, tuple(said.items())), tuple(letters)
 
     # one replica
 
@@ -227,8 +231,8 @@ class ExploredStates:
             self.known.append(ProcessState(process, key[1], chain, said))
         return number
 
-    def _load(self, mind: ProcessState, chain: Chain) -> Replica:
-        replica, _ = _Loader(mind.raw, self._shared(mind.process, chain)).load()
+    def _load(self, state: ProcessState, chain: Chain) -> Replica:
+        replica, _ = _Loader(state.raw, self._shared(state.process, chain)).load()
         assert isinstance(replica, Replica), "a pickled state holds a replica and its messages"
         return replica
 

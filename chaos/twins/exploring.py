@@ -39,13 +39,13 @@ State = tuple[tuple[int, ...], tuple[Letter, ...]]  # each process's state, and 
 class Step(NamedTuple):
     """One step of the search, which is tried once with each delivery pattern.
 
-    `exchanges` is the number of rounds of message delivery in the step, and `ways` lists the patterns to try. If `up`
-    is true, all timers expire before the step.
+    `exchanges` is the number of rounds of message delivery in the step, and `patterns` lists the patterns to try. If
+    `up` is true, all timers expire before the step.
     """
 
     up: bool
     exchanges: int
-    ways: tuple[DeliveryPattern, ...]
+    patterns: tuple[DeliveryPattern, ...]
 
 
 class Grain(StrEnum):
@@ -90,8 +90,8 @@ class Plan:
         """The steps of the search, in order. Every view except the first starts with a view change."""
         steps: list[Step] = []
         for view in range(self.views):
-            for number, (exchanges, ways) in enumerate(self.grain.steps(_EXCHANGES + (view > 0))):
-                chosen = tuple(pattern for pattern in ways if pattern in self.among)
+            for number, (exchanges, patterns) in enumerate(self.grain.steps(_EXCHANGES + (view > 0))):
+                chosen = tuple(pattern for pattern in patterns if pattern in self.among)
                 steps.append(Step(view > 0 and number == 0, exchanges, chosen))
         return steps
 
@@ -125,12 +125,12 @@ class _Trail:
 class _Exploration:
     """The breadth-first search over the schedules of one plan."""
 
-    def __init__(self, plan: Plan, rules: Callable[[Rng], Rules], told: Callable[[int, int], None]) -> None:
+    def __init__(self, plan: Plan, rules: Callable[[Rng], Rules], on_progress: Callable[[int, int], None]) -> None:
         self._plan = plan
         self._queens = TwinQueens(plan.doubled, rules)
         self._states = ExploredStates(self._queens)
         self._honest = [process for process in range(PROCESSES) if self._queens.honest(process)]
-        self._told = told
+        self._on_progress = on_progress
         self._now = 0
         self._layers: list[dict[State, _Trail]] = []
 
@@ -141,7 +141,7 @@ class _Exploration:
             self._begin()
             for number, step in enumerate(self._plan.steps):
                 self._step(step)
-                self._told(number + 1, len(self._layers[-1]))
+                self._on_progress(number + 1, len(self._layers[-1]))
             self._end()
         except _BrokenAt as at:
             violation, path = at.broken, self._path(at)
@@ -168,7 +168,7 @@ class _Exploration:
         began = self._now + (_A_VIEW if step.up else 0)
         following: dict[State, _Trail] = {}
         for state, trail in self._layers[-1].items():
-            for pattern in step.ways:
+            for pattern in step.patterns:
                 self._now = began
                 try:
                     reached = self._go(self._expire_timers(state) if step.up else state, pattern, step.exchanges)
@@ -273,10 +273,10 @@ class _BrokenAt(Exception):
 def explore(
     plan: Plan,
     rules: Callable[[Rng], Rules] = Rules,
-    told: Callable[[int, int], None] = lambda step, states: None,
+    on_progress: Callable[[int, int], None] = lambda step, states: None,
 ) -> Found:
     """Explore all schedules of a plan, stopping at the first violation.
 
-    `told` is called after each step with the step's number and the number of states reached.
+    `on_progress` is called after each step with the step's number and the number of states reached.
     """
-    return _Exploration(plan, rules, told).run()
+    return _Exploration(plan, rules, on_progress).run()

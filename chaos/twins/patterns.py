@@ -32,7 +32,7 @@ PATTERNS: tuple[DeliveryPattern, ...] = tuple(dict.fromkeys([*CUTS, *_deafness()
 OPEN: DeliveryPattern = (_ALL,) * PROCESSES
 
 
-def spelled(way: DeliveryPattern) -> str:
+def spelled(pattern: DeliveryPattern) -> str:
     """Format a pattern by listing, for each process, the senders from which it receives messages."""
-    heard = ["".join(str(one) for one in range(PROCESSES) if bits >> one & 1) or "-" for bits in way]
+    heard = ["".join(str(one) for one in range(PROCESSES) if bits >> one & 1) or "-" for bits in pattern]
     return " ".join(f"{process}<{whom}" for process, whom in enumerate(heard))

@@ -37,7 +37,7 @@ class Listener:
 
     order: RunTask
     tell: Callable[[msgspec.Struct], None]
-    told: list[TellRun] = field(default_factory=list)
+    delivered: list[TellRun] = field(default_factory=list)
     question: str = ""  # the id of the open question
     _unheard: list[SteeringMessage] = field(init=False)
     _attended: bool = field(init=False)
@@ -50,7 +50,7 @@ class Listener:
 
     def take(self, order: TellRun, work: Work | None) -> bool:
         """Handle a `TellRun` order from the node. Return True if it closes the open question."""
-        self.told.append(order)
+        self.delivered.append(order)
         self._unheard += [order.words] if order.words else []
         self._attended = self._attended if order.attended is None else order.attended
         reply = order.reply if order.reply and order.reply.id == self.question else None

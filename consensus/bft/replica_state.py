@@ -25,7 +25,7 @@ from wire.ids import Digest, SwarmId
 from wire.time import Instant, seconds
 from wire.types import KIB, MessageType
 
-REPEATED_AT_ONCE = 256 * KIB  # each multiple of this size lengthens the retransmission interval
+RETRANSMIT_STEP_BYTES = 256 * KIB  # each multiple of this size lengthens the retransmission interval
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -45,7 +45,7 @@ class ReplicaConfig:
 
     def pause(self, size: int) -> int:
         """Return the retransmission interval for `size` bytes. It grows with size to avoid saturating slow links."""
-        return self.repeat * (1 + size // REPEATED_AT_ONCE)
+        return self.repeat * (1 + size // RETRANSMIT_STEP_BYTES)
 
 
 @dataclass(slots=True)

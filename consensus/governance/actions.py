@@ -371,9 +371,9 @@ def check_details(subject: Subject, action: str, details: Mapping[str, object]) 
 def _describe_fields(layout: type[Details]) -> str:
     """List a layout's fields for the user, with their allowed values. Optional fields are in brackets."""
     hints = get_type_hints(layout)
-    told = {field.name: field.name + _allowed_values(hints[field.name]) for field in fields(layout)}
+    described = {field.name: field.name + _allowed_values(hints[field.name]) for field in fields(layout)}
     optional = {field.name for field in fields(layout) if field.default is not MISSING}
-    return ", ".join(f"[{text}]" if name in optional else text for name, text in told.items())
+    return ", ".join(f"[{text}]" if name in optional else text for name, text in described.items())
 
 
 def _allowed_values(hint: Any) -> str:

@@ -75,7 +75,7 @@ class SyncSession:
         self._peer_nonce = 0
         self._restarts = 0
         self._hello_due = True
-        self._told: dict[tuple[bytes, int, int, bytes, bytes], None] = {}  # live rows of the peer's HELLO
+        self._peer_rows: dict[tuple[bytes, int, int, bytes, bytes], None] = {}  # live rows of the peer's HELLO
         self._reset()
 
     def _reset(self) -> None:
@@ -151,8 +151,8 @@ class SyncSession:
     def _hello(self) -> bytes:
         """Build our HELLO. When replying to the peer's HELLO, omit live logs that are identical on both sides."""
         rows = self._replica.rows()
-        if self._told:
-            rows = [row for row in rows if row.flag is not Flag.LIVE or row[:5] not in self._told]
+        if self._peer_rows:
+            rows = [row for row in rows if row.flag is not Flag.LIVE or row[:5] not in self._peer_rows]
         beginning = Hello(
             nonce=self._nonce,
             answers=self._peer_nonce,
@@ -176,7 +176,7 @@ class SyncSession:
         self._hello_due = hello.answers != self._nonce
         if self._hello_due:
             rows = (row for row in hello.rows if row.flag == Flag.LIVE)
-            self._told = {(row.swarm, row.term, row.seq, row.hash, row.root): None for row in rows}
+            self._peer_rows = {(row.swarm, row.term, row.seq, row.hash, row.root): None for row in rows}
         self._puller.compare(hello.rows)
 
     def _on_message(self, message: _Heard) -> list[SyncEvent]:

@@ -47,18 +47,18 @@ class Chat:
     callbacks that display transfer progress and warnings.
     """
 
-    def __init__(self, client: Client | Connect, wishes: ConversationOptions) -> None:
+    def __init__(self, client: Client | Connect, options: ConversationOptions) -> None:
         self._screen = Screen(
             lambda: list(status.above(self._talk, self._unsent, self._commands)),
             lambda: list(status.footer(self._talk, self._hint())),
-            PromptHistory(wishes.directory),
-            Completions(wishes.directory, self._here, wishes.options.get("personal")),
+            PromptHistory(options.directory),
+            Completions(options.directory, self._here, options.options.get("personal")),
         )
         self._view = View(self._screen)
         if callable(client):
             warn = partial(self._view.soon, self._view.warn)
             client = client(on_transfer=self._view.transfer.update, on_warning=warn)
-        self._talk: ChatController = ChatController(self._view, client, wishes)
+        self._talk: ChatController = ChatController(self._view, client, options)
         self._own_shell = Shell(self._talk)
         self._actions: asyncio.Queue[Callable[[], Awaitable[None]]] = asyncio.Queue()
         self._unsent: list[str] = []
@@ -125,7 +125,7 @@ class Chat:
         self._screen.finish()
 
     def _here(self) -> Path:
-        return (self._talk.directory or self._talk.wishes.directory) / self._talk.conversation.start_in
+        return (self._talk.directory or self._talk.options.directory) / self._talk.conversation.start_in
 
     def _leave(self) -> None:
         application = self._screen.application

@@ -78,7 +78,7 @@ async def _choose(
 
 async def _plan(talk: ChatController, text: str) -> None:
     await talk.require("plan")
-    if talk.follower.runs and (text or (talk.plans and not talk.wishes.plan)):
+    if talk.follower.runs and (text or (talk.plans and not talk.options.plan)):
         raise UsageError(
             "cannot change the mode while a turn is running: wait for it to finish, or press esc to interrupt it"
         )
@@ -89,14 +89,14 @@ async def _plan(talk: ChatController, text: str) -> None:
 
 async def _attach(talk: ChatController, name: str) -> None:
     if not name:
-        talk.wishes.attach = []
+        talk.options.attach = []
         talk.view.tell("No files are attached. Use `/attach FILE` to send a file with your next message")
         return
     if (path := file_named(name, Path())) is None:
         raise UsageError(f"{name} is not a file")
-    if len(talk.wishes.attach) >= MAX_ATTACHMENTS:
+    if len(talk.options.attach) >= MAX_ATTACHMENTS:
         raise UsageError(f"at most {MAX_ATTACHMENTS} files can be attached")
-    talk.wishes.attach.append(path)
+    talk.options.attach.append(path)
     talk.view.tell(f"{path.name} will be sent with your next message")
 
 

@@ -54,7 +54,7 @@ async def show_status(talk: ChatController, _: str) -> None:
         "memory": conversation.options.get("memory_prefix"),
         "may ask": ", ".join(as_list(conversation.options.get("ask"))),
         "may request": ", ".join(as_list(conversation.options.get("request_changes"))),
-        "attached": ", ".join(path.name for path in talk.wishes.attach),
+        "attached": ", ".join(path.name for path in talk.options.attach),
         "to apply": counted(len(follower.changes), "file") if follower.changes else info and "nothing",
         "cost": info and _spent(info),
         "limits": _limits(talk, info),

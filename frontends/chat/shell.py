@@ -45,10 +45,10 @@ class Shell:
         command = (line[2:].strip() or self._last) if captures else line[1:].strip()
         if not command:
             raise UsageError("specify a shell command, for example: !git status")
-        if captures and len(talk.wishes.attach) >= MAX_ATTACHMENTS:
+        if captures and len(talk.options.attach) >= MAX_ATTACHMENTS:
             raise UsageError(f"at most {MAX_ATTACHMENTS} files can be attached")
         self._last = command
-        directory = talk.directory or talk.wishes.directory
+        directory = talk.directory or talk.options.directory
         async with talk.view.screen.handed_over():
             process = _start(command, directory, captures)
             with _ignored(signal.SIGINT), _ignored(signal.SIGQUIT):  # Ctrl-C interrupts the command, not the turn
@@ -78,7 +78,7 @@ class Shell:
         if await user.choose(question, ["Yes"], careful=True) is None:
             user.tell("The output will not be sent")
             return
-        self._talk.wishes.attach.append(self._saved(attachment.text))
+        self._talk.options.attach.append(self._saved(attachment.text))
         user.tell("The output will be sent with your next message. Use /attach to remove it")
 
     def _saved(self, text: str) -> Path:

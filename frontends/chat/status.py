@@ -62,7 +62,7 @@ def footer(talk: ChatController, hint: str) -> Iterator[RenderableType]:
         usd_text(usd) or f"{tokens:,} tokens" * bool(tokens): "dim",
         " ".join(filter(None, map(talk.chosen, ("model", "effort")))): "dim",
         f"{counted(len(follower.changes), 'file')} to apply" * bool(follower.changes): "yellow",
-        f"{counted(len(talk.wishes.attach), 'file')} attached" * bool(talk.wishes.attach): "cyan",
+        f"{counted(len(talk.options.attach), 'file')} attached" * bool(talk.options.attach): "cyan",
         "/help" * (follower.turn is None): "dim",
     }
     line = plain(" · ", "dim").join(plain(text, f"not dim {style}") for text, style in facts.items() if text)

@@ -42,7 +42,7 @@ ONLY_ANSWERS = (
 RESUMABLE = 200  # maximum number of conversations in the picker
 RECENT = 20  # number of conversations to search for one on the current branch
 
-Way = Callable[[], Awaitable[bool]] | None  # opens another conversation, and returns False if the user cancels
+Opener = Callable[[], Awaitable[bool]] | None  # opens another conversation, and returns False if the user cancels
 
 
 class _Held(NamedTuple):
@@ -55,8 +55,8 @@ class _Held(NamedTuple):
 class ChatController:
     """Holds the chat's current conversation, and sends the user's messages to it."""
 
-    def __init__(self, view: View, client: Client, wishes: ConversationOptions) -> None:
-        self.view, self.client, self.wishes = view, client, wishes
+    def __init__(self, view: View, client: Client, options: ConversationOptions) -> None:
+        self.view, self.client, self.options = view, client, options
         self.conversation = Conversation(client)
         self.follower = Follower(view, client, self.conversation)
         self.directory: Path | None = None  # the conversation's files, if they are on this machine
@@ -72,13 +72,13 @@ class ChatController:
         Plan mode lasts until a plan is approved or the user turns it off.
         """
         turn = self.follower.turn
-        return self.wishes.plan or (
+        return self.options.plan or (
             turn is not None and turn.get("plan", False) and turn["id"] != self._left_plan_after
         )
 
     def switch_plan(self, on: bool) -> None:
         """Turn plan mode on or off for the next turn."""
-        self.wishes.plan = on
+        self.options.plan = on
         if not on and (turn := self.follower.turn) is not None and turn["ended_ms"]:
             self._left_plan_after = turn["id"]
 
@@ -91,21 +91,21 @@ class ChatController:
     async def offers(self, type_: str | None) -> list[Offer]:
         """List the agents that are available for a turn."""
         with self.view.busy("Looking for agents"):
-            return await in_thread(lambda: coding_offers(self.client, type_, as_list(self.wishes.options.get("to"))))
+            return await in_thread(lambda: coding_offers(self.client, type_, as_list(self.options.options.get("to"))))
 
     async def begin(self) -> bool:
         """Start a new conversation. Return False if the user chooses no agent."""
-        offers = await self.offers(self.wishes.type or self.conversation.type)
+        offers = await self.offers(self.options.type or self.conversation.type)
         lenders = {one.type: [offer.swarm for offer in offers if offer.type == one.type] for one in offers}
         options = [Option(type_, f"at {', '.join(swarms)}") for type_, swarms in sorted(lenders.items())]
         chosen = await self.view.choose(Choice("Which agent?", options)) if len(options) > 1 else [0]
         if not isinstance(chosen, list) or not chosen:
             return False
         type_, where = options[chosen[0]]
-        conversation = self.wishes.new(self.client, type_, offers)
-        about = ONLY_ANSWERS if self.wishes.options.get("read_only") else LENDER_PROJECT_NOTE
-        directory = about if self.wishes.only_words else str(self.wishes.directory)
-        branch = None if self.wishes.only_words else await in_thread(lambda: branch_in(self.wishes.directory))
+        conversation = self.options.new(self.client, type_, offers)
+        about = ONLY_ANSWERS if self.options.options.get("read_only") else LENDER_PROJECT_NOTE
+        directory = about if self.options.only_words else str(self.options.directory)
+        branch = None if self.options.only_words else await in_thread(lambda: branch_in(self.options.directory))
         self._open(conversation, f"{type_} {where}", directory, branch)
         if payer := await in_thread(lambda: who_pays(self.client, [one for one in offers if one.type == type_])):
             self.view.print(note(payer))
@@ -116,7 +116,7 @@ class ChatController:
 
         The conversation keeps its agent, directory and options.
         """
-        directory = self.directory or self.wishes.directory
+        directory = self.directory or self.options.directory
         branch = await in_thread(lambda: branch_in(directory))
         self._open(self.conversation, f"{self.conversation.type}, a new conversation", str(directory), branch)
 
@@ -128,13 +128,13 @@ class ChatController:
         if (found := id_ or await self._pick()) is None:
             return False
         with self.view.busy("Opening the conversation"):
-            conversation = await in_thread(lambda: self.wishes.resumed(self.client, found))
+            conversation = await in_thread(lambda: self.options.resumed(self.client, found))
             info = await in_thread(conversation.info)
-        if self._following is not None and info["directory"] != str(self.wishes.directory):
+        if self._following is not None and info["directory"] != str(self.options.directory):
             # The user has given these options for another directory.
             kept = {name: value for name, value in conversation.options.items() if not SETTINGS[name].of_directory}
             conversation.options = cast(TaskOptions, kept)
-        named = self.wishes.directory if conversation.options.get("repo") else None
+        named = self.options.directory if conversation.options.get("repo") else None
         directory = named or info["directory"] or info["repository"] or "no files"
         if info["last_turn"].get("read_only"):
             directory = ONLY_ANSWERS
@@ -165,18 +165,20 @@ class ChatController:
         if self.follower.runs or not (switch := await in_thread(self.conversation.switch)):
             return await self._send(words)
         await self.follower.look_at_changes()
-        ways = await self._switch_choices(switch)
+        openers = await self._switch_choices(switch)
         title = f"This conversation is on {branch_text(switch.was)}, but you are on {branch_text(switch.now)}."
         # The chat accepts commands meanwhile: the user may want to view the changes, or switch back and apply them.
-        question = Choice(title, list(ways), of_agent=True)
-        self._held = _Held(question, asyncio.create_task(self._send_as_chosen(question, list(ways.values()), words)))
+        question = Choice(title, list(openers), of_agent=True)
+        self._held = _Held(
+            question, asyncio.create_task(self._send_as_chosen(question, list(openers.values()), words))
+        )
         return None
 
-    async def _switch_choices(self, switch: Switch) -> dict[Option, Way]:
+    async def _switch_choices(self, switch: Switch) -> dict[Option, Opener]:
         """Return the choices to offer after the user has switched git branches, each mapped to its handler."""
         work = f" with {counted(len(self.follower.changes), 'file')} to apply" * bool(self.follower.changes)
-        stays, here = f"the current one stays on {branch_text(switch.was)}{work}", self.wishes.directory
-        ways: dict[Option, Way] = {}
+        stays, here = f"the current one stays on {branch_text(switch.was)}{work}", self.options.directory
+        openers: dict[Option, Opener] = {}
 
         def own() -> ConversationInfo | None:
             rows = islice(self.client.conversations(directory=here), RECENT)
@@ -184,14 +186,14 @@ class ChatController:
 
         if (await in_thread(self.conversation.info))["directory"] == str(here):
             if switch.now and (row := await in_thread(own)):
-                ways[Option(f"Resume “{shortened(row['title'], 40)}”", stays)] = partial(self.resume, row["id"])
-            ways[Option("Start a new conversation", stays)] = self.begin
-        return ways | {Option("Move this conversation", f"continue it here{work}"): None}
+                openers[Option(f"Resume “{shortened(row['title'], 40)}”", stays)] = partial(self.resume, row["id"])
+            openers[Option("Start a new conversation", stays)] = self.begin
+        return openers | {Option("Move this conversation", f"continue it here{work}"): None}
 
-    async def _send_as_chosen(self, question: Choice, ways: list[Way], words: UserMessage) -> None:
+    async def _send_as_chosen(self, question: Choice, openers: list[Opener], words: UserMessage) -> None:
         try:
             chosen = await self.view.choose(question)
-            if isinstance(chosen, list) and chosen and ((way := ways[chosen[0]]) is None or await way()):
+            if isinstance(chosen, list) and chosen and ((opener := openers[chosen[0]]) is None or await opener()):
                 return await self._send(words)
             self.view.tell("Nothing was sent")
         except Exception as error:
@@ -201,7 +203,7 @@ class ChatController:
         return None
 
     async def _send(self, words: UserMessage) -> None:
-        steers, options = self.follower.runs, self.wishes
+        steers, options = self.follower.runs, self.options
         plan = self.plans and not steers
         attach = list(options.attach) if words.is_typed else []  # attachments are only sent with a typed message
         if self.directory is not None and self.directory.is_dir():
@@ -270,7 +272,7 @@ class ChatController:
             return rows
 
         with self.view.busy("Looking for conversations"):
-            found = await in_thread(lambda: newest(self.wishes.directory) | newest(None))
+            found = await in_thread(lambda: newest(self.options.directory) | newest(None))
         if not found:
             raise UsageError("there are no conversations yet: run `zenmesh chat` to start one")
         chosen = await self.view.choose(Choice("Which conversation?", list(found.values())))

@@ -17,7 +17,7 @@ from dataclasses import dataclass
 import trio
 
 FEW = 16  # dials are not queued while links and pending dials together number at most this many
-AT_ONCE = 2
+MAX_CONCURRENT_DIALS = 2
 # A dial releases its slot after this many steps of waiting for a connection (0.1 s), for the peer's first byte (0.5
 # s), or for the end of the handshake (1.5 s). Unlike a timeout, steps take longer while the node gets little CPU.
 STEPS, CONNECT_STEP_S, ANSWER_STEP_S, HANDSHAKE_STEP_S = 50, 0.002, 0.01, 0.03
@@ -61,7 +61,7 @@ class DialQueue:
 
     def __init__(self, links: Callable[[], int]) -> None:
         self._links = links
-        self._slots = trio.Semaphore(AT_ONCE)
+        self._slots = trio.Semaphore(MAX_CONCURRENT_DIALS)
         self._pending = 0
         self._waiting: dict[Hashable, Dial] = {}
 

@@ -18,7 +18,7 @@ from typing import Any
 
 import ifaddr
 
-MAX_TOLD = 8
+MAX_ANNOUNCED = 8
 _DEVICES = Path("/sys/class/net")  # Linux only; on other systems, no interface is treated as a bridge
 _DOCUMENTATION = ("192.0.2.1", "2001:db8::1")  # reserved addresses that no host has
 # The RTMGRP_ bits of <linux/rtnetlink.h>: links, and the addresses and routes of both families, and IPv4's rules.
@@ -175,7 +175,7 @@ def routed() -> tuple[str, ...]:
 def dialable(
     addresses: Iterable[InterfaceAddress], versions: Collection[int] = (4, 6), first: Collection[str] = ()
 ) -> tuple[str, ...]:
-    """Return at most `MAX_TOLD` addresses to announce, limited to the IP `versions` that the node listens on.
+    """Return at most `MAX_ANNOUNCED` addresses to announce, limited to the IP `versions` that the node listens on.
 
     The default-route addresses in `first` are listed first. Bridges are listed last, so that container bridges do not
     displace a VPN. Older interfaces come before newer ones, and within an interface IPv4 comes before IPv6.
@@ -194,7 +194,7 @@ def dialable(
         chosen or by_scope[Scope.LOOPBACK],
         key=lambda entry: (entry.address not in first, entry.bridge, entry.index, entry.version),
     )
-    return tuple(dict.fromkeys(entry.address for entry in ordered))[:MAX_TOLD]
+    return tuple(dict.fromkeys(entry.address for entry in ordered))[:MAX_ANNOUNCED]
 
 
 def is_wildcard(listening: str) -> bool:

@@ -39,11 +39,11 @@ FRAME_S = 20.0  # the timeout from the first byte of a frame to its last
 SLOW_LINE = 8 * KIB  # bytes a second; a member gets extra time for a large frame at this rate
 BULK_FRAME_S = 60.0  # like FRAME_S, for BULK, where frames are large and delay only their own transfer
 JOIN_S = 10.0  # timeout for a non-member's whole join exchange
-STRANGER_FRAME = 3 * MIB
-STRANGER_BYTES_S = 256 * KIB  # refill rate of a non-member's byte bucket
-STRANGER_BURST = 8 * MIB
-STRANGER_MESSAGES_S = 32  # refill rate of a non-member's message bucket
-STRANGER_MESSAGES = 32
+NON_MEMBER_FRAME = 3 * MIB
+NON_MEMBER_BYTES_S = 256 * KIB  # refill rate of a non-member's byte bucket
+NON_MEMBER_BURST = 8 * MIB
+NON_MEMBER_MESSAGES_S = 32  # refill rate of a non-member's message bucket
+NON_MEMBER_MESSAGES = 32
 MEMBER_MESSAGES_S = 500  # refill rate of a member's message bucket
 MEMBER_BURST = 1000
 SYNC_MESSAGES_S = 2000  # refill rate of a member's message bucket on SYNC
@@ -64,8 +64,8 @@ _SHORT = (Channel.MESH, Channel.PRIORITY)  # the channels whose frames may take 
 class Bucket:
     """One link's rate limits, shared by all its channels. Non-members are limited in bytes as well as messages."""
 
-    stranger: Tokens = field(default_factory=lambda: Tokens(burst=STRANGER_BURST, rate=STRANGER_BYTES_S))
-    visit: Tokens = field(default_factory=lambda: Tokens(burst=STRANGER_MESSAGES, rate=STRANGER_MESSAGES_S))
+    stranger: Tokens = field(default_factory=lambda: Tokens(burst=NON_MEMBER_BURST, rate=NON_MEMBER_BYTES_S))
+    visit: Tokens = field(default_factory=lambda: Tokens(burst=NON_MEMBER_MESSAGES, rate=NON_MEMBER_MESSAGES_S))
     member: Tokens = field(default_factory=lambda: Tokens(burst=MEMBER_BURST, rate=MEMBER_MESSAGES_S))
     sync: Tokens = field(default_factory=lambda: Tokens(burst=SYNC_BURST, rate=SYNC_MESSAGES_S))
     work: Tokens = field(default_factory=lambda: Tokens(burst=WORK_MESSAGES_S, rate=WORK_MESSAGES_S))
@@ -201,7 +201,7 @@ class Reader:
     def _limit(self) -> int:
         if self._channel is Channel.JOIN:
             return JOIN_FRAME
-        return MAX_BODY if self._trusted() else STRANGER_FRAME
+        return MAX_BODY if self._trusted() else NON_MEMBER_FRAME
 
     async def _report(self, offence: Offence, detail: str) -> None:
         self._stats[f"offence_{offence}"] += 1

@@ -13,8 +13,10 @@ from types import SimpleNamespace
 import pytest
 
 from consensus.epoch_ends import EpochEnds
+from crdt.clock_corrections import made_at
 from mesh.protocol.commands import GetStatus
 from mesh.protocol.outbox import Outbox
+from mesh.protocol.work.borrower.offers import Requirements
 from mesh.protocol.work.borrower.task import Task
 from tests.support import earlier, public_names
 from tests.support.governed import sim_of
@@ -73,6 +75,12 @@ def test_every_old_attribute_can_be_read(tmp_path):
             cls = getattr(import_module(module), owner)
             members = SimpleNamespace(**dict.fromkeys(public_names.members(cls) - {attribute}, True))
             assert getattr(cls, attribute).fget(by_class.get(cls, members)) is not None
+
+
+def test_a_renamed_parameter_is_accepted_by_both_names():
+    assert Requirements("", "coder", keeper="peer").pinned_lender == "peer"
+    assert Requirements("", "coder", pinned_lender="peer").keeper == "peer"
+    assert made_at(7, mends=()) == made_at(7, corrections=()) == 7
 
 
 def test_deprecated_node_queries_agree_with_its_status():

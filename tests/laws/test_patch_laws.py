@@ -42,9 +42,9 @@ def test_a_tree_is_exact_after_a_task_and_a_move(seeds, tmp_path):
 @pytest.mark.long
 def test_a_conversation_ends_in_the_agents_tree_whichever_turns_were_applied(seeds, tmp_path):
     for here, draw in places(seeds, tmp_path):
-        loan = LentDirectory(repository(here / "repo", {"first": ""}), here / "task")
-        scramble(loan.directory, draw, 25)
-        left = as_git_sees(loan.directory)
+        lent = LentDirectory(repository(here / "repo", {"first": ""}), here / "task")
+        scramble(lent.directory, draw, 25)
+        left = as_git_sees(lent.directory)
         for _ in range(3):
 
             def work(task, draw=draw, left=left):
@@ -52,23 +52,23 @@ def test_a_conversation_ends_in_the_agents_tree_whichever_turns_were_applied(see
                 assert sh(task, "git fsck --strict >&2; git diff-files; git status --porcelain") == ""
                 scramble(task, draw, 8)
 
-            loan.turn(work)
-            left = as_git_sees(loan.task)
+            lent.turn(work)
+            left = as_git_sees(lent.task)
             if draw.random() < 0.4:
-                loan.apply()
-        loan.apply()
-        assert as_git_sees(loan.directory) == left
-        assert (loan.apply(), loan.told) == ([], [])
+                lent.apply()
+        lent.apply()
+        assert as_git_sees(lent.directory) == left
+        assert (lent.apply(), lent.told) == ([], [])
 
 
 @pytest.mark.long
 def test_git_applies_the_diff(seeds, tmp_path):
     for here, draw in places(seeds, tmp_path):
-        loan = LentDirectory(repository(here / "repo", {"first": ""}), here / "task")
-        scramble(loan.directory, draw, 25)
-        loan.turn(lambda task, draw=draw: scramble(task, draw))
-        sh(loan.directory, "git add -A; git clean -qfd; git apply --allow-empty", loan.diff())
-        assert as_git_sees(loan.directory) == as_git_sees(loan.task)
+        lent = LentDirectory(repository(here / "repo", {"first": ""}), here / "task")
+        scramble(lent.directory, draw, 25)
+        lent.turn(lambda task, draw=draw: scramble(task, draw))
+        sh(lent.directory, "git add -A; git clean -qfd; git apply --allow-empty", lent.diff())
+        assert as_git_sees(lent.directory) == as_git_sees(lent.task)
 
 
 @pytest.mark.long
@@ -83,8 +83,8 @@ def test_new_files_come_back_unless_git_ignores_them(seeds, tmp_path):
                 draw.choice(["", "", "!", "/"]) + one + draw.choice(["\n", "/\n", " \r\n"]) for one in middles
             )
 
-        loan = LentDirectory(repository(here / "repo", {"a/sent": ""}), here / "task")
-        loan.turn(
+        lent = LentDirectory(repository(here / "repo", {"a/sent": ""}), here / "task")
+        lent.turn(
             lambda task: write(task, {".gitignore": rules(), "a/.gitignore": rules()} | dict.fromkeys(paths, ""))
         )
-        assert set(loan.changes()) == set(sh(loan.task, "git ls-files --others --exclude-standard").split())
+        assert set(lent.changes()) == set(sh(lent.task, "git ls-files --others --exclude-standard").split())

@@ -147,7 +147,7 @@ def test_non_members_cannot_block_members_and_an_open_port_replaces_the_relay(te
     net.give_stranger(sources)
     guessed = replace(relay.address, token="x" * 32).text
     flood = [sys.executable, "-m", "tests.support.relay_strangers", guessed, *sources]
-    with net.lan.exec(net.STRANGER, flood, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as strangers:
+    with net.lan.exec(net.NON_MEMBER, flood, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as strangers:
         assert all(strangers.stdout.readline() for _ in range(8))
         bob.stop()
         bob.run(listen=()).wait_ready(TURN_S)

@@ -235,7 +235,7 @@ async def test_a_non_member_may_send_little_data() -> None:
         await stranger.link(f"{address.address}/p2p/{address.peer}")
         stream = await stranger.host.new_stream(ID.from_base58(address.peer), [RELAY])
         with contextlib.suppress(Exception):
-            await stream.write(bytes(2 * listener.STRANGER_BYTES))
+            await stream.write(bytes(2 * listener.NON_MEMBER_BYTES))
         await until(lambda: not stranger.links() and not relay.gauges()["strangers"])
         assert relay.stats["strangers_dropped"] == 0, "it did not wait for its time to be up"
 

@@ -78,7 +78,7 @@ class FaultyGroup:
     ) -> list[tuple[bytes, ...]]:
         """Pass `message` through the fault `times` times, and return the messages that the queen sends each time."""
         self.liar.lies = {lie: rate}
-        return [tuple(self.liar.told(message, Rng(number).split)) for number in range(times)]
+        return [tuple(self.liar.tamper(message, Rng(number).split)) for number in range(times)]
 
     def elections(self) -> ViewChangeRules:
         return ViewChangeRules(self.voters, self.fed, keys.verify)

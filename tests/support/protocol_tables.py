@@ -213,7 +213,7 @@ def _offences() -> str:
 def _bounds() -> str:
     rows = {
         "frame body, from a member": size_text(frame.MAX_BODY),
-        "frame body, from a non-member": size_text(readers.STRANGER_FRAME),
+        "frame body, from a non-member": size_text(readers.NON_MEMBER_FRAME),
         "frame body, on JOIN": size_text(readers.JOIN_FRAME),
         "messages in a received frame": f"{frame.MAX_MESSAGES}",
         "time to receive a frame, from its first byte": f"{readers.FRAME_S:g} s",
@@ -224,10 +224,10 @@ def _bounds() -> str:
             f"{channel.name} {count}" for channel, count in links.STREAMS_PER_LANE.items()
         ),
         "concurrent streams per peer, across all protocols": f"{guard.MAX_STREAMS_PER_PEER}",
-        "decompressed bytes from a non-member: burst, per second": f"{size_text(readers.STRANGER_BURST)}, "
-        f"{size_text(readers.STRANGER_BYTES_S)}",
-        "messages from a non-member: burst, per second": f"{readers.STRANGER_MESSAGES}, "
-        f"{readers.STRANGER_MESSAGES_S}",
+        "decompressed bytes from a non-member: burst, per second": f"{size_text(readers.NON_MEMBER_BURST)}, "
+        f"{size_text(readers.NON_MEMBER_BYTES_S)}",
+        "messages from a non-member: burst, per second": f"{readers.NON_MEMBER_MESSAGES}, "
+        f"{readers.NON_MEMBER_MESSAGES_S}",
         "messages from a member, except SYNC and BULK: burst, per second": f"{readers.MEMBER_BURST}, "
         f"{readers.MEMBER_MESSAGES_S}",
         "agent messages from a member, per second": f"{readers.WORK_MESSAGES_S}",

@@ -65,6 +65,9 @@ def _refused_call(before: Parameters, value: Any) -> str | None:
     if not callable(value):
         return "it cannot be called"
     signature = inspect.signature(value)
+    functions = (value.__new__, value.__init__) if inspect.isclass(value) else (value,)
+    aliases = {old: new for one in functions for old, new in getattr(one, "old_keywords", {}).items()}
+    before = [(aliases.get(name, name), kind, required) for name, kind, required in before]
     for given in (before, [parameter for parameter in before if parameter[2]]):
         for last_by_position in (Parameter.POSITIONAL_OR_KEYWORD, Parameter.POSITIONAL_ONLY):
             places = [name for name, kind, _ in given if kind <= last_by_position]
@@ -97,7 +100,8 @@ def members(cls: type) -> set[str]:
         if base.__module__.split(".")[0] in PACKAGES:
             names |= {*vars(base), *inspect.get_annotations(base)}
             if inspect.isfunction(base.__init__):
-                names |= {step.argval for step in dis.get_instructions(base.__init__) if step.opname == "STORE_ATTR"}
+                steps = dis.get_instructions(inspect.unwrap(base.__init__))
+                names |= {step.argval for step in steps if step.opname == "STORE_ATTR"}
     return {name for name in names if name[0] != "_"}
 
 

@@ -106,7 +106,7 @@ class Internet:
 
     def __init__(self, lan: Lan) -> None:
         self.lan = lan
-        for index in (self.HOST, self.STRANGER, *self.ROUTERS):
+        for index in (self.HOST, self.NON_MEMBER, *self.ROUTERS):
             self._ip(index, f"addr add {self.public(index)}/24 dev eth0")
         for number, (router, home) in enumerate(zip(self.ROUTERS, self.HOMES, strict=True)):
             self._ip(home, "link del eth0")
@@ -140,7 +140,7 @@ class Internet:
 
     def give_stranger(self, hosts: Sequence[str]) -> None:
         """Add addresses to the stranger's host."""
-        self._ip(self.STRANGER, *(f"addr add {host}/24 dev eth0" for host in hosts))
+        self._ip(self.NON_MEMBER, *(f"addr add {host}/24 dev eth0" for host in hosts))
 
     def _ip(self, index: int, *lines: str) -> None:
         command("ip", "-n", self.lan.names[index], "-batch", "-", stdin="\n".join(lines) + "\n")

@@ -94,9 +94,9 @@ def test_options_and_conversation_settings_override_the_file(home, monkeypatch):
     assert "model" not in with_defaults(settings, ["other"], {}, None)[1]
     assert with_defaults(settings, [], {}, Derived.TURN) == ([], {"max_usd": 5, "personal": {}})
     monkeypatch.setattr("zenmesh.conversation.opening.Conversation", lambda client, id_=None, **options: options)
-    wishes = ConversationOptions(home, settings=settings)
-    assert wishes.resumed(None, "last") == {"type": None, "personal": {}}
-    assert wishes.new(None, wishes.type) == {"type": "coder", "repo": home, "start_in": None, **own}
+    requested = ConversationOptions(home, settings=settings)
+    assert requested.resumed(None, "last") == {"type": None, "personal": {}}
+    assert requested.new(None, requested.type) == {"type": "coder", "repo": home, "start_in": None, **own}
     assert user_settings(ignored=True) is None
     monkeypatch.setenv("ZENMESH_SOCKET", "task.sock")
     assert user_settings() is None

@@ -197,11 +197,11 @@ def bytes_of(status: int, body: bytes) -> bytes:
     if status == 200:
         return body
     try:
-        told = json.loads(body)["error"]
-        message = str(told["message"])
-        code = told.get("error_code") or recognise("message", message)
-        failure = BY_CODE.get(told["code"], OperationFailed)(Coded(code, message))
-        failure.retry_after_s, failure.faults = told["retry_after_s"], told.get("faults")
+        reported = json.loads(body)["error"]
+        message = str(reported["message"])
+        code = reported.get("error_code") or recognise("message", message)
+        failure = BY_CODE.get(reported["code"], OperationFailed)(Coded(code, message))
+        failure.retry_after_s, failure.faults = reported["retry_after_s"], reported.get("faults")
     except (ValueError, KeyError, TypeError) as error:
         raise _unreadable(status) from error
     raise failure

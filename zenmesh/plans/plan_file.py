@@ -119,8 +119,10 @@ class PlanFile:
         """Raise UsageError with all errors that `fault` has recorded, if there are any."""
         faults, self._faults = sorted(self._faults), []
         if faults:
-            told = (why if self._lines is None else f"{self.path}:{line}: {why}" for line, why in faults[:MAX_FAULTS])
-            rows = list(map(printable, told))
+            located = (
+                why if self._lines is None else f"{self.path}:{line}: {why}" for line, why in faults[:MAX_FAULTS]
+            )
+            rows = list(map(printable, located))
             more = [f"and {len(faults) - MAX_FAULTS} more"] if len(faults) > MAX_FAULTS else []
             raise UsageError("\n".join(rows + more))
 

@@ -125,12 +125,12 @@ def _run(scenario: Scenario, again: str, trace: Path | None, as_json: bool) -> d
         raise UsageError(f"--trace {trace}: directory {trace.parent} does not exist")
     with meter(scenario.faults_s, as_json) as show:
 
-        def told(now: int) -> None:
+        def on_progress(now: int) -> None:
             second = now // 1_000_000
             healed = "" if second <= scenario.faults_s else ", healed: waiting for convergence"
             show(second, f"{second} of {scenario.faults_s} s of faults{healed}")
 
-        report = run_in_world(scenario, keep=trace is not None, progress=told)
+        report = run_in_world(scenario, keep=trace is not None, progress=on_progress)
     if trace is not None:
         _write_page(trace, report, again)
     return {
@@ -228,12 +228,12 @@ def minimize(
     began, ended = time.monotonic(), True
     with meter(None, as_json) as show:
 
-        def told(minimizer: Minimizer) -> None:
+        def on_progress(minimizer: Minimizer) -> None:
             show(minimizer.runs, f"{size(minimizer.best)} left")
             if limit_s is not None and time.monotonic() - began >= limit_s:
                 raise TimeoutError
 
-        minimizer = Minimizer(scenario, told)
+        minimizer = Minimizer(scenario, on_progress)
         try:
             if not minimizer.search():
                 raise UsageError(f"{file}: this scenario does not fail, so there is nothing to minimize")

@@ -46,13 +46,13 @@ def _bar(total: float | None) -> Iterator[Show]:
 
 
 def _lines(total: float | None) -> Show:
-    told: object = 0 if total else None
+    last_mark: object = 0 if total else None
 
     def show(done: float, text: str) -> None:
-        nonlocal told
+        nonlocal last_mark
         mark: object = int(_LINES * done / total) if total else text
-        if mark != told:
-            told = mark
+        if mark != last_mark:
+            last_mark = mark
             say(text)
 
     return show

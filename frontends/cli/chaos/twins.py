@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from chaos.twins import Found
 
 
-class Ways(StrEnum):
+class Granularity(StrEnum):
     """How often the network partition may change.
 
     This duplicates `chaos.twins.Grain`, so that building the CLI does not import the chaos package.
@@ -33,13 +33,13 @@ def twins(
         int, typer.Option("--views", min=1, max=4, metavar="N", help="The number of consensus views to explore.")
     ] = 1,
     grain: Annotated[
-        Ways,
+        Granularity,
         typer.Option(
             "--grain",
             help="How often the network partition may change: once per view, phase or message exchange.",
             case_sensitive=False,
         ),
-    ] = Ways.PHASE,
+    ] = Granularity.PHASE,
     late: Annotated[
         bool, typer.Option("--late", help="Delay messages that cross a partition instead of dropping them.")
     ] = False,
@@ -58,10 +58,10 @@ def twins(
         for doubled in range(QUEENS):
             plan = Plan(views=views, grain=Grain(grain.value), doubled=doubled, late=late)
 
-            def told(step: int, states: int, plan: Plan = plan) -> None:
+            def on_progress(step: int, states: int, plan: Plan = plan) -> None:
                 show(step, f"queen {plan.doubled} duplicated: step {step} of {len(plan.steps)}, {states} states")
 
-            found.append(explore(plan, rules, told))
+            found.append(explore(plan, rules, on_progress))
     result = {
         "views": views,
         "grain": grain.value,
@@ -101,7 +101,7 @@ def _show(result: Result) -> None:
             "injected bug": result["canary"],
             "passed": None if broken else "every invariant",
             "failed": [f"{row['violation']['checker']}: {row['violation']['what']}" for row in broken] or None,
-            "first failure": [f"step {number}: {way}" for number, way in enumerate(broken[0]["path"], 1)]
+            "first failure": [f"step {number}: {pattern}" for number, pattern in enumerate(broken[0]["path"], 1)]
             if broken
             else None,
         }

@@ -29,8 +29,8 @@ def down(home: HomeOption = None, as_json: JsonOption = False) -> None:
     """
     check_format(path := locate(home).resolve())
     stopped = background.stop(path)
-    told = "Stopped your node. Run `zenmesh up` to start it again." if stopped else "Your node is not running."
-    print_result({"home": str(path), "stopped": stopped}, as_json, lambda _: say(told))
+    summary = "Stopped your node. Run `zenmesh up` to start it again." if stopped else "Your node is not running."
+    print_result({"home": str(path), "stopped": stopped}, as_json, lambda _: say(summary))
 
 
 def up_in_background(home: Home, options: Mapping[str, object], as_json: bool) -> Result:
@@ -55,10 +55,10 @@ def up_in_background(home: Home, options: Mapping[str, object], as_json: bool) -
     return node
 
 
-def show_running(home: Home, status: Result, told: str, as_json: bool) -> None:
+def show_running(home: Home, status: Result, summary: str, as_json: bool) -> None:
     """Print the result of `zenmesh up` when the node runs in another process, and so cannot show its start screen."""
     result = {name: status[name] for name in ("pid", "swarm", "peer_id", "addresses", "lifecycle")}
-    print_result({"home": str(home.path), **result}, as_json, lambda _: say(told))
+    print_result({"home": str(home.path), **result}, as_json, lambda _: say(summary))
 
 
 def _start(home: Home) -> Result:

@@ -259,14 +259,14 @@ def _send(node: Client, chat_options: ConversationOptions, id_: str | None, type
     return task.id
 
 
-def begin(node: Client, wishes: ConversationOptions) -> Conversation:
+def begin(node: Client, options: ConversationOptions) -> Conversation:
     """Start a conversation without prompting the user. Exactly one coding agent must match the options."""
     from zenmesh.conversation.offers import coding_offers
 
-    types = sorted({offer.type for offer in coding_offers(node, wishes.type, as_list(wishes.options.get("to")))})
+    types = sorted({offer.type for offer in coding_offers(node, options.type, as_list(options.options.get("to")))})
     if len(types) > 1:
         raise UsageError(f"several coding agents are available: specify --type with one of {', '.join(types)}")
-    return wishes.new(node, types[0])
+    return options.new(node, types[0])
 
 
 def _warn_of_unsent_files(conversation: Conversation, chat_options: ConversationOptions, typed: str) -> None:

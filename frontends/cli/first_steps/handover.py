@@ -19,13 +19,13 @@ from zenmesh.handover.outbound import Outbound, first_prompt, prepare
 from zenmesh.presets import MOVABLE, PRESETS, listed
 
 
-def prepared(source: str, wishes: ConversationOptions) -> Outbound:
+def prepared(source: str, options: ConversationOptions) -> Outbound:
     """Read the conversation that `--from` specifies as AGENT or AGENT:ID."""
     preset, colon, id_ = source.partition(":")
     if colon and not id_:  # an unset shell variable must not cause a different conversation to be sent
         raise UsageError(f"--from {source}: the ID is missing. Use `--from {preset}` for the latest conversation")
-    exclude, include = as_list(wishes.options.get("exclude")), as_list(wishes.options.get("include"))
-    return prepare(preset, wishes.directory, id_, exclude, include)
+    exclude, include = as_list(options.options.get("exclude")), as_list(options.options.get("include"))
+    return prepare(preset, options.directory, id_, exclude, include)
 
 
 def show_all(outbound: Outbound) -> None:
@@ -35,12 +35,12 @@ def show_all(outbound: Outbound) -> None:
         say(line)
 
 
-def agreed(node: Client, outbound: Outbound, wishes: ConversationOptions, *, asks: bool) -> bool:
+def agreed(node: Client, outbound: Outbound, options: ConversationOptions, *, asks: bool) -> bool:
     """Show what will be sent and to which lenders, and ask the user to confirm.
 
-    The imported conversation is added to the chat's options, `wishes`. Returns False if the user declines.
+    The imported conversation is added to the chat's options, `options`. Returns False if the user declines.
     """
-    offers = _offers(node, outbound, wishes)
+    offers = _offers(node, outbound, options)
     swarms = sorted({offer.swarm for offer in offers})
     receiver = f"{offers[0].type} at {' or '.join(swarms)}"
     for line in _summary(outbound):
@@ -50,7 +50,7 @@ def agreed(node: Client, outbound: Outbound, wishes: ConversationOptions, *, ask
     elif not _confirmed(outbound, receiver):
         say("Nothing was sent.")
         return False
-    wishes.type, wishes.first = offers[0].type, {"handover": outbound.handover(offers[0].preset), "to": swarms}
+    options.type, options.first = offers[0].type, {"handover": outbound.handover(offers[0].preset), "to": swarms}
     return True
 
 

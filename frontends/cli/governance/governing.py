@@ -152,8 +152,8 @@ def upgrade(home: NodeOption = None, as_json: JsonOption = False, credentials: C
     consensus = status.get("consensus")
     # The voters that adopted these rules were a quorum.
     if consensus and (rules := consensus["protocol_version"]) >= RULES:
-        told = f"The federation already uses the latest protocol rules (version {rules})."
-        print_result({"protocol_version": rules}, as_json, lambda _: say(told))
+        summary = f"The federation already uses the latest protocol rules (version {rules})."
+        print_result({"protocol_version": rules}, as_json, lambda _: say(summary))
         return 0
     if behind := [row for row in node.call("members")["members"] if row["state"] not in GONE and is_behind(row)]:
         names = ", ".join(sorted(f"{row['swarm']} ({row['version'] or 'version unknown'})" for row in behind))

@@ -92,11 +92,11 @@ def drain(
     """
     node = node_of(home, credentials)
     result = node.call("drain", {"undo": undo})
-    told: list[str] = []
+    printed: list[str] = []
     while wait and result["draining"] and (result["working"] or result["moving"]):  # this may take hours
         for line in [_stays(row) for row in result["staying"] if row["agent"]]:
-            if line not in told and not as_json:
-                told.append(line)
+            if line not in printed and not as_json:
+                printed.append(line)
                 _tell_waiting(line)
         time.sleep(LOOK_S)
         result = node.call("drain/status")

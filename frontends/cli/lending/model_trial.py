@@ -185,7 +185,7 @@ def _result(ended: RunEnded, agents: Agents, pool: Pool) -> Tried:
     if not ended.error:
         return Tried(answer=(ended.value or b"").decode(errors="replace"))
     if failure := agents.upstream_errors().get(pool.type):
-        return Tried(problem=failure.told, remedy=failure.remedy)
+        return Tried(problem=failure.summary, remedy=failure.remedy)
     if is_too_long({"message": ended.error}):
         return Tried(problem=ended.error, remedy=LARGER_CONTEXT)
     return Tried(problem=ended.error)

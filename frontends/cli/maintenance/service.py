@@ -89,12 +89,12 @@ def uninstall(home: HomeOption = None, as_json: JsonOption = False) -> None:
     service.check_own()
     if removed := service.file.exists():
         service.remove()
-    told = (
+    summary = (
         "Removed the service. Use `zenmesh up` to run the node in a terminal."
         if removed
         else "No service is installed."
     )
-    print_result({"home": str(service.home), "removed": removed}, as_json, lambda _: say(told))
+    print_result({"home": str(service.home), "removed": removed}, as_json, lambda _: say(summary))
 
 
 def service_of(home: Path) -> Service:

@@ -162,16 +162,16 @@ def follow(look: Callable[[], Result], tell: Callable[[str], None], *, until_rea
     standard error, so that the user sees it even if `tell` discards its messages.
     """
     story, deadline = StatusDiffer(), time.monotonic() + _FOLLOW_S
-    told_code = None
+    printed_code = None
     while True:
         status = look()
         code = (status["pending_join"] or {}).get("code")
         if code is None:
             for line in story.news(status):
                 tell(line)
-        elif code != told_code:
+        elif code != printed_code:
             warn(status["lifecycle_reason"])
-            told_code = code
+            printed_code = code
         tried = all(row["connected"] or row["error"] for row in status.get("relays", ()))
         decided = not until_ready or status["lifecycle"] == READY or refusal(status) is not None
         if (tried and decided) or time.monotonic() > deadline:

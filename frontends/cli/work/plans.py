@@ -41,7 +41,7 @@ from zenmesh.plans.steps import works_on
 if TYPE_CHECKING:
     from zenmesh.results import Agents
 
-MAX_TOLD = 10  # the maximum number of rerun reasons to print
+MAX_PRINTED_REASONS = 10  # the maximum number of rerun reasons to print
 SAME_INPUTS = "text, agent, files, rules, setup, check and earlier steps"
 
 PlanArgument = Annotated[
@@ -196,10 +196,10 @@ def _tell_reuse(plan: Result) -> None:
         warn(f"reusing steps from the last run: {count} ({some(kept)}). They have the same {SAME_INPUTS}")
     for name, why in plan.get("again", {}).items():
         causes.setdefault(why, []).append(name)
-    for why, names in islice(causes.items(), MAX_TOLD):
+    for why, names in islice(causes.items(), MAX_PRINTED_REASONS):
         warn(f"rerunning: {some(names)} ({why})")
-    if len(causes) > MAX_TOLD:
-        warn(f"rerunning: {sum(map(len, islice(causes.values(), MAX_TOLD, None))):,} more steps")
+    if len(causes) > MAX_PRINTED_REASONS:
+        warn(f"rerunning: {sum(map(len, islice(causes.values(), MAX_PRINTED_REASONS, None))):,} more steps")
 
 
 def _tell_warnings(plan: Result) -> None:
@@ -219,12 +219,12 @@ def _name_of(given: str) -> str:
 
 
 def _follow(plan: Plan, file: PlanFile, as_json: bool, publisher: pulls.Publisher | None) -> int:
-    told: dict[str, str] = {}
+    printed: dict[str, str] = {}
 
     def show(info: Result) -> None:
         lines = [(step["name"], _news(step)) for step in info["steps"] if step["state"] != "QUEUED"]
-        news = [f"{name}: {line}" for name, line in lines if told.get(name) != line]
-        told.update(lines)
+        news = [f"{name}: {line}" for name, line in lines if printed.get(name) != line]
+        printed.update(lines)
         if news and not as_json:
             bar.hide()
             print("\n".join(map(clean, news)), file=sys.stderr)

@@ -101,17 +101,17 @@ def follow(task: Task, quiet: bool, silent_s: float, attached: bool = False) -> 
     If there is no terminal and the task is still queued after `silent_s` seconds, each distinct reason for the wait
     is printed once. If `attached` is true, the user is prompted to answer the agent's questions.
     """
-    began, told, terminal = time.monotonic(), None, sys.stderr.isatty()
+    began, last_reason, terminal = time.monotonic(), None, sys.stderr.isatty()
     last_words = LatestResponse()
     view = EventView(styled=terminal, live=terminal)
 
     def changed(row: Result) -> None:
-        nonlocal told
+        nonlocal last_reason
         runs = row["state"] == "RUNNING"
         bar.show(" · ".join([_where(row), *view.status() * runs]), row["progress"], 1.0 if row["progress"] else None)
         late = not terminal and time.monotonic() >= began + silent_s
-        if late and row["state"] == "QUEUED" and row["reason"] != told:
-            told = row["reason"]
+        if late and row["state"] == "QUEUED" and row["reason"] != last_reason:
+            last_reason = row["reason"]
             warn(_where(row))
 
     def show(rows: list[Row]) -> None:

@@ -589,7 +589,7 @@ def _show_next_steps(done: Task, applied: object, branch: object, pull: Any) -> 
         steps.append(
             f"run `zenmesh task diff {short}` to see its changes, or `zenmesh task apply {short}` to apply them"
         )
-    if told := bool(steps or applied is not None or branch is not None):
+    if has_details := bool(steps or applied is not None or branch is not None):
         warn("; ".join([f"task {short} is {'done' if applied is None else 'applied'}", *steps]))
     if later := task.get("next_turn"):
         warn(
@@ -598,5 +598,5 @@ def _show_next_steps(done: Task, applied: object, branch: object, pull: Any) -> 
         )
     elif task.get("plan"):
         warn(f"no plan has been approved yet: {how_to_answer(task)}")
-    elif told:
+    elif has_details:
         warn(f"to continue, run: zenmesh task submit --continue {short} --text …{' --pr' * bool(pull)}")

@@ -42,14 +42,14 @@ class Account:
         self.limits, self._day = quota.limits, quota.day
         self.notify()
 
-    def committed(self, asker: Budget) -> Usage:
-        """Return the total amount spent and reserved today, as counted for the requesting run, `asker`.
+    def committed(self, requester: Budget) -> Usage:
+        """Return the total amount spent and reserved today, as counted for the requesting run, `requester`.
 
         The largest reservation of each other run is excluded, so that runs seldom have to wait for each other.
         """
         total = self.spent
         for budget, reserved in self.reserved.items():
-            total += sum(reserved, NO_USAGE) - (NO_USAGE if budget is asker else _largest(reserved))
+            total += sum(reserved, NO_USAGE) - (NO_USAGE if budget is requester else _largest(reserved))
         return total
 
     def notify(self) -> None:

@@ -10,7 +10,7 @@ import h11
 import httpx
 import trio
 
-from mesh.agents.gateway import way_out
+from mesh.agents.gateway import egress
 from mesh.agents.gateway.connection import Connection, Refused
 from mesh.agents.gateway.error_pages import has_login, is_of_proxy, safe_error
 
@@ -58,20 +58,20 @@ class Forwarded:
         which includes a response whose status is in `failures`.
         """
         http, address = h11.Connection(h11.CLIENT), dict(self.headers)[b"host"].decode()
-        login = way_out.login_of(proxy) if proxy and origin else []
+        login = egress.login_of(proxy) if proxy and origin else []
         head = http.send(h11.Request(method=self.method, target=origin + self.path, headers=[*self.headers, *login]))
         with suppress(trio.BrokenResourceError):
             await far.send_all(head + self.body)
         received = bytearray()
         if proxy is not None:
-            async with way_out.answering(address):
+            async with egress.answering(address):
                 while not isinstance(answer := http.next_event(), h11.Response):
                     if answer is h11.NEED_DATA:
                         received += (part := await far.receive_some())
                         http.receive_data(part)
             status = answer.status_code
             if is_of_proxy(status, answer.headers) or status in failures:
-                raise way_out.refusal(status, address)
+                raise egress.refusal(status, address)
             if has_login(proxy) and status >= httpx.codes.BAD_REQUEST:
                 received[:] = await safe_error(proxy, answer, http, far)
                 await trio.aclose_forcefully(far)

@@ -28,7 +28,7 @@ import h11
 import httpx
 import trio
 
-from mesh.agents.gateway import way_out
+from mesh.agents.gateway import egress
 from mesh.agents.gateway.addresses import MAX_REFUSED as MAX_REFUSED
 from mesh.agents.gateway.addresses import WEB_PORTS as WEB_PORTS
 from mesh.agents.gateway.addresses import allows_url as allows_url
@@ -115,7 +115,7 @@ class Proxy:
         if request.method != b"CONNECT":
             await self._pass_on(request, connection, host, port, path_of(target))
         # Most proxies allow tunnels only to port 443.
-        elif port == 80 and (proxy := way_out.proxy_to("http", host, port)):
+        elif port == 80 and (proxy := egress.proxy_to("http", host, port)):
             await self._addresses(proxy, host, port)
             async with connection.tunnel() as inner:
                 request = await inner.request()
@@ -124,7 +124,7 @@ class Proxy:
             await self._tunnel(connection, host, port)
 
     async def _tunnel(self, connection: Connection, host: str, port: int) -> None:
-        proxy, far = way_out.proxy_to("https", host, port), await self.open(host, port)
+        proxy, far = egress.proxy_to("https", host, port), await self.open(host, port)
         async with far.stream, connection.tunnel(self.identity.context if far.is_proved else None) as inner:
             self._reached(host, port)
             if has_login(proxy):
@@ -136,7 +136,7 @@ class Proxy:
 
     async def open(self, host: str, port: int) -> Far:
         """Return a connection to an allowed host. Raises Refused."""
-        proxy = way_out.proxy_to("http" if port == 80 else "https", host, port)
+        proxy = egress.proxy_to("http" if port == 80 else "https", host, port)
         addresses = await self._addresses(proxy, host, port)
         if proxy is not None and port not in _WITHOUT_TLS and _asks_by_name(proxy, host, addresses):
             try:
@@ -149,7 +149,7 @@ class Proxy:
 
     async def _addresses(self, proxy: httpx.Proxy | None, host: str, port: int) -> list[str]:
         """Return the checked addresses of `host`, or [] if only the proxy can resolve it. Raises Refused."""
-        may_choose = proxy is not None and not way_out.takes_addresses(proxy)
+        may_choose = proxy is not None and not egress.takes_addresses(proxy)
         try:
             return await allowed_addresses(host, port, self._allowed, each=may_choose)
         except Unresolved:
@@ -163,7 +163,7 @@ class Proxy:
         Raises TlsVerificationFailed, or Refused if the proxy rejects the request.
         """
         tls = self._tls
-        secure = await way_out.secured(await way_out.tunnel(proxy, host, port), host, tls)
+        secure = await egress.secured(await egress.tunnel(proxy, host, port), host, tls)
         if isinstance(secure, str):
             raise TlsVerificationFailed(f"the lender's proxy connected to {host}, but {secure}", 502)
         return secure
@@ -175,7 +175,7 @@ class Proxy:
         that the gateway can verify the server.
         """
         forwarded = await Forwarded.read(request, connection, joined(host, port).removesuffix(":80"), path)
-        proxy = way_out.proxy_to("http", host, port)
+        proxy = egress.proxy_to("http", host, port)
         addresses = await self._addresses(proxy, host, port)
         has_https = port == 80 and self.allows(host, 443) and host not in self._without_https
         if proxy and has_https and not is_address(host) and _asks_by_name(proxy, host, addresses):
@@ -191,9 +191,9 @@ class Proxy:
                     raise Refused(f"{refused}; {_only_https(host)}", refused.status) from None
                 self._without_https.add(host)
         origin = ""
-        if proxy is not None and way_out.speaks_http(proxy) and addresses:
+        if proxy is not None and egress.speaks_http(proxy) and addresses:
             origin = "http://" + joined(addresses[0], port).removesuffix(":80")
-            far = await way_out.connect_to_proxy(proxy)
+            far = await egress.connect_to_proxy(proxy)
         else:
             far = await _connect(proxy, host, addresses, port)
         async with far:
@@ -221,15 +221,15 @@ class Proxy:
 
 def _asks_by_name(proxy: httpx.Proxy, host: str, addresses: list[str]) -> bool:
     """Return True if the gateway should first try a tunnel by host name, making the TLS connection itself."""
-    return has_login(proxy) or not addresses or not (way_out.takes_addresses(proxy) or is_address(host))
+    return has_login(proxy) or not addresses or not (egress.takes_addresses(proxy) or is_address(host))
 
 
 async def _connect(proxy: httpx.Proxy | None, host: str, addresses: list[str], port: int) -> trio.abc.Stream:
     if proxy is None:
-        return await way_out.connect(host, addresses, port)
+        return await egress.connect(host, addresses, port)
     if not addresses:
         raise Refused(_only_https(host), 502)
-    return await way_out.tunnel_to_any(proxy, addresses, port)
+    return await egress.tunnel_to_any(proxy, addresses, port)
 
 
 def _only_https(host: str) -> str:

@@ -30,12 +30,12 @@ class UpstreamError(msgspec.Struct, frozen=True, kw_only=True):
     never_passes: bool = False  # permanent: this key has no access to this model
 
     @property
-    def told(self) -> str:
+    def summary(self) -> str:
         """The text for the lender: the reason, with the server's own message."""
         return f'{self.reason}: "{self.words}"' if self.words else self.reason
 
     def __str__(self) -> str:
-        return self.told + (f". To fix it: {self.remedy}" if self.remedy else "")
+        return self.summary + (f". To fix it: {self.remedy}" if self.remedy else "")
 
 
 NOT_ASKED = UpstreamError(reason="the agent ended its turn without a response from its model", of_task=True)

@@ -16,7 +16,7 @@ import httpx
 import msgspec
 import trio
 
-from mesh.agents.gateway import way_out
+from mesh.agents.gateway import egress
 from mesh.agents.gateway.addresses import is_address
 from mesh.agents.gateway.client import tls_context
 from mesh.agents.gateway.connection import Connection, Refused
@@ -79,11 +79,11 @@ def _hosts_to_try(targets: Targets) -> list[str]:
 
 async def _try_index(url: str, targets: Targets) -> str:
     try:
-        answer = await way_out.package_client(httpx.URL(url)).head(url)
+        answer = await egress.package_client(httpx.URL(url)).head(url)
     except httpx.HTTPError as error:
         return str(error) or type(error).__name__
     if is_of_proxy(answer.status_code, answer.headers.raw):
-        raise way_out.refusal(answer.status_code, url)
+        raise egress.refusal(answer.status_code, url)
     return f"the server returned HTTP {answer.status_code}" if answer.status_code in _UNREACHED else ""
 
 
@@ -104,8 +104,8 @@ async def _try_tls(proxy: Proxy, host: str, port: int) -> str:
             agent, gateway = map(trio.SocketStream, trio.socket.socketpair())
             async with agent, gateway:
                 request = Forwarded(b"HEAD", "/", headers, b"")
-                await request.send(gateway, far.stream, way_out.proxy_to("https", host, port), failures=_UNREACHED)
-        elif port == 443 and isinstance(secure := await way_out.secured(far.stream, host, tls_context()), str):
+                await request.send(gateway, far.stream, egress.proxy_to("https", host, port), failures=_UNREACHED)
+        elif port == 443 and isinstance(secure := await egress.secured(far.stream, host, tls_context()), str):
             return secure
     return ""
 

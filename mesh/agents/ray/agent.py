@@ -299,8 +299,8 @@ class RayAgent:
                 case AgentReady():
                     self.ready = report
                 case AgentGone():
-                    told = self._with_host(self.context.log.without_quotes(report.reason))
-                    LOGGER.warning("agent %s: %s", self.context.name, told)
+                    redacted = self._with_host(self.context.log.without_quotes(report.reason))
+                    LOGGER.warning("agent %s: %s", self.context.name, redacted)
                     report = AgentGone(agent=report.agent, reason=self._with_host(report.reason))
                     self.ready = None
                 case DependenciesChecked():

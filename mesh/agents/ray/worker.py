@@ -114,8 +114,8 @@ class Worker:
     def _report(self, report: msgspec.Struct) -> None:
         """Send a report to the node. Live output is dropped during congestion, so it cannot delay the result."""
         if isinstance(report, RunOutput):
-            told, self._left_out = self._left_out, self._channel.congested
-            if self._left_out and told:
+            was_left_out, self._left_out = self._left_out, self._channel.congested
+            if self._left_out and was_left_out:
                 return
             if self._left_out:
                 report = RunOutput(run=report.run, lines=(("stderr", TOO_FAST),))

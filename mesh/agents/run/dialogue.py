@@ -156,7 +156,7 @@ class Dialogue:
         self._nursery = nursery
         self._given: Run | None = None
         self._last_task: str | None = None  # the previous task; late messages about it are ignored
-        self._told_at = 0.0  # when progress was last reported
+        self._reported_at = 0.0  # when progress was last reported
         self._progress: RunProgress | None = None  # the next progress report to send
 
     @property
@@ -178,7 +178,7 @@ class Dialogue:
     def give(self, run: Run, value: bytes) -> None:
         """Send a task to the agent. `value` is the task's input as JSON text."""
         self._last_task = self._given.order.task if self._given else None
-        self._given, self._told_at, self.asked, self._dones_left = run, 0.0, [], MAX_ASKED
+        self._given, self._reported_at, self.asked, self._dones_left = run, 0.0, [], MAX_ASKED
         order, view = run.order, self._context.view
         paths = {"dir": str(view.task), "out": str(view.out), "state": str(view.state)}
         one_line = msgspec.Raw(value.translate(_ONE_LINE))
@@ -361,7 +361,7 @@ class Dialogue:
             permille = round(1000 * min(1.0, max(0.0, done)))
             waiting, note = self._progress is not None, _text(said.note)[:NOTE_CHARS]
             self._progress = RunProgress(run=self._run.order.run, permille=permille, note=note)
-            if trio.current_time() - self._told_at >= PROGRESS_S:
+            if trio.current_time() - self._reported_at >= PROGRESS_S:
                 self._report_progress()
             elif not waiting:
                 self._nursery.start_soon(self._report_progress_later)
@@ -369,12 +369,12 @@ class Dialogue:
     def _report_progress(self) -> None:
         progress, self._progress = self._progress, None
         if progress is not None and self._run is not None and progress.run == self._run.order.run:
-            self._told_at = trio.current_time()
+            self._reported_at = trio.current_time()
             self._context.report(progress)
 
     async def _report_progress_later(self) -> None:
         """Report the latest progress after the rate limit's delay, so that the agent's last update is not lost."""
-        await trio.sleep_until(self._told_at + PROGRESS_S)
+        await trio.sleep_until(self._reported_at + PROGRESS_S)
         self._report_progress()
 
     def _on_effect(self, said: _Line) -> None:

@@ -167,8 +167,8 @@ class LinesAgent:
                 await self._settle(self.run, failure)
             if failure:
                 pause = backoff.pause(proved=proved)
-                told = context.log.without_quotes(failure)
-                LOGGER.warning("agent %s: %s; restarting in %.1f s", context.name, told, pause)
+                redacted = context.log.without_quotes(failure)
+                LOGGER.warning("agent %s: %s; restarting in %.1f s", context.name, redacted, pause)
                 context.report(AgentGone(agent=context.name, reason=failure))
             await in_thread(context.workspace.reset if self.run is None else context.workspace.repair)
             if failure:

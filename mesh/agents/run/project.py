@@ -89,7 +89,7 @@ class ProjectSteps:
         note: Callable[[list[str]], None] = lambda sentences: None,
     ) -> None:
         self.commands = order.project or Project()
-        self.told: list[str] = []  # the notes sent to the borrower since the last check began
+        self.notes: list[str] = []  # the notes sent to the borrower since the last check began
         self.setup_warning = ""  # why a successful setup may be incomplete
         self._order, self._context, self._files, self._live, self._step = order, context, files, live, step
         self._note, self._local = note, LocalFiles(context, files)
@@ -174,7 +174,7 @@ class ProjectSteps:
         The setup is rerun first if it is out of date. If the setup fails, its outcome is returned in place of the
         check's.
         """
-        self.told = []
+        self.notes = []
         try:
             changes = await in_thread(self._files.changes)
         # Nothing can be returned, so the run will end with this error unless the agent fixes it.
@@ -203,7 +203,7 @@ class ProjectSteps:
             tell(left_out(f"changes in {_some(changed)}, which the setup created"))
 
     def _tell(self, sentence: str) -> None:
-        self.told.append(sentence)
+        self.notes.append(sentence)
         self._note([sentence])
 
     # the setup

@@ -645,7 +645,7 @@ class Run:
             self._rounds += 1
             rounds = f"{self._rounds} of {commands.check_rounds}"
             self.note([f"the {what} failed, so the agent is asked to fix it (round {rounds}){_last(check)}"])
-            told = [f"Note: {sentence}." for sentence in self._project.told]
+            told = [f"Note: {sentence}." for sentence in self._project.notes]
             self.feedback = "\n\n".join([failure(what, command, check), *told, FIX_THE_CAUSE])
         else:
             why = f"the {what} `{on_one_line(command)}` failed with exit status {check.exit_status}"

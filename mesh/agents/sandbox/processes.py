@@ -137,7 +137,7 @@ class Process:
         self._unsent = bytearray()
         self._more = trio.Event()
         self._closing = False
-        self._told = bytearray()
+        self._received = bytearray()
         self.is_paused = False
         self._stands = trio.Event()  # set when the process is paused or has ended
         self._has_run = trio.Event()
@@ -249,20 +249,20 @@ class Process:
         """Wait until the process and all its descendants have exited, and return how it ended."""
         with suppress(trio.BrokenResourceError):
             async for part in self._control:
-                self._told += part
+                self._received += part
                 # A marshalled result never starts with these bytes.
-                while self._told[:1] in (supervisor.PAUSE, supervisor.WATCH):
-                    if self._told.startswith(supervisor.PAUSE):
+                while self._received[:1] in (supervisor.PAUSE, supervisor.WATCH):
+                    if self._received.startswith(supervisor.PAUSE):
                         self.is_paused = True
                         self._stands.set()
                     else:
                         self._has_run.set()
-                    del self._told[:1]
+                    del self._received[:1]
         self.is_paused = False
         self._stands.set()
-        if not self._told:
+        if not self._received:
             return Ended(-signal.SIGKILL, "its supervisor was killed")
-        return Ended(**marshal.loads(bytes(self._told)))
+        return Ended(**marshal.loads(bytes(self._received)))
 
     async def close(self) -> None:
         """Kill the process if it still runs, and close its pipes."""

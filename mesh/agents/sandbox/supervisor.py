@@ -196,8 +196,8 @@ class _Sandbox(_Tree):
         with FileIO(reading) as info:
             with FileIO(writing, "w"):
                 failure = super().start(order, [*streams, writing])
-            told = info.readall().partition(b'"child-pid":')[2].replace(b",", b" ").split()
-        self._init = int(told[0]) if told else 0
+            pid_fields = info.readall().partition(b'"child-pid":')[2].replace(b",", b" ").split()
+        self._init = int(pid_fields[0]) if pid_fields else 0
         return failure
 
     def exited(self, status: int) -> None:

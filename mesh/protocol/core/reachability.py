@@ -80,7 +80,7 @@ class Reach:
     silent: tuple[str, ...]  # names of unreachable voters
     votes_away: tuple[str, ...] = ()  # members that count in the total but do not vote, with the reason
     apart: tuple[str, ...] = ()  # reachable members that cannot reach a quorum; set only if this prevents decisions
-    mend: str = REMEDY
+    fix: str = REMEDY
     able: tuple[SwarmId, ...] = ()  # the reachable voters that can vote
     has_vote: bool = True  # False if this swarm is non-voting; its messages then list members instead of weights
 
@@ -114,7 +114,7 @@ class Reach:
 
     @property
     def remedy(self) -> str:
-        return "" if self.state is QuorumState.QUORATE else self.mend
+        return "" if self.state is QuorumState.QUORATE else self.fix
 
     @property
     def refusal(self) -> str:
@@ -146,7 +146,7 @@ def reach(context: Context, now: Instant) -> Reach:
             *(f"{context.name_of(swarm)} ({why})" for swarm, why in mute.items()),
             *(f"{m.name} ({m.state.name.lower()})" for m in counted),
         ),
-        mend=_remedy(context),
+        fix=_remedy(context),
         able=tuple(heard),
         has_vote=not context.chain.against_vote(context.me.swarm),
     )
@@ -167,7 +167,7 @@ def common_reach(context: Context, now: Instant) -> Reach:
     if any(voters.is_quorum([context.me.swarm, swarm]) for swarm in apart):  # that swarm and ours would be a quorum
         away = tuple(f"{context.name_of(swarm)} ({MUTE})" for swarm in apart)
         return replace(seen, state=_state(voters, others), weight=voters.weight(others), votes_away=away)
-    return replace(seen, state=QuorumState.DEGRADED, apart=tuple(map(context.name_of, apart)), mend=CARRY)
+    return replace(seen, state=QuorumState.DEGRADED, apart=tuple(map(context.name_of, apart)), fix=CARRY)
 
 
 def failure_tolerance(context: Context, now: Instant) -> int:

@@ -21,15 +21,15 @@ from wire.time import Instant, seconds
 _RECHECK = seconds(0.02)
 
 
-def after_roll_call(context: Context, handle: OnCommand, *, anew: bool = False) -> OnCommand:
+def after_roll_call(context: Context, handle: OnCommand, *, fresh_pings: bool = False) -> OnCommand:
     """Wrap the command handler `handle` so that it runs only after pings have confirmed that a quorum is reachable.
 
-    If `anew` is true, only responses to pings that were sent after the command arrived count as confirmation.
+    If `fresh_pings` is true, only responses to pings that were sent after the command arrived count as confirmation.
     """
 
     def answered(swarm: SwarmId, asked: Instant, now: Instant) -> bool:
         link = context.links.of_swarm(swarm)
-        return link.acked >= asked if anew and link is not None else answered_lately(context, swarm, now)
+        return link.acked >= asked if fresh_pings and link is not None else answered_lately(context, swarm, now)
 
     def attempt(request_id: int, operation: Operation, asked: Instant, now: Instant, out: Outbox) -> None:
         voters = context.chain.validators()

@@ -484,7 +484,7 @@ class Handshake(Service):
     def _too_many_non_members(self, peer: PeerId) -> bool:
         context = self._context
         is_non_member = context.swarm_of(peer) is None
-        return is_non_member and len(context.links.strangers()) >= context.config.max_strangers
+        return is_non_member and len(context.links.non_members()) >= context.config.max_strangers
 
     def _remember_foreign(self, peer: PeerId, federation: bytes) -> None:
         if len(self.foreign) >= self._context.config.max_book:

@@ -178,8 +178,8 @@ class Relays(Service):
         if Feature.RELAYS in link.features and (shared := self._shared()):
             out.send(link.peer, Channel.MESH, MessageType.RELAYS, relay_list(shared))
 
-    def _on_list(self, link: Link, told: RelayList, now: Instant, out: Outbox) -> None:
-        self._news[link.peer] = parse_relays(told.addresses)
+    def _on_list(self, link: Link, announced: RelayList, now: Instant, out: Outbox) -> None:
+        self._news[link.peer] = parse_relays(announced.addresses)
         self._context.timers.set("relay news", max(now, self._next_news), self._take_news)
 
     def _take_news(self, now: Instant, out: Outbox) -> None:
@@ -188,8 +188,8 @@ class Relays(Service):
         If the list is full, the oldest failing relays are evicted. Some failing relays are always kept, because they
         may recover soon.
         """
-        known, told = self.known(), dict.fromkeys(relay for relays in self._news.values() for relay in relays)
-        news = [relay for relay in told if relay not in known and not self._dropped(relay.peer)]
+        known, announced = self.known(), dict.fromkeys(relay for relays in self._news.values() for relay in relays)
+        news = [relay for relay in announced if relay not in known and not self._dropped(relay.peer)]
         self._news, self._next_news = {}, now + NEWS_PAUSE
         working = sum(relay in self.connected() for relay in self._learnt)
         kept = self._learnt[: max(working, MAX_RELAYS // 2, MAX_RELAYS - len(news))]

@@ -25,7 +25,7 @@ def collector_of(context: Context, accused: SwarmId, voters: ValidatorSet) -> Sw
     return None
 
 
-def first_told(context: Context, accused: SwarmId, voters: ValidatorSet) -> list[Link]:
+def first_recipients(context: Context, accused: SwarmId, voters: ValidatorSet) -> list[Link]:
     """Return the links that receive an accusation immediately.
 
     These lead to the collector, to the accused and its backups, and to nodes that do not support collectors.

@@ -46,7 +46,7 @@ from mesh.protocol.core.notices import HeartbeatReceived, PingMissed, Refuted
 from mesh.protocol.core.reachability import is_large_mesh, is_randomly_selected
 from mesh.protocol.core.service import Gossip, OnNotice, Service
 from mesh.protocol.effects import Publish, RecordKind
-from mesh.protocol.failover.collectors import collector_of, first_told
+from mesh.protocol.failover.collectors import collector_of, first_recipients
 from mesh.protocol.failover.failure_evidence import Case, FailureEvidence, proof
 from mesh.protocol.failover.probes import LOOKS, Probes
 from mesh.protocol.governance.replica_driver import ReplicaDriver
@@ -310,7 +310,7 @@ class Detector(Service):
         """Send this node's accusation to all members or, in a large full mesh, to the collector."""
         context = self._context
         if is_large_mesh(context):
-            _send(first_told(context, swarm, voters), [raw], out)
+            _send(first_recipients(context, swarm, voters), [raw], out)
             context.timers.set((TIMER, swarm), now + self._probes.patience, partial(self._bypass_collector, swarm))
             self._collect(swarm, now, out)
             return

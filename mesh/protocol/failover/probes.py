@@ -35,7 +35,7 @@ LOOKS = 4  # checks of all voters per probe period; a large federation makes one
 LONGEST_PAUSE = 16  # maximum periods between indirect probes of one member, unless the rate limit requires more
 ASKS_PER_PERIOD = 1
 LONG_SILENCE = 64  # periods; a member that is silent for longer is probably switched off
-MAX_ASKERS = 64  # maximum number of peers waiting for one member's response
+MAX_REQUESTERS = 64  # maximum number of peers waiting for one member's response
 
 
 class Probes(Service):
@@ -206,7 +206,7 @@ class Probes(Service):
         if target is None or link.swarm is None or not link.queen or target is link:
             return
         requesters = self._requesters.setdefault(swarm, {})
-        if len(requesters) < MAX_ASKERS:
+        if len(requesters) < MAX_REQUESTERS:
             requesters[link.swarm] = None
         self._context.links.ask(target.peer, now)
 

@@ -64,7 +64,7 @@ class Target:
     next_try: Instant = 0
     failures: int = 0  # dials that failed since it was last linked
     error: str = ""
-    told: Chain | None = None  # the chain that it sent after accepting us
+    chain: Chain | None = None  # the chain that it sent after accepting us
     plain: bool = False  # fetch block by block, because its state sync was invalid
     tried: dict[str, str] = field(default_factory=dict)  # why each address failed, since it was last linked
 

@@ -294,8 +294,8 @@ class Joiner:
     def _mistrust(self, peer: PeerId) -> None:
         """Discard the invalid chain that a target sent, so that it is fetched again block by block."""
         target = self._targets.get(peer)
-        if target is not None and target.told is not None:
-            target.told, target.plain = None, True
+        if target is not None and target.chain is not None:
+            target.chain, target.plain = None, True
 
     def _on_response(self, peer: PeerId, message: bytes, now: Instant, out: Outbox) -> None:
         code, payload = unpack_message(message)
@@ -346,18 +346,18 @@ class Joiner:
         """Request the chain from a peer that has accepted us, to verify that we were really admitted."""
         if genesis is None or self._federation is None or FederationId(sha256(genesis)) != self._federation:
             raise DecodeError("the response contains the genesis of a different federation")
-        if target.told is None:
-            target.told = Chain.from_genesis(genesis, anchor=self._anchor())
-        self._ask_chain(peer, target.told, out)
+        if target.chain is None:
+            target.chain = Chain.from_genesis(genesis, anchor=self._anchor())
+        self._ask_chain(peer, target.chain, out)
 
     def _on_blocks(self, peer: PeerId, message: bytes, out: Outbox) -> None:
         """Append blocks that may prove our admission. Other message types are meant for members, and are ignored."""
         code, payload = unpack_message(message)
         target = self._targets.get(peer)
-        if code != MessageType.CHAIN_BLOCKS or target is None or target.told is None:
+        if code != MessageType.CHAIN_BLOCKS or target is None or target.chain is None:
             self._progress.counters["ignored"] += 1
             return
-        chain = target.told
+        chain = target.chain
         news = cbor.decode_as(payload, ChainBlocks)
         grew = [record for record in news.blocks if chain.append(record.block, record.certificate, record.state)]
         if chain.anchored and chain.whole and self._applicant.belongs(chain):

@@ -43,5 +43,7 @@ class RelayDrops(Service):
         else:
             (relay,) = named.values()
             op = Op(collection=DROPPED, key=relay.peer, kind=OpKind.PUT, value=b"true", observed=())
-            write = Write(op=op, request_id=request_id, replicated=False, told=lambda: self._relays.drop(relay, now))
+            write = Write(
+                op=op, request_id=request_id, replicated=False, on_written=lambda: self._relays.drop(relay, now)
+            )
             self._writer.submit(write, out)

@@ -64,7 +64,7 @@ class Terms(Service):
         return {
             **dict.fromkeys((Leave, Resign), after_roll_call(self._context, self._step_down)),
             # The certificate may add the first backup. From then on, each write needs recent responses from a quorum.
-            Renew: after_roll_call(self._context, self._renew, anew=True),
+            Renew: after_roll_call(self._context, self._renew, fresh_pings=True),
         }
 
     def chain_grew(self, now: Instant, out: Outbox) -> None:

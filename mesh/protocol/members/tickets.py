@@ -125,8 +125,10 @@ class Tickets(Service):
             )
             out.reply(request_id, Failure(kind=FailureKind.REJECTED, message=f"{_NOT_REVOKED}: {why}"))
             return
-        told = partial(self._revoked, ticket_id)
-        self._writer.submit(Write(op=revocation(ticket_id), request_id=request_id, replicated=False, told=told), out)
+        on_written = partial(self._revoked, ticket_id)
+        self._writer.submit(
+            Write(op=revocation(ticket_id), request_id=request_id, replicated=False, on_written=on_written), out
+        )
 
     def _find(self, text: str, now: Instant) -> bytes:
         """Return the ID of this swarm's ticket, given its text or an ID prefix. Raises UsageError."""

@@ -84,7 +84,7 @@ class Link:
     refused: bool = False  # the other side has refused us
     blocks: RateLimit = field(default_factory=lambda: RateLimit(burst=8 * MIB, rate=4 * MIB))  # bytes of blocks
     sought: Instant | None = None  # when it last sent SEEK
-    told: tuple[int, int] = (0, 0)  # (term, seq) of the newest batch of the peer's own log that it sent us
+    newest_batch: tuple[int, int] = (0, 0)  # (term, seq) of the newest batch of the peer's own log that it sent us
     early: bool = False  # it sent a batch that our clock says is from the future
     last_heard: Instant = 0
     height: int = 0
@@ -254,7 +254,7 @@ class Links:
         """Return the established link to a swarm's queen, if any."""
         return self._queens.get(swarm)
 
-    def strangers(self) -> list[Link]:
+    def non_members(self) -> list[Link]:
         return [link for link in self._waiting.values() if link.swarm is None]
 
     def unestablished(self) -> list[Link]:

@@ -49,7 +49,7 @@ _COUNTED_AS: dict[str, str] = {
 class Rank(IntEnum):
     """A node's priority for a slot on the relay."""
 
-    STRANGER = 0
+    NON_MEMBER = 0
     EXPECTED = 1
     MEMBER = 2
 
@@ -60,7 +60,7 @@ class _Claim(NamedTuple):
     `voucher` is the ticket ID or swarm ID that entitles the node to a slot. Each voucher is valid for one slot.
     """
 
-    rank: Rank = Rank.STRANGER
+    rank: Rank = Rank.NON_MEMBER
     voucher: bytes | None = None
     refusal: str = ""
 
@@ -209,7 +209,7 @@ class Places:
                 if voucher := self._ticket(peer, shown, own, now_ms) or self._next_term(peer, shown, own):
                     return _Claim(Rank.EXPECTED, voucher)
         if all(len(one.members()) == len(one.everyone) for one in memberships):
-            return _Claim(Rank.STRANGER)
+            return _Claim(Rank.NON_MEMBER)
         return _Claim(refusal=GONE if any(one.belonged(peer) for one in self.federations.values()) else NO_MEMBER)
 
     def _ticket(self, peer: PeerId, shown: AdmissionRequest, federation: LightClient, now_ms: int) -> bytes | None:

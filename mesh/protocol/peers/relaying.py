@@ -54,18 +54,18 @@ class RelayedLinks:
     def count(self) -> int:
         return self._asked.total()
 
-    def open(self, asker: PeerId, target: PeerId) -> str:
-        """Register a relayed connection from `asker` to `target`. Return "", or the reason for rejecting it."""
-        if not self._near(asker) or not self._near(target) or asker == target:
+    def open(self, requester: PeerId, target: PeerId) -> str:
+        """Register a relayed connection from `requester` to `target`. Return "", or the reason for rejecting it."""
+        if not self._near(requester) or not self._near(target) or requester == target:
             return NOT_NEAR
-        if self._asked.total() >= self._most or max(self._asked[asker], self._led[target]) >= PIPES_OF_ONE:
+        if self._asked.total() >= self._most or max(self._asked[requester], self._led[target]) >= PIPES_OF_ONE:
             return "it has reached its limit of relayed connections"
-        self._asked[asker] += 1
+        self._asked[requester] += 1
         self._led[target] += 1
         return ""
 
-    def close(self, asker: PeerId, target: PeerId) -> None:
-        self._asked[asker] -= 1
+    def close(self, requester: PeerId, target: PeerId) -> None:
+        self._asked[requester] -= 1
         self._led[target] -= 1
         self._asked += Counter()  # drops zero counts
         self._led += Counter()

@@ -172,7 +172,7 @@ class AntiEntropy(Service):
         """
         author, place = receipt.author, (receipt.author.term, receipt.seq)
         own = source.swarm == author.swarm
-        if receipt.status is ReceiptStatus.DUPLICATE and (not own or place <= source.told):
+        if receipt.status is ReceiptStatus.DUPLICATE and (not own or place <= source.newest_batch):
             out.blame(source.peer, Offence.REPLAY, f"batch {receipt.seq} was replayed")
         early = receipt.status is ReceiptStatus.APPLIED and self._context.ahead_ms(author, now) > 0
         if early:
@@ -181,7 +181,7 @@ class AntiEntropy(Service):
             source.early = True
             out.blame(source.peer, Offence.FUTURE_CLOCK, f"batch {receipt.seq} has a timestamp in the future")
         if own:
-            source.told = max(source.told, place)
+            source.newest_batch = max(source.newest_batch, place)
 
     def on_fork(self, proof: bytes, now: Instant, out: Outbox) -> None:
         """Apply a fork proof that arrived on a link or by gossip."""
@@ -302,9 +302,9 @@ class AntiEntropy(Service):
         if active.session.failure is not None:
             self._close(link.peer, now)
             raise active.session.failure
-        return self._go_on(link, active, now, out)
+        return self._advance_session(link, active, now, out)
 
-    def _go_on(self, link: Link, active: _Active, now: Instant, out: Outbox) -> bool:
+    def _advance_session(self, link: Link, active: _Active, now: Instant, out: Outbox) -> bool:
         """Send the session's pending messages. Return True if the session has finished."""
         if self._active.get(link.peer) is not active:
             return False  # it was closed while the peer had to wait
@@ -471,7 +471,7 @@ class AntiEntropy(Service):
         if wait:
 
             def later(now: Instant, out: Outbox) -> None:
-                self._go_on(link, active, now, out)
+                self._advance_session(link, active, now, out)
                 self._set_timer()
 
             self._context.timers.set(("session", link.peer), now + wait, later)

@@ -75,7 +75,7 @@ RECOVER_HINT = (
 _WAITING = (ReceiptStatus.GAP, ReceiptStatus.HELD)
 
 
-class Told(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+class UnprovenClaim(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
     """A saved, unproven claim that peers have more of our log than we do. If it is true, votes may be missing too.
 
     `ends` lists the (term, last sequence number) pairs that this node had at the time.
@@ -84,11 +84,11 @@ class Told(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
     ends: tuple[tuple[int, int], ...]
 
 
-Doubt = bool | Told  # whether votes may be missing on this disk
+Doubt = bool | UnprovenClaim  # whether votes may be missing on this disk
 
 
 def save_doubt(doubt: Doubt) -> bytes:
-    return cbor.encode_struct(doubt) if isinstance(doubt, Told) else cbor.encode(doubt)
+    return cbor.encode_struct(doubt) if isinstance(doubt, UnprovenClaim) else cbor.encode(doubt)
 
 
 def load_doubt(saved: bytes | None) -> Doubt:
@@ -96,7 +96,7 @@ def load_doubt(saved: bytes | None) -> Doubt:
     if saved is None or saved in (save_doubt(False), save_doubt(True)):
         return saved == save_doubt(True)
     try:
-        return cbor.decode_as(saved, Told)
+        return cbor.decode_as(saved, UnprovenClaim)
     except RemoteError:
         return True
 
@@ -229,7 +229,7 @@ class OwnLogCheck(Service):
             return True
         if not self._behind():
             return False
-        return saved or Told(tuple(sorted(self._found.items())))
+        return saved or UnprovenClaim(tuple(sorted(self._found.items())))
 
     def _proven(self, doubt: Doubt) -> bool:
         """Whether the saved `doubt` shows that this disk lost data.

@@ -202,7 +202,7 @@ class SharedMemory(Service):
             request_id=request_id,
             replicated=operation.replicated,
             finish=finish,
-            told=lambda: {"value": self._count(key)},
+            on_written=lambda: {"value": self._count(key)},
         )
         self._write(Kind.COUNT, write, now, out)
 

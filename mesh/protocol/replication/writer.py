@@ -50,15 +50,15 @@ class Write:
     """A pending write, and the request that is waiting for it.
 
     If the op depends on the state at flush time, `finish` builds it then. `finish` receives the batch's earlier op
-    for the same key, which its result replaces, and the batch's timestamp. It may raise UsageError. `told` returns
-    extra fields for the reply.
+    for the same key, which its result replaces, and the batch's timestamp. It may raise UsageError. `on_written`
+    returns extra fields for the reply.
     """
 
     op: Op
     request_id: int
     replicated: bool
     finish: Finish | None = None
-    told: Callable[[], dict[str, object]] = dict
+    on_written: Callable[[], dict[str, object]] = dict
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -262,7 +262,9 @@ class Writer(Service):
             "durable": True,
             "replicated": write.replicated,
         }
-        self.acknowledge(write.request_id, repr(key), {**written, **write.told()}, write.replicated, seq, now, out)
+        self.acknowledge(
+            write.request_id, repr(key), {**written, **write.on_written()}, write.replicated, seq, now, out
+        )
 
     def acknowledge(
         self, request_id: int, what: str, result: Result, replicated: bool, seq: int, now: Instant, out: Outbox

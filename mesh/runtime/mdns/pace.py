@@ -13,7 +13,7 @@ LONGEST_GAP_S = 3600.0  # §5.2: the interval between queries starts at one seco
 _GAP_JITTER = 0.1  # fraction
 ASK_BACK_S = 1.0  # how long an unknown host that sent a query has to announce itself before we query it
 ASK_BACK_AGAIN_S = 60.0
-MAX_STRANGERS = 256
+MAX_SILENT_HOSTS = 256
 
 
 class QueryPace:
@@ -55,7 +55,7 @@ class SourceLimiter:
         return bucket.try_take(now)
 
 
-class Strangers:
+class SilentHosts:
     """Schedules queries to hosts that send mDNS queries but have never responded to one.
 
     When such a host sends a query, this node sends its own query one second later, at most once per minute per host.
@@ -70,10 +70,10 @@ class Strangers:
         if now < self._again.get(address, now):
             return
         self._again.pop(address, None)
-        if len(self._again) >= MAX_STRANGERS:
+        if len(self._again) >= MAX_SILENT_HOSTS:
             del self._again[next(iter(self._again))]
         self._again[address] = now + ASK_BACK_AGAIN_S
-        if len(self._due) < MAX_STRANGERS:
+        if len(self._due) < MAX_SILENT_HOSTS:
             self._due.setdefault(address, now + ASK_BACK_S)
 
     def due(self, now: float) -> list[str]:

@@ -74,11 +74,11 @@ def read(data: bytes, counts: Iterable[int]) -> Message:
     try:
         reader = _Reader(data)
         asked = [reader.question() for _ in range(questions)]
-        told = [reader.record() for _ in range(answers)]
+        answer_records = [reader.record() for _ in range(answers)]
         more = [reader.record() for _ in range(sum(others))]
     except (IndexError, struct.error) as error:
         raise DecodeError("malformed DNS packet: truncated") from error
-    return Message(tuple(asked), tuple(filter(None, told)), tuple(filter(None, more)))
+    return Message(tuple(asked), tuple(filter(None, answer_records)), tuple(filter(None, more)))
 
 
 class _Reader:

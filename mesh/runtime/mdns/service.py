@@ -35,7 +35,7 @@ from mesh.runtime.interfaces import InterfaceAddress, announced_addresses, inter
 from mesh.runtime.mdns import codec
 from mesh.runtime.mdns.codec import Advertisement, Query
 from mesh.runtime.mdns.dnsaddr import parse_address
-from mesh.runtime.mdns.pace import JITTER_S, QueryPace, SourceLimiter, Strangers
+from mesh.runtime.mdns.pace import JITTER_S, QueryPace, SilentHosts, SourceLimiter
 from mesh.runtime.mdns.sockets import MDNS_PORT, Datagram, Link, LinkSocket, MulticastSocket, explain, links_of
 from mesh.runtime.mdns.table import PeerTable, Source
 from wire.errors import DecodeError
@@ -106,12 +106,12 @@ class Mdns:
         self._sockets: dict[int, LinkSocket] = {}
         self._addresses: tuple[InterfaceAddress, ...] = ()
         self._links: tuple[Link, ...] = ()
-        self._told: Advertisement | None = None
+        self._advertised: Advertisement | None = None
         self._announce_at: list[float] = []
         self._answer_at: dict[Link, float] = {}
         self._types_at: dict[Link, float] = {}
         self._multicast_at: dict[Link, float] = {}
-        self._strangers = Strangers()
+        self._silent_hosts = SilentHosts()
         self._next_poll = now
         self._wake = trio.Event()
         self._outbox, self._outgoing = trio.open_memory_channel[_Outgoing](MAX_OUTGOING)
@@ -141,7 +141,9 @@ class Mdns:
 
     def _next_at(self) -> float:
         pending = [*self._announce_at, *self._answer_at.values(), *self._types_at.values()]
-        return min([self._next_poll, self._pace.next_at, self._strangers.next_at(), self._table.worn_at(), *pending])
+        return min(
+            [self._next_poll, self._pace.next_at, self._silent_hosts.next_at(), self._table.worn_at(), *pending]
+        )
 
     def _poll(self, now: float, nursery: trio.Nursery) -> None:
         """Check the interfaces and this node's advertisement, and schedule new announcements if either changed."""
@@ -164,11 +166,11 @@ class Mdns:
                     del pending[link]
             self._pace.restart(now)
         advertisement = self._advertisement()
-        if advertisement != self._told or changed:
+        if advertisement != self._advertised or changed:
             self._announce_at = [now + self._rng.uniform(*JITTER_S) + step * ANNOUNCE_GAP_S for step in range(2)]
-            if self._told is not None and advertisement is not None:
+            if self._advertised is not None and advertisement is not None:
                 self._remind(advertisement)
-            self._told = advertisement
+            self._advertised = advertisement
 
     def _open(self, nursery: trio.Nursery) -> list[str]:
         problems = []
@@ -189,8 +191,8 @@ class Mdns:
 
         The node may now be interested in peers that it previously ignored.
         """
-        if self._told is not None and advertisement.attributes != self._told.attributes:
-            for event in self._table.told():
+        if self._advertised is not None and advertisement.attributes != self._advertised.attributes:
+            for event in self._table.take_events():
                 self._found(event)
 
     def _speak(self, now: float) -> None:
@@ -198,9 +200,9 @@ class Mdns:
             self._announce_at.pop(0)
             for link in self._links:
                 self._answer_at[link] = now
-        met = any(not self._table.speaks(address) for address in self._strangers.due(now))
+        met = any(not self._table.speaks(address) for address in self._silent_hosts.due(now))
         if met or self._pace.next_at <= now or self._table.worn_at() <= now:
-            query = codec.build_query(None if self._told is None else self._label, self._table.known(now))
+            query = codec.build_query(None if self._advertised is None else self._label, self._table.known(now))
             for link in self._links:
                 self._queue(query, link)
             self._pace.asked(now)
@@ -215,7 +217,7 @@ class Mdns:
 
     def _response(self, link: Link, query: Query | None = None, ttl_s: int = codec.TTL_S) -> bytes | None:
         """Build this node's response for the interface `link`, or return None if it has no address there."""
-        advertisement = self._told
+        advertisement = self._advertised
         if advertisement is None:
             return None
         endpoints = [(address, parse_address(address)) for address in advertisement.addresses]
@@ -287,7 +289,7 @@ class Mdns:
     def _heard(self, announcement: codec.Announcement, source: Source, now: float) -> None:
         if announcement.instance == self._own_key:
             return
-        if self._told and announcement.peer == self._told.peer:
+        if self._advertised and announcement.peer == self._advertised.peer:
             # A gateway may repeat an announcement from an earlier run of this node, but from its own address.
             senders = [one for one in announcement.endpoints if one.ip == ip_address(source.address)]
             if senders:
@@ -312,14 +314,14 @@ class Mdns:
         legacy = datagram.port != self._port
         direct = (legacy or query.unicast) and self._on_link(datagram)
         to = (datagram.address, datagram.port)
-        if query.types and (self._told is not None):
+        if query.types and (self._advertised is not None):
             if direct:
                 self._queue(codec.build_types_response(query if legacy else None), link, to)
             else:
                 self._types_at.setdefault(link, now + self._rng.uniform(*JITTER_S))
         if query.services or query.names & self._own_names:
             if not legacy and not self._table.speaks(datagram.address):
-                self._strangers.asked_by(datagram.address, now)
+                self._silent_hosts.asked_by(datagram.address, now)
             if direct and (data := self._response(link, query if legacy else None)) is not None:
                 self._queue(data, link, to)
             last = self._multicast_at.get(link, now - FRESH_S)

@@ -43,8 +43,8 @@ class Source:
 class _Entry:
     peer: PeerId
     owner: str  # the address it was first heard from
-    told_at: float
-    told: PeerFound | None = None
+    reported_at: float
+    reported: PeerFound | None = None
     life_s: float = 0.0
     asked_after: bool = False  # it was queried since its last answer
     heard: dict[tuple[int, int], tuple[tuple[str, ...], float]] = field(default_factory=dict)
@@ -96,9 +96,9 @@ class PeerTable:
             addresses=entry.addresses(now),
             attributes=dict(announcement.attributes),
         )
-        if not found.addresses or (found == entry.told and now - entry.told_at < REMIND_S):
+        if not found.addresses or (found == entry.reported and now - entry.reported_at < REMIND_S):
             return None
-        entry.told, entry.told_at = found, now
+        entry.reported, entry.reported_at = found, now
         return found
 
     def goodbye(self, instance: str) -> None:
@@ -114,10 +114,10 @@ class PeerTable:
 
     def reminders(self, now: float) -> list[PeerFound]:
         """Return the peers that are due to be reported again."""
-        due = [entry for entry in self._entries.values() if entry.told and now - entry.told_at >= RECALL_S]
+        due = [entry for entry in self._entries.values() if entry.reported and now - entry.reported_at >= RECALL_S]
         for entry in due:
-            entry.told_at = now
-        return [entry.told for entry in due if entry.told is not None]
+            entry.reported_at = now
+        return [entry.reported for entry in due if entry.reported is not None]
 
     def worn_at(self) -> float:
         """Return the time at which the next entry must be refreshed with a query, or infinity if there is none."""
@@ -140,9 +140,9 @@ class PeerTable:
         """Whether any peer has recently responded from this IP address."""
         return address in self._speakers
 
-    def told(self) -> list[PeerFound]:
+    def take_events(self) -> list[PeerFound]:
         """Return all known peers, as last reported."""
-        return [entry.told for entry in self._entries.values() if entry.told is not None]
+        return [entry.reported for entry in self._entries.values() if entry.reported is not None]
 
     def _speak(self, address: str, now: float) -> None:
         self._speakers.pop(address, None)

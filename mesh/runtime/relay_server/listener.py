@@ -22,7 +22,7 @@ from wire.types import KIB, MIB
 
 MAX_WAITING = 32
 WAIT_S = 10.0
-STRANGER_BYTES = 16 * KIB
+NON_MEMBER_BYTES = 16 * KIB
 PROOF_BYTES = 8 * MIB  # extra bytes for a connection that has presented the token and must prove the membership
 BURST, PER_SECOND = 16, 0.2  # budget per source for handshakes that do not end in admission
 MAX_PLACES = 4096
@@ -70,7 +70,7 @@ class RelayListener(MeshTCP):
                 self._stats["connections_refused"] += 1
                 return
             pending.budget.take(1, now)
-            pending.scope.deadline, stream.allowance = now + WAIT_S, STRANGER_BYTES
+            pending.scope.deadline, stream.allowance = now + WAIT_S, NON_MEMBER_BYTES
             self._waiting[remote] = pending
             if len(self._waiting) > MAX_WAITING:
                 self._waiting.pop(min(self._waiting, key=self._credit)).scope.cancel()

@@ -31,7 +31,7 @@ from mesh.runtime.host import make_host, running
 from mesh.runtime.interfaces import announced_addresses, interface_addresses, routed
 from mesh.runtime.relay import Relay
 from mesh.runtime.relay_client import ADMISSION, MEMBER_ADMISSION, read_message, write_message
-from mesh.runtime.relay_server.listener import MAX_WAITING, STRANGER_BYTES, RelayListener
+from mesh.runtime.relay_server.listener import MAX_WAITING, NON_MEMBER_BYTES, RelayListener
 from mesh.runtime.tokens import Tokens
 from mesh.runtime.words import read_prefixed_text, write_prefixed_text
 from wire.errors import StoreError
@@ -139,12 +139,12 @@ class RelayServer:
         prioritize_stream(stream)
         try:
             with contextlib.suppress(Exception):  # the library raises many different errors at the end of a stream
-                reply = await self._judge(peer, stream, await _request(stream, STRANGER_BYTES))
+                reply = await self._judge(peer, stream, await _request(stream, NON_MEMBER_BYTES))
                 while not reply.refusal or reply.wanted is not None:
                     with trio.fail_after(SILENCE_S):
                         await _answer(stream, reply)
                     await trio.sleep(SHOW_PAUSE_S)
-                    limit = STRANGER_BYTES if reply.wanted is None else MAX_REQUEST
+                    limit = NON_MEMBER_BYTES if reply.wanted is None else MAX_REQUEST
                     reply = await self._judge(peer, stream, await _request(stream, limit))
                 with trio.move_on_after(LINGER_S):
                     await _answer(stream, reply)

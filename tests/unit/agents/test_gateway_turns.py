@@ -164,7 +164,7 @@ def test_minimal_probe_request_determines_who_caused_a_refusal(open_turn, model,
     model.queue.extend([failure(400, message="not for account 4711")] * (1 + refuses_all))
     assert run.http.post(CHAT, json=WORK).status_code == 400
     trouble = run.close()
-    assert (trouble.of_task, "4711" in trouble.reason, "4711" in trouble.told) == (
+    assert (trouble.of_task, "4711" in trouble.reason, "4711" in trouble.summary) == (
         not refuses_all,
         not refuses_all,
         True,

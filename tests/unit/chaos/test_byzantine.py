@@ -112,8 +112,8 @@ def test_large_blocks_are_valid_and_near_the_size_limit(group: FaultyGroup) -> N
 def test_a_delayed_vote_is_sent_with_the_next_ping(group: FaultyGroup) -> None:
     late = vote(group)
     group.liar.lies = {ByzantineFault.JUST_IN_TIME: 1.0}
-    assert list(group.liar.told(late, Rng(1).split)) == []
-    assert list(group.liar.told(PING, Rng(2).split)) == [late, PING]
+    assert list(group.liar.tamper(late, Rng(1).split)) == []
+    assert list(group.liar.tamper(PING, Rng(2).split)) == [late, PING]
 
 
 def test_two_blocks_for_one_slot_convict_the_queen(group: FaultyGroup) -> None:
@@ -201,7 +201,7 @@ def test_denied_lock_convicts_a_queen_that_has_committed(group: FaultyGroup) -> 
 
 def test_an_old_new_view_is_replayed_unchanged_or_with_another_view_number(group: FaultyGroup) -> None:
     assert set(group.says(ByzantineFault.OLD_VIEW, proposal(group))) == {(proposal(group),)}  # no NEW_VIEW yet
-    assert next(iter(group.liar.told(group.beginning(), Rng(1).split))) == group.beginning()
+    assert next(iter(group.liar.tamper(group.beginning(), Rng(1).split))) == group.beginning()
     elections, outcomes = group.elections(), set()
     for first, old in group.says(ByzantineFault.OLD_VIEW, proposal(group)):
         assert first == proposal(group)

@@ -116,8 +116,8 @@ def agreed(shop, monkeypatch, typed, *presets):
     offers = [Offer(f"{preset}-coder", "alice", preset, (), (), ()) for preset in presets]
     monkeypatch.setattr(handover, "coding_offers", lambda *_: offers)
     monkeypatch.setattr("sys.stdin", io.StringIO(typed))
-    handover.agreed(None, handover.prepared("claude", wishes := ConversationOptions(shop)), wishes, asks=True)
-    return wishes
+    handover.agreed(None, handover.prepared("claude", options := ConversationOptions(shop)), options, asks=True)
+    return options
 
 
 @pytest.mark.parametrize("typed", ["", "\n", "n\n", "v\n"])
@@ -126,19 +126,19 @@ def test_nothing_is_sent_without_confirmation(shop, monkeypatch, typed):
 
 
 def test_the_messages_can_be_read_first_and_go_to_one_conversation(shop, monkeypatch, capsys):
-    wishes = agreed(shop, monkeypatch, "v\ny\n", "codex", "claude")
+    options = agreed(shop, monkeypatch, "v\ny\n", "codex", "claude")
     assert "to claude-coder at alice? [y]es, [n]o, [v]iew them: > one\n\ntwo[2J\n" in capsys.readouterr().out
-    assert ["handover" in wishes.new(None, wishes.type).options for _ in range(2)] == [True, False]
+    assert ["handover" in options.new(None, options.type).options for _ in range(2)] == [True, False]
 
 
 def test_messages_go_only_to_the_lenders_named_in_the_confirmation(shop, monkeypatch):
-    wishes = agreed(shop, monkeypatch, "y\n", "claude")
-    assert [wishes.new(None, wishes.type).options.get("to") for _ in range(2)] == [["alice"], None]
+    options = agreed(shop, monkeypatch, "y\n", "claude")
+    assert [options.new(None, options.type).options.get("to") for _ in range(2)] == [["alice"], None]
 
 
 def test_a_rewind_to_before_the_first_turn_keeps_the_messages(shop, monkeypatch):
-    wishes = agreed(shop, monkeypatch, "y\n", "claude")
-    talk = wishes.new(client := Mock(), wishes.type)
+    options = agreed(shop, monkeypatch, "y\n", "claude")
+    talk = options.new(client := Mock(), options.type)
     client.submit.return_value.info = {}
     talk.info = lambda: {"swarm": "alice", "last_turn": {"state": "DONE"}}
     talk.lineage = lambda: [{"id": "1" * 32}]

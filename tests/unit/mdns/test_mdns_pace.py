@@ -8,7 +8,7 @@ import math
 import pytest
 
 from mesh.runtime.mdns import pace
-from mesh.runtime.mdns.pace import QueryPace, SourceLimiter, Strangers
+from mesh.runtime.mdns.pace import QueryPace, SilentHosts, SourceLimiter
 from wire.rng import Rng
 
 
@@ -41,7 +41,7 @@ def test_number_of_tracked_senders_is_bounded() -> None:
 
 
 def test_an_unknown_peer_is_queried_back_once_a_minute() -> None:
-    strangers = Strangers()
+    strangers = SilentHosts()
     assert strangers.next_at() == math.inf
     strangers.asked_by("a", 0.0)
     assert strangers.due(0.5) == []
@@ -54,7 +54,7 @@ def test_an_unknown_peer_is_queried_back_once_a_minute() -> None:
 
 
 def test_the_number_of_non_members_is_bounded() -> None:
-    strangers = Strangers()
+    strangers = SilentHosts()
     for number in range(1_000):
         strangers.asked_by(str(number), 0.0)
-    assert len(strangers.due(10.0)) == pace.MAX_STRANGERS
+    assert len(strangers.due(10.0)) == pace.MAX_SILENT_HOSTS

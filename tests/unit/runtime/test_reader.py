@@ -10,7 +10,7 @@ from trio.testing import MockClock, wait_all_tasks_blocked
 
 from mesh.protocol.events import MessageReceived, StreamOffence
 from mesh.runtime.inbox import Inbox
-from mesh.runtime.reader import STRANGER_BURST, STRANGER_MESSAGES, STRANGER_MESSAGES_S, Bucket, Reader
+from mesh.runtime.reader import NON_MEMBER_BURST, NON_MEMBER_MESSAGES, NON_MEMBER_MESSAGES_S, Bucket, Reader
 from wire.errors import Offence
 from wire.frame import encode_frame, pack_message
 from wire.ids import PeerId
@@ -53,16 +53,16 @@ async def test_a_non_members_messages_are_read_one_at_a_time(mock_clock: MockClo
     assert len(frames) < 40 * KIB
     reader = Reader(PEER, Channel.MESH, inbox, Counter(), lambda: bool(known), lambda: True)
     nursery.start_soon(reader.run, Stream(frames), Bucket())
-    assert len(await heard(inbox)) == STRANGER_MESSAGES
+    assert len(await heard(inbox)) == NON_MEMBER_MESSAGES
     for _ in range(20):
         mock_clock.jump(0.1)
         await wait_all_tasks_blocked()
     later = await heard(inbox)
-    assert 0 < len(later) <= 2 * STRANGER_MESSAGES_S
+    assert 0 < len(later) <= 2 * NON_MEMBER_MESSAGES_S
     assert all(isinstance(event, MessageReceived) for event in later)
     known.append(True)
     mock_clock.jump(0.1)
-    assert len(await heard(inbox)) > 10 * STRANGER_MESSAGES  # a member is not throttled, and nothing was lost
+    assert len(await heard(inbox)) > 10 * NON_MEMBER_MESSAGES  # a member is not throttled, and nothing was lost
 
 
 async def test_reading_stops_when_a_non_member_disconnects(mock_clock: MockClock, nursery: trio.Nursery) -> None:
@@ -71,7 +71,7 @@ async def test_reading_stops_when_a_non_member_disconnects(mock_clock: MockClock
     frame = encode_frame([pack_message(60_000, b"")] * 250)
     reader = Reader(PEER, Channel.MESH, inbox, stats, lambda: False, lambda: bool(linked))
     nursery.start_soon(reader.run, Stream(frame), Bucket())
-    assert len(await heard(inbox)) == STRANGER_MESSAGES
+    assert len(await heard(inbox)) == NON_MEMBER_MESSAGES
     linked.clear()
     for _ in range(20):
         mock_clock.jump(0.1)
@@ -91,6 +91,6 @@ async def test_a_non_member_is_charged_for_decompressed_bytes(trusted: bool, nur
         assert len(events) == 8
     else:
         *messages, offence = events
-        assert 0 < len(messages) <= STRANGER_BURST // (2 * MIB)
+        assert 0 < len(messages) <= NON_MEMBER_BURST // (2 * MIB)
         assert isinstance(offence, StreamOffence)
         assert offence.offence is Offence.FLOOD

@@ -134,7 +134,7 @@ class AgentHistory:
         """Return the subset of `changes` that came from the commits that the agent merged or rebased onto."""
         return _among(changes, self.theirs)
 
-    def hers(self) -> Entries:
+    def user_changes(self) -> Entries:
         """Return the changes on the user's branch since it diverged from the commits in `foundations`."""
         return {
             path: entry

@@ -76,7 +76,7 @@ def check_branch(
     Raises DirectoryError if the branch contains other work. In the error message, `whose` is the kind of owner, such
     as "conversation", and `advice` replaces the default suggestion.
     """
-    ref, told = f"refs/heads/{name}", shown(os.fsencode(name))
+    ref, printable_name = f"refs/heads/{name}", shown(os.fsencode(name))
     if not check_name(
         directory, name, advice or "choose a different name, or apply the task without --branch", may_exist=True
     ):
@@ -86,7 +86,7 @@ def check_branch(
         directory, "log", "--no-show-signature", "--walk-reflogs", "-1", "--format=%H %gs", ref, "--"
     ).stdout
     if not conversation or last.strip() != f"{tip} {_reason(conversation)}".encode():
-        why = f"branch {told} already exists and contains work that is not from this {whose}"
+        why = f"branch {printable_name} already exists and contains work that is not from this {whose}"
         raise DirectoryError(Coded(Code.BRANCH_TAKEN, f"{why}: {advice or 'choose a different name'}"))
     return tip
 
@@ -195,7 +195,7 @@ def make_branch(
                     f" {names_of(builder.removed)}",
                 )
             )
-        uncommitted, removed = (sorted(map(os.fsdecode, paths)) for paths in (builder.hers, builder.removed))
+        uncommitted, removed = (sorted(map(os.fsdecode, paths)) for paths in (builder.user_changes, builder.removed))
         return Branch(name, commits, unchecked, uncommitted, removed)
 
 
@@ -252,7 +252,7 @@ class _Builder:
         self._conversation, self._writer = conversation, writer
         self._inert, self._describe, self._mask, self._tell = inert, describe, mask, tell
         self.removed: list[bytes] = []
-        self.hers: Changes = {}  # the user's uncommitted changes
+        self.user_changes: Changes = {}  # the user's uncommitted changes
         self._tree, self._place = tree, place = BaseTree(conversation.root, store), conversation.place
         self._start = tree.record.head if tree.record else git.commit_of(place, "HEAD")
         if self._start and not git.commit_of(place, self._start):
@@ -278,7 +278,7 @@ class _Builder:
         """
         merged = self._merged_with_start(patch)
         files, last = self._files(report, {*patch.left_out, *merged}, aside), work.commit_of(work.head)
-        files.hers = {path: blob for path, blob in files.hers.items() if path not in merged}
+        files.user_changes = {path: blob for path, blob in files.user_changes.items() if path not in merged}
         final = Overlay(SentFiles(self._tree.tree), {path: edit.result for path, edit in patch.tree.items()})
         history = AgentHistory(self._tree.record, self._place, data, work, last)
         first, tip = self._commit_all(files, data, history, final)
@@ -297,7 +297,7 @@ class _Builder:
         for commit in reversed(work.leading_to(last)):
             if commit.id == at:
                 changes, at = files.of_commit(data, commit) | changes, next(iter(commit.parents), BASE)
-        self.removed = self._removed(files.hers | changes, ())
+        self.removed = self._removed(files.user_changes | changes, ())
         final = Overlay(SentFiles(self._tree.tree), self._tree.older | changes)
         history = AgentHistory(self._tree.record, self._place, data, work, last)
         return self._unless_empty(*self._commit_all(files, data, history, final))
@@ -352,7 +352,7 @@ class _Builder:
         self, files: BranchFiles, data: GitData, history: AgentHistory, final: Overlay
     ) -> tuple[str, str]:
         """Commit the user's changes, then the agent's commits. Return the tip after each of the two stages."""
-        self.hers, withdrawn = files.hers, self._withdrawn(files.hers, final)
+        self.user_changes, withdrawn = files.user_changes, self._withdrawn(files.user_changes, final)
         first = Overlay(SentFiles(self._tree.tree), self._tree.older | withdrawn)
         gate = CommitFilter(first.get, final.get, strict=self._inert, is_public=history.is_public)
         gate.folded.update(withdrawn)
@@ -361,7 +361,7 @@ class _Builder:
             for one in history.commits
         ]
         gate.tell(self._tell)
-        uncommitted = {path: blob for path, blob in files.hers.items() if path not in withdrawn}
+        uncommitted = {path: blob for path, blob in files.user_changes.items() if path not in withdrawn}
         base = self._commit_user_changes(uncommitted, [dict(step.changes) for step in steps])
 
         def commit(step: Step, tree: str, parents: Sequence[str]) -> str:

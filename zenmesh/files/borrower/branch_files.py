@@ -47,9 +47,9 @@ _ONLY_APPLY = ", so only `task apply` without --branch can apply it"
 class BranchFiles:
     """Selects the files for a branch's commits.
 
-    `tracked` maps each path in the branch's starting commit to its mode. The `hers` attribute contains the user's
-    uncommitted changes. The agent's changes to the paths in `refused` are dropped silently, because they have already
-    been reported. The paths in `aside` are not treated as part of the project unless they are committed.
+    `tracked` maps each path in the branch's starting commit to its mode. The `user_changes` attribute contains the
+    user's uncommitted changes. The agent's changes to the paths in `refused` are dropped silently, because they have
+    already been reported. The paths in `aside` are not treated as part of the project unless they are committed.
     """
 
     def __init__(
@@ -85,7 +85,7 @@ class BranchFiles:
         self._unwatched = {one for one in git.unwatched_in(conversation.place) if tree.base(one) or tree.sent(one)}
         self._aside = {path for path in aside if path in new and tree.base(path) == tree.sent(path)}
         self._private |= self._unwatched | self._aside
-        self.hers: Changes = {path: tree.base(path) for path in paths if path not in self._private}
+        self.user_changes: Changes = {path: tree.base(path) for path in paths if path not in self._private}
 
     def of_commit(self, data: GitData, commit: Commit) -> Changes:
         """Return the changes that one of the agent's commits makes."""
@@ -109,7 +109,7 @@ class BranchFiles:
         def final(path: bytes) -> Blob | None:
             return edits[path].result if path in edits else self._tree.sent(path)
 
-        paths = sorted({*edits, *self._tree.older, *self.hers, *differing}.difference(committed))
+        paths = sorted({*edits, *self._tree.older, *self.user_changes, *differing}.difference(committed))
         others = {path: final(path) for path in paths if final(path) or self._was_sent(path)}
         return self.taken({path: final(path) for path in committed}) | self.taken(others, include)
 
@@ -186,7 +186,7 @@ class BranchFiles:
         return is_own and self._was_sent(path)
 
     def _was_sent(self, path: bytes) -> bool:
-        return path in self.hers or bool(self._tree.base(path) or self._tree.sent(path))
+        return path in self.user_changes or bool(self._tree.base(path) or self._tree.sent(path))
 
     def _in_submodule(self, path: bytes) -> bool:
         return bool(self._submodules) and not self._submodules.isdisjoint((path, *parents(path)))

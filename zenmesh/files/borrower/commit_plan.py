@@ -305,7 +305,7 @@ class Plan:
             text = plain_message(message.encode(errors="replace"))
         entries = Entries()
         if self.is_rewrite:  # take nothing from the user's commits that the diff does not show
-            entries = {path: entry for path, entry in self.history.hers().items() if path not in self.final}
+            entries = {path: entry for path, entry in self.history.user_changes().items() if path not in self.final}
         entries |= self.history.theirs_among(rest)
         rest = {path: blob for path, blob in rest.items() if path not in entries}
         return Step(REST, (BASE,), text, rest, entries=entries)
@@ -326,7 +326,7 @@ class Plan:
 
     def _merged_files(self) -> set[bytes]:
         """Return the paths that both sides of the agent's merge or rebase have changed."""
-        return {path for theirs in self.history.theirs for path in theirs} & self.history.hers().keys()
+        return {path for theirs in self.history.theirs for path in theirs} & self.history.user_changes().keys()
 
     def _unresolved(self) -> list[bytes]:
         """Return the files that a merge or rebase left in conflict.

@@ -45,10 +45,10 @@ class IgnoreSearch:
 
         If `listed` contains every path outside `skipped`, only directories that may contain an ignore file are read.
         """
-        ways = None if listed is None else _ways_to_files(self._place, listed)
+        parents = None if listed is None else _parent_directories(self._place, listed)
 
         def is_skipped(directory: bytes) -> bool:
-            return directory in skipped or (ways is not None and folded(directory) not in ways)
+            return directory in skipped or (parents is not None and folded(directory) not in parents)
 
         own = self._text_in(self._place)
         found = [self._file(one, text) for one in self._above if (text := self._text_in(one))]
@@ -89,7 +89,7 @@ class IgnoreSearch:
         return IgnoreFile(text, above=f"{self._place.relative_to(directory)}/")
 
 
-def _ways_to_files(place: Path, listed: Collection[bytes]) -> set[bytes]:
+def _parent_directories(place: Path, listed: Collection[bytes]) -> set[bytes]:
     """Return the directories that must be searched for a `.zenmeshignore`, or for a misspelling of that name.
 
     The result includes their parent directories, and all paths are case-folded.

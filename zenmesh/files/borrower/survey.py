@@ -107,7 +107,9 @@ class DirectoryScan:
 
     def _checkout(self, *, for_sending: bool) -> Checkout:
         tops = sorted(top.rstrip(b"/") for top in self.known.submodules)
-        own, *inner = (git.checkout_of(self.place / os.fsdecode(top), travels=for_sending) for top in (b"", *tops))
+        own, *inner = (
+            git.checkout_of(self.place / os.fsdecode(top), for_sending=for_sending) for top in (b"", *tops)
+        )
         return Checkout(own.prefix, own.ignores, tuple(tops), tuple(one.ignores[0] for one in inner))
 
     def _git_rules(

@@ -161,11 +161,11 @@ def ignored_among(directory: Path, paths: list[bytes], scratch: bool = False) ->
     return ignored
 
 
-def checkout_of(directory: Path, *, travels: bool = True) -> Checkout:
+def checkout_of(directory: Path, *, for_sending: bool = True) -> Checkout:
     """Return the location of `directory` within its repository, and the ignore rules defined outside that directory.
 
-    Set `travels` if the result will be sent to a lender. Symlinks in the working tree are then skipped, since they
-    may point to secrets.
+    Set `for_sending` if the result will be sent to a lender. Symlinks in the working tree are then skipped, since
+    they may point to secrets.
     """
     top, prefix = top_of(directory), _line(directory, "rev-parse", "--show-prefix")
     default = os.path.join(os.environ.get("XDG_CONFIG_HOME") or os.path.expanduser("~/.config"), "git/ignore")
@@ -174,7 +174,7 @@ def checkout_of(directory: Path, *, travels: bool = True) -> Checkout:
     inner = [top.joinpath(*parts[:depth], ".gitignore") for depth in range(len(parts))]
     outer = top / users, top / _line(top, "rev-parse", "--git-path", "info/exclude")
     texts = [b"" if file.is_symlink() else _rules(file) for file in inner] or [b""]  # as git does
-    texts[0] = b"".join(_rules(file) for file in outer if not (travels and _has_link_in(top, file))) + texts[0]
+    texts[0] = b"".join(_rules(file) for file in outer if not (for_sending and _has_link_in(top, file))) + texts[0]
     return Checkout(os.fsencode(prefix), tuple(texts))
 
 

@@ -72,11 +72,11 @@ def runs_installed_module(command: str, directory: Path) -> bool:
 
 def files_within(top: Path, places: Iterable[Path], incoming: Set[Path] = frozenset()) -> set[Path]:
     """Return the paths in `places` that are files in the working tree, plus the targets of any that are symlinks."""
-    ways = os.path.abspath, os.path.realpath
+    resolvers = os.path.abspath, os.path.realpath
     files = set[Path]()
     for place in places:
         if (is_file := os.path.isfile(place)) or incoming:
-            spellings = {Path(way(place)) for way in ways}
+            spellings = {Path(resolver(place)) for resolver in resolvers}
             if is_file or any(not incoming.isdisjoint((one, *one.parents)) for one in spellings):
                 files |= spellings
     return {file for file in files if file.is_relative_to(top) and ".git" not in file.relative_to(top).parts}

@@ -115,11 +115,11 @@ def unreadable(edits: Mapping[bytes, Edit]) -> dict[bytes, str]:
 
 def warnings_of(edits: Mapping[bytes, Edit]) -> list[str]:
     """Format the result of `unreadable` as a bounded number of warnings that are safe to print."""
-    told: list[str] = []
-    with Report(told.append) as report:
+    warnings: list[str] = []
+    with Report(warnings.append) as report:
         for path, why in unreadable(edits).items():
             report(path, why)
-    return told
+    return warnings
 
 
 def _with_new_faults(texts: Mapping[bytes, Blob], edits: Mapping[bytes, Edit], gone: list[Blob]) -> dict[bytes, str]:

@@ -12,7 +12,7 @@ from urllib.parse import quote, unquote
 import httpx
 import trio
 
-from mesh.agents.gateway import way_out
+from mesh.agents.gateway import egress
 from mesh.agents.gateway.connection import Refused
 from mesh.agents.gateway.error_pages import is_of_proxy
 from mesh.agents.gateway.hosts import Proxy, joined
@@ -25,7 +25,7 @@ from mesh.agents.gateway.private.tokens import IndexToken
 MAX_PAGE = 128 << 20  # bytes of a page that the gateway reads; npm allows 100 MB
 MAX_FILES = 200_000  # the number of files remembered per index and run
 MAX_REDIRECTS = 5
-PAGES_AT_ONCE = 4
+MAX_CONCURRENT_PAGES = 4
 
 Headers = list[tuple[bytes, bytes]]
 
@@ -40,7 +40,7 @@ class Index:
     def __init__(self, index: PrivateIndex, blank: Callable[[bytes], bytes], proxy: Proxy) -> None:
         self.url = httpx.URL(index.url.rstrip("/") + "/")
         self.address = address_of(self.url)
-        way_out.package_client(self.url)  # surface invalid TLS or proxy settings when the run opens
+        egress.package_client(self.url)  # surface invalid TLS or proxy settings when the run opens
         self.login: Headers = []
         self.secrets: set[bytes] = set()  # every encoding of every token used so far
         self._token = IndexToken(index.kind, index.url, index.file)
@@ -49,7 +49,7 @@ class Index:
         self._kind, self._blank, self._proxy = KINDS[index.kind], blank, proxy
         # Request targets, keyed by their masked and unquoted form, since clients differ in how they quote URLs.
         self._files: dict[str, str] = {}
-        self._reading = trio.CapacityLimiter(PAGES_AT_ONCE)
+        self._reading = trio.CapacityLimiter(MAX_CONCURRENT_PAGES)
 
     def renew(self) -> None:
         """Reload the token from its file. If the file is unreadable, as during a rewrite, keep the previous token."""
@@ -169,8 +169,8 @@ async def send(method: str, url: httpx.URL, headers: Headers) -> httpx.Response:
     The request is built without the HTTP client, which would add cookies from earlier responses.
     """
     request = httpx.Request(method, url, headers={b"accept-encoding": b"identity", **dict(headers)})
-    answer = await way_out.package_client(url).send(request, stream=True)
+    answer = await egress.package_client(url).send(request, stream=True)
     if is_of_proxy(answer.status_code, answer.headers.raw):  # the index has not seen the request
         await answer.aclose()
-        raise way_out.refusal(answer.status_code, address_of(url))
+        raise egress.refusal(answer.status_code, address_of(url))
     return answer

@@ -19,7 +19,7 @@ from mesh.protocol.features import Feature
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
 from mesh.protocol.work.backups.messages import MAX_LISTED, Parcel, WorkCopied
-from mesh.protocol.work.backups.stream import ENDED_AT_ONCE, Parts
+from mesh.protocol.work.backups.stream import ENDED_PER_PARCEL, Parts
 from mesh.protocol.work.borrower.notices import TasksRemoved
 from mesh.protocol.work.borrower.store import TaskStore, checksum
 from mesh.protocol.work.borrower.task import Task
@@ -110,7 +110,7 @@ class TaskTransfer(Service):
             self._list(self._page)
             parts.send(Parcel(listed=tuple(self._listed.items())), now, out)
         elif self._wanted:
-            ids = [self._wanted.pop() for _ in self._wanted[:ENDED_AT_ONCE]]
+            ids = [self._wanted.pop() for _ in self._wanted[:ENDED_PER_PARCEL]]
             parts.send(Parcel(tuple(record for id_ in ids for record in self._store.records_of(id_))), now, out)
         else:
             self._end()

@@ -29,7 +29,7 @@ FIRST_AGAIN = seconds(0.1)  # for a stream's first part: a new backup may still 
 LONGEST_PAUSE = seconds(60)
 MAX_QUEUED = 16 * MIB  # bytes of records. Beyond this, a snapshot and a new listing replace them
 SNAPSHOT_AFTER = 4 * MIB  # the minimum number of record bytes between snapshots
-ENDED_AT_ONCE = 20  # requested tasks per parcel; limited because new records wait for these tasks' files
+ENDED_PER_PARCEL = 20  # requested tasks per parcel; limited because new records wait for these tasks' files
 
 
 class Parts:
@@ -163,7 +163,7 @@ class Stream:
         return tuple((task.id, checksum(task)) for task in tasks)
 
     def _ended_tasks(self) -> list[Record]:
-        ids, self._wanted = self._wanted[:ENDED_AT_ONCE], self._wanted[ENDED_AT_ONCE:]
+        ids, self._wanted = self._wanted[:ENDED_PER_PARCEL], self._wanted[ENDED_PER_PARCEL:]
         return [record for id_ in ids for record in self._store.records_of(id_)]
 
 

@@ -179,26 +179,30 @@ class Borrowing(Service):
         spare = [self._spare] if self._spare and not self._offers.has_better(want, self._spare.lender) else []
         return next((borrowed for borrowed in (*held, *spare) if self.fits(borrowed, want)), None)
 
-    def fits(self, loan: BorrowedLease, want: Requirements, *, asked: bool = False) -> bool:
+    def fits(self, borrowed: BorrowedLease, want: Requirements, *, asked: bool = False) -> bool:
         """Return True if the lease may run a task with these requirements.
 
         `asked` means that the lease was requested for this task, in which case lender preferences are not checked
         again.
         """
-        if loan.type != want.type or want.lease not in (None, loan.lease.id) or not self._direct.reaches(loan.lender):
+        if (
+            borrowed.type != want.type
+            or want.lease not in (None, borrowed.lease.id)
+            or not self._direct.reaches(borrowed.lender)
+        ):
             return False
-        if not self._offers.allows(want, loan.lender, loan.lease.cost_milli):
+        if not self._offers.allows(want, borrowed.lender, borrowed.lease.cost_milli):
             return False
         if asked or want.lease is not None:
             return True
-        if want.conversation and (loan.held is None or want.avoid):
+        if want.conversation and (borrowed.held is None or want.avoid):
             return False  # request a new lease: only the lender's answer shows if the conversation has moved
         candidates = self._offers.candidates(want)
-        if loan.lender not in candidates:
-            offer = self._offers.of(loan.lender, loan.type)
-            return loan.held is not None and not candidates and not (offer and offer.paused)
-        others = any(offer.free for peer, offer in candidates.items() if peer != loan.lender)
-        return loan.lender != want.avoid or not others
+        if borrowed.lender not in candidates:
+            offer = self._offers.of(borrowed.lender, borrowed.type)
+            return borrowed.held is not None and not candidates and not (offer and offer.paused)
+        others = any(offer.free for peer, offer in candidates.items() if peer != borrowed.lender)
+        return borrowed.lender != want.avoid or not others
 
     def ask(self, want: Requirements, now: Instant, out: Outbox) -> bool:
         """Request a lease from a lender that has a free agent. Return False if there is no such lender.
@@ -230,15 +234,15 @@ class Borrowing(Service):
             unused[lender] = sum(one.count for one in there) - len(taken)
         return +unused
 
-    def start(self, loan: BorrowedLease, run: str, out: Outbox) -> None:
+    def start(self, borrowed: BorrowedLease, run: str, out: Outbox) -> None:
         """Assign a run to a lease. If the agent is busy, the run waits behind the earlier runs."""
-        if loan.run:
-            loan.ahead.append(run)
-            loan.returnable.add(run)
+        if borrowed.run:
+            borrowed.ahead.append(run)
+            borrowed.returnable.add(run)
             return
-        loan.run = run
-        self._unspare(loan)
-        loan.step(BorrowedState.BUSY, out, task=task_of(run))
+        borrowed.run = run
+        self._unspare(borrowed)
+        borrowed.step(BorrowedState.BUSY, out, task=task_of(run))
 
     def adopt(self, lease: bytes, lender: PeerId, type_: str, run: str, now: Instant, out: Outbox) -> None:
         """Start tracking an existing run at `lender`, and ask the lender for the run's state.
@@ -272,26 +276,26 @@ class Borrowing(Service):
         if not self._direct.reaches(lender):
             self._await_link(lender, now)
 
-    def done(self, loan: BorrowedLease, reuse: bool, now: Instant, out: Outbox, run: str = "") -> bool:
+    def done(self, borrowed: BorrowedLease, reuse: bool, now: Instant, out: Outbox, run: str = "") -> bool:
         """Remove a run, by default the oldest, from its lease. Return True if the lease may take another task."""
-        loan.drop(run or loan.run)
-        if not loan.run:
-            loan.step(BorrowedState.IDLE, out)
-        loan.spent |= not reuse or loan.adopted or now - loan.granted > REUSE
-        return loan.held is not None or not loan.spent
+        borrowed.drop(run or borrowed.run)
+        if not borrowed.run:
+            borrowed.step(BorrowedState.IDLE, out)
+        borrowed.spent |= not reuse or borrowed.adopted or now - borrowed.granted > REUSE
+        return borrowed.held is not None or not borrowed.spent
 
-    def linger(self, loan: BorrowedLease, now: Instant, out: Outbox) -> None:
+    def linger(self, borrowed: BorrowedLease, now: Instant, out: Outbox) -> None:
         """Release a lease that has finished its last task.
 
         If tasks have been arriving in quick succession, keep the lease briefly as a spare for the next task.
         """
         self.release_spare(now, out)
         self._series_until = now + LINGER
-        if loan.in_series:
-            self._spare = loan
+        if borrowed.in_series:
+            self._spare = borrowed
             self._context.timers.set("spare lease", now + LINGER, self.release_spare)
         else:
-            self.release(loan, now, out)
+            self.release(borrowed, now, out)
 
     def release_spare(self, now: Instant, out: Outbox) -> None:
         if self._spare is not None:
@@ -302,15 +306,15 @@ class Borrowing(Service):
             self._spare = None
             self._context.timers.cancel("spare lease")
 
-    def release(self, loan: BorrowedLease, now: Instant, out: Outbox, others_wait: bool = False) -> None:
+    def release(self, borrowed: BorrowedLease, now: Instant, out: Outbox, others_wait: bool = False) -> None:
         """Release a lease, and count its agent as free again in the cached offers.
 
         If `others_wait` is true, the agent is not counted as free, because other borrowers are queued for it.
         """
-        self._forget(loan, "released", out)
-        self._direct.send(loan.lender, MessageType.LEASE_RELEASE, LeaseRelease(lease=loan.lease.id), now, out)
+        self._forget(borrowed, "released", out)
+        self._direct.send(borrowed.lender, MessageType.LEASE_RELEASE, LeaseRelease(lease=borrowed.lease.id), now, out)
         if not others_wait:
-            self._offers.adjust(loan.lender, loan.type, 1)
+            self._offers.adjust(borrowed.lender, borrowed.type, 1)
 
     # acquiring a lease
 

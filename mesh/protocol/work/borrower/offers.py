@@ -59,7 +59,7 @@ class Requirements(NamedTuple):
     needs: tuple[Feature, ...] = ()
     priority: int = 1
     conversation: str = ""
-    keeper: str = ""  # the only lender that has this conversation
+    pinned_lender: str = ""  # the only lender that has this conversation
     coding_agent: str = ""  # the only coding agent that can continue from the task's checkpoint
     choices: Choices | None = None
     prefers: str = ""  # the lender that the task waits for, as long as that lender accepts work
@@ -259,7 +259,7 @@ class ReceivedOffers:
     def _is_named(self, want: Requirements, peer: PeerId) -> bool:
         context = self._context
         return (
-            want.keeper in ("", peer)
+            want.pinned_lender in ("", peer)
             and (peer == context.me.peer or not context.is_out())
             and (want.swarm is None or swarm_named(context.chain, want.swarm) == context.swarm_of(peer))
             and (not want.swarms or context.swarm_of(peer) in want.swarms)
@@ -404,19 +404,21 @@ class ReceivedOffers:
         if self._away_with(want):
             return ""
         for peer, offer in self:
-            is_wanted = want.keeper in ("", peer) and (not want.swarms or self._context.swarm_of(peer) in want.swarms)
+            is_wanted = want.pinned_lender in ("", peer) and (
+                not want.swarms or self._context.swarm_of(peer) in want.swarms
+            )
             if offer.type == want.type and is_wanted and (why := self._why_unnamed(want, peer)):
-                ways = f"specify --to {self._names([peer])}, or run `zenmesh lent unblock`"
-                return f"{why}, so its {want.type} agents are not used: {ways}"
+                remedies = f"specify --to {self._names([peer])}, or run `zenmesh lent unblock`"
+                return f"{why}, so its {want.type} agents are not used: {remedies}"
         return ""
 
     def _why_none(self, want: Requirements) -> str:
         if forbidden := self._why_forbidden(want) or self._why_blocked(want):
             return forbidden
-        if want.keeper and not self._direct.reaches(PeerId(want.keeper)):
-            return f"its conversation is stored at {self._names([PeerId(want.keeper)])}, which is unreachable"
-        if (lent := self._offers.get(PeerId(want.keeper))) is not None and want.type not in lent:
-            return withdrawn_text(self._names([PeerId(want.keeper)]), want.type)
+        if want.pinned_lender and not self._direct.reaches(PeerId(want.pinned_lender)):
+            return f"its conversation is stored at {self._names([PeerId(want.pinned_lender)])}, which is unreachable"
+        if (lent := self._offers.get(PeerId(want.pinned_lender))) is not None and want.type not in lent:
+            return withdrawn_text(self._names([PeerId(want.pinned_lender)]), want.type)
         if away := self._away_with(want):
             return f"no swarm with {want.type} agents is reachable: {self._names(away)}"
         if want.coding_agent and self.matching(want._replace(coding_agent="")):
@@ -578,7 +580,7 @@ class ReceivedOffers:
 
     def _nobody(self, want: Requirements, otherwise: str) -> str:
         names = [want.swarm] if want.swarm else [self._context.name_of(SwarmId(swarm)) for swarm in want.swarms]
-        names = [self._names([PeerId(want.keeper)])] if want.keeper else names
+        names = [self._names([PeerId(want.pinned_lender)])] if want.pinned_lender else names
         return f"{', '.join(names)} {'offers' if len(names) == 1 else 'offer'} no" if names else f"{otherwise} offers"
 
     def _names(self, peers: Iterable[PeerId]) -> str:
@@ -591,7 +593,7 @@ def _kind_of(want: Requirements) -> tuple[object, ...]:
     A task is directed to a standby agent only if its key matches the key for which the agent was started.
     """
     choices = want.choices or Choices()
-    return want.type, want.swarms, want.keeper, choices.model, choices.effort
+    return want.type, want.swarms, want.pinned_lender, choices.model, choices.effort
 
 
 def unknown_swarm(context: Context, name: str) -> Failure | None:

@@ -35,7 +35,7 @@ from wire.types import MessageType
 SILENT = seconds(0.05)
 REQUEST_ENDS = seconds(5)
 MAX_REQUESTS = 64  # limits the open requests, since a lender may claim to have any number of free agents
-TOLD_AT_MOST = 4  # the maximum number of busy lenders at which this node registers as waiting
+MAX_WAITLISTS = 4  # the maximum number of busy lenders at which this node registers as waiting
 
 
 class LeaseRequests(Service):
@@ -76,7 +76,7 @@ class LeaseRequests(Service):
 
     def ask(self, want: Requirements, now: Instant, out: Outbox) -> bool:
         """Request a lease from a lender that has a free agent. Return False if no request was sent."""
-        refused = (PeerId(want.keeper), want.type, want.conversation) in self._waits_at
+        refused = (PeerId(want.pinned_lender), want.type, want.conversation) in self._waits_at
         peer = (
             None
             if want.lease is not None or refused or len(self._requests) >= MAX_REQUESTS
@@ -106,7 +106,11 @@ class LeaseRequests(Service):
 
     def wait(self, want: Requirements, now: Instant, out: Outbox) -> None:
         """Send requests to some busy lenders, so that they send new offers as soon as an agent is free."""
-        lenders = [PeerId(want.keeper)] if want.keeper else list(self._offers.candidates(want))[:TOLD_AT_MOST]
+        lenders = (
+            [PeerId(want.pinned_lender)]
+            if want.pinned_lender
+            else list(self._offers.candidates(want))[:MAX_WAITLISTS]
+        )
         for peer in filter(self._direct.reaches, lenders if want.lease is None else ()):
             if self._tell_priority(peer, want):
                 self._request_one(peer, want, now, out)
@@ -116,9 +120,9 @@ class LeaseRequests(Service):
 
         Return True if the node was not waiting there yet, or if the priority has increased.
         """
-        told = self._waits_at.get((peer, want.type, want.conversation), -1)
-        self._waits_at[peer, want.type, want.conversation] = max(told, want.priority)
-        return want.priority > told
+        previous = self._waits_at.get((peer, want.type, want.conversation), -1)
+        self._waits_at[peer, want.type, want.conversation] = max(previous, want.priority)
+        return want.priority > previous
 
     def _forget_waits(self, peer: PeerId) -> None:
         self._waits_at = {row: priority for row, priority in self._waits_at.items() if row[0] != peer}

@@ -100,5 +100,5 @@ class StandbyRequests(Service):
             swarms=named or (last.swarms if last else ()),
             despite_block=tuple(swarm for swarm in named if swarm in passed),
             choices=Choices(model=operation.model or "", effort=operation.effort or ""),
-            keeper=last.keeper if last else "",
+            pinned_lender=last.keeper if last else "",
         )

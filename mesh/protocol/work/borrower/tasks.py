@@ -450,8 +450,8 @@ class Tasks(Service):
         If the conversation is pinned to a lender, this means that the lender is unreachable. Otherwise, it means that
         the agent type is offered only with a different coding agent than the one that the conversation needs.
         """
-        if want.keeper:
-            return not self._direct.reaches(PeerId(want.keeper))
+        if want.pinned_lender:
+            return not self._direct.reaches(PeerId(want.pinned_lender))
         if not want.coding_agent or self._offers.matching(want):
             return False
         return bool(self._offers.matching(want._replace(coding_agent="")))
@@ -469,7 +469,7 @@ class Tasks(Service):
 
     def _why_elsewhere(self, group: Group) -> str:
         """Return why a conversation must leave the lender that has its workspace, if another lender can take it."""
-        task, lender = group.tasks[0], PeerId(group.want.keeper)
+        task, lender = group.tasks[0], PeerId(group.want.pinned_lender)
         if not (lender and task.turn.has_history):
             return ""
         if task.lease is not None:
@@ -591,14 +591,14 @@ class Tasks(Service):
         if notice.request.for_task:
             self.declined(notice.request.want, notice.refusal, now, out)
 
-    def granted(self, loan: BorrowedLease, want: Requirements, now: Instant, out: Outbox) -> None:
+    def granted(self, borrowed: BorrowedLease, want: Requirements, now: Instant, out: Outbox) -> None:
         """Start a task on a newly granted lease.
 
         The task for which the lease was requested is preferred. Otherwise the next queued task that can use the lease
         is started. If there is no such task, the lease is released.
         """
-        if not self._run_next(loan, self._store.active(want.name), now, out) and loan.held is None:
-            self.borrowing.release(loan, now, out)
+        if not self._run_next(borrowed, self._store.active(want.name), now, out) and borrowed.held is None:
+            self.borrowing.release(borrowed, now, out)
 
     def _run_next(self, borrowed: BorrowedLease, first: Task | None, now: Instant, out: Outbox) -> bool:
         for task in (*filter(None, [first]), *(group.tasks[0] for group in self.queue.groups())):
@@ -609,7 +609,9 @@ class Tasks(Service):
 
     def declined(self, want: Requirements, refusal: LeaseRefusal | None, now: Instant, out: Outbox) -> None:
         task = self._store.active(want.name)
-        is_from_conversation_lender = task is not None and bool(want.keeper) and want.keeper == task.keeper
+        is_from_conversation_lender = (
+            task is not None and bool(want.pinned_lender) and want.pinned_lender == task.keeper
+        )
         if (
             task is not None
             and refusal is not None
@@ -630,20 +632,20 @@ class Tasks(Service):
             why = f"the conversation is no longer available at {name}: start a new one by omitting --continue"
             self.terminate(task, TaskState.FAILED, Coded(Code.CONVERSATION_LOST, why), now, out)
 
-    def relocate(self, task: Task, keeper: PeerId, now: Instant) -> None:
+    def relocate(self, task: Task, lender: PeerId, now: Instant) -> None:
         """Record that a task's conversation has moved between two turns. The task must be fully loaded."""
-        task.keeper = keeper
+        task.keeper = lender
         self._store.save(task, now)
         if self.queue.group_of(task) is not None:
             self._enqueue(task, now, 50 * MILLISECOND)  # delayed, since two lenders may redirect in a loop
 
-    def lost(self, loan: BorrowedLease, why: str, now: Instant, out: Outbox) -> None:
-        for task in filter(None, map(self._running, loan.runs)):
+    def lost(self, borrowed: BorrowedLease, why: str, now: Instant, out: Outbox) -> None:
+        for task in filter(None, map(self._running, borrowed.runs)):
             if not self._store.live(task).fetching:
                 self.give_up(task, why, now, out)
 
-    def moved(self, loan: BorrowedLease, to: PeerId, now: Instant, out: Outbox) -> None:
-        task = self._running(loan.run)
+    def moved(self, borrowed: BorrowedLease, to: PeerId, now: Instant, out: Outbox) -> None:
+        task = self._running(borrowed.run)
         if task is not None:
             self.follow(task, to, task.agent, now, out)
 
@@ -844,7 +846,7 @@ class Tasks(Service):
             self._retry_failed(task, result, now, out)
         else:
             self._conclude(task, attempt, result, now, out)
-        self._go_on(task, borrowed, result.run, result, now, out)
+        self._after_run(task, borrowed, result.run, result, now, out)
 
     def _finish_earlier(self, task: Task, winner: Attempt, result: TaskResult, now: Instant, out: Outbox) -> None:
         """End the task with the successful result of an abandoned attempt, and cancel the current attempt."""
@@ -859,7 +861,7 @@ class Tasks(Service):
         winner.cause = "done"
         winner.cause_code = ""
         self._conclude(task, winner, result, now, out)
-        self._go_on(task, borrowed, task.run, None, now, out)
+        self._after_run(task, borrowed, task.run, None, now, out)
 
     def _never_started(self, task: Task, result: TaskResult, borrowed: BorrowedLease | None) -> bool:
         """Return True if this was a first attempt that the lender returned from its backlog without starting it."""
@@ -898,7 +900,7 @@ class Tasks(Service):
             self._store.save_event(task, Reviewed(state=ReviewState.WAITING.value))
         self._end(task, TaskState.DONE, "", now, out)
 
-    def _go_on(
+    def _after_run(
         self,
         task: Task,
         borrowed: BorrowedLease | None,

@@ -66,7 +66,7 @@ class OwnAgents(Service):
         types = {pool.type for pool in self._roster.pools.values() if is_public(pool) or may_borrow(peer, pool)}
         agents = [agent for agent in self._roster.present() if agent.pool.type in types]
         if len(agents) > MAX_REPORTED_AGENTS:
-            agents = sorted(agents, key=lambda agent: agent.loan is None)[:MAX_REPORTED_AGENTS]
+            agents = sorted(agents, key=lambda agent: agent.lent is None)[:MAX_REPORTED_AGENTS]
         return ReportedAgents(tuple(map(self._reported, agents)), self._bookings(types))
 
     def _bookings(self, types: set[str]) -> tuple[ReportedBooking, ...]:
@@ -79,10 +79,10 @@ class OwnAgents(Service):
 
     def _reported(self, agent: Agent) -> ReportedAgent:
         holder, ends_ms = "", 0
-        if agent.loan is not None:
-            holder = self._context.name_of_peer(agent.loan.borrower)
+        if agent.lent is not None:
+            holder = self._context.name_of_peer(agent.lent.borrower)
             # Rounded, so that clock jitter does not look like a change.
-            ends_ms = round(self._context.wall_ms(agent.loan.promised), -3)
+            ends_ms = round(self._context.wall_ms(agent.lent.promised), -3)
         elif (booking := self._lender.calendar.booking_of(agent)) is not None:
             holder, ends_ms = self._context.name_of(booking.swarm), booking.ends_ms
         return ReportedAgent(agent.name, agent.pool.type, agent.state, holder, ends_ms)

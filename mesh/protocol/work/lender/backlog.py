@@ -39,22 +39,22 @@ class Backlogs:
     def room_after(self, run: Run, now: Instant) -> int:
         """Return how many tasks may wait on the lease of a run that has just ended."""
         quick = WORK_AHEAD // max(1, now - run.admitted)
-        return min(run.loan.room + 1, quick, MAX_AHEAD, IN_ALL // len(self._roster.leases))
+        return min(run.lent.room + 1, quick, MAX_AHEAD, IN_ALL // len(self._roster.leases))
 
-    def add(self, loan: LentLease, order: TaskOrder, now: Instant, out: Outbox) -> bool:
+    def add(self, lent: LentLease, order: TaskOrder, now: Instant, out: Outbox) -> bool:
         """Queue a task behind the current run on its lease. Return False if that is not allowed."""
-        full = len(loan.backlog) >= MAX_AHEAD or len(self._lease_of) >= IN_ALL
-        if full or now >= _stalls_at(loan) or not order.may_wait():
+        full = len(lent.backlog) >= MAX_AHEAD or len(self._lease_of) >= IN_ALL
+        if full or now >= _stalls_at(lent) or not order.may_wait():
             return False
-        name = run_name(loan.borrower, order.run)
-        loan.backlog[name], self._lease_of[name] = order, loan
-        if self._timers.when(("backlog", loan.lease.id)) is None:
-            self._watch(loan, now, out)
+        name = run_name(lent.borrower, order.run)
+        lent.backlog[name], self._lease_of[name] = order, lent
+        if self._timers.when(("backlog", lent.lease.id)) is None:
+            self._watch(lent, now, out)
         return True
 
-    def take(self, loan: LentLease) -> TaskOrder:
+    def take(self, lent: LentLease) -> TaskOrder:
         """Remove the oldest task, and return it."""
-        name = next(iter(loan.backlog))
+        name = next(iter(lent.backlog))
         return self._lease_of.pop(name).backlog.pop(name)
 
     def cancel(self, name: str) -> None:
@@ -62,11 +62,11 @@ class Backlogs:
         if name in self._lease_of:
             del self._lease_of.pop(name).backlog[name]
 
-    def give_back(self, loan: LentLease, now: Instant, out: Outbox) -> None:
+    def give_back(self, lent: LentLease, now: Instant, out: Outbox) -> None:
         """Return all tasks in a lease's backlog to the borrower, unstarted."""
-        self._timers.cancel(("backlog", loan.lease.id))
-        while loan.backlog:
-            self._results.keep(loan.borrower, unstarted(self.take(loan)), now, out)
+        self._timers.cancel(("backlog", lent.lease.id))
+        while lent.backlog:
+            self._results.keep(lent.borrower, unstarted(self.take(lent)), now, out)
         self._results.flush(now, out)
 
     def _watch(self, lent: LentLease, now: Instant, out: Outbox) -> None:

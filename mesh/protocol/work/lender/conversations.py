@@ -222,7 +222,7 @@ class Conversations(Service):
 
     def after(self, run: Run, state: bytes | None, now: Instant) -> Conversation:
         """Build the conversation record to store after `run` has ended with the agent state `state`."""
-        agent = run.loan.agent
+        agent = run.lent.agent
         return Conversation(
             borrower=run.borrower,
             id=run.order.conversation,
@@ -235,7 +235,7 @@ class Conversations(Service):
             run=run.order.run,
             permit=run.order.permit,
             token=run.order.token,
-            epoch=run.loan.lease.epoch,
+            epoch=run.lent.lease.epoch,
             dependencies=agent.dependencies,
             confined=run.confined,
         )

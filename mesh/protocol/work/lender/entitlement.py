@@ -67,11 +67,11 @@ class Entitlement:
         pool = self._roster.pools.get(type_)
         return pool is not None and not pool.confined and not self.may_borrow(peer, pool)
 
-    def may_keep(self, loan: LentLease) -> bool:
+    def may_keep(self, lent: LentLease) -> bool:
         """Return True while the configuration and the bookings allow new tasks on this lease."""
-        if loan.agent.booked is not None and loan.agent.booked[1] != self.swarm_of(loan.borrower):
+        if lent.agent.booked is not None and lent.agent.booked[1] != self.swarm_of(lent.borrower):
             return False
-        return not loan.agent.retired and self.may_borrow(loan.borrower, loan.agent.pool)
+        return not lent.agent.retired and self.may_borrow(lent.borrower, lent.agent.pool)
 
     def swarm_of(self, peer: PeerId) -> SwarmId | None:
         """Return a borrower's swarm. This node can borrow from itself even when it is not a member."""
@@ -130,10 +130,10 @@ class Entitlement:
         found = [priorities[key] for name in names if (key := ("swarm", name)) in priorities]
         return PRIORITIES.index(found[0] if found else "normal")
 
-    def lease_priority(self, loan: LentLease) -> int:
+    def lease_priority(self, lent: LentLease) -> int:
         """Return the priority that the queens decided for a lease, falling back to its swarm's."""
-        named = lease_priority(self._context.chain, loan.lease.id)
-        return self.priority(loan.borrower) if named is None else PRIORITIES.index(named)
+        named = lease_priority(self._context.chain, lent.lease.id)
+        return self.priority(lent.borrower) if named is None else PRIORITIES.index(named)
 
     def refusal(self, peer: PeerId, type_: str, budget_milli: int | None) -> str:
         """Return why `peer` cannot have such an agent even if one is free, or an empty string."""

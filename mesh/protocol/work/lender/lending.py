@@ -125,7 +125,7 @@ class Lending(Service):
         self._offers.linked(link.peer, now, out)
         for run in self._roster.runs.values():
             if self._context.successor_of(run.borrower) == link.peer and run.order.permit:
-                self._watch(run.loan, now)  # a borrower that reconnects gets a full lease period to renew
+                self._watch(run.lent, now)  # a borrower that reconnects gets a full lease period to renew
 
     def unlinked(self, link: Link, now: Instant, out: Outbox) -> None:
         self._offers.unlinked(link.peer)
@@ -214,8 +214,8 @@ class Lending(Service):
         ]
 
     def _holder(self, agent: Agent) -> str | None:
-        if agent.loan is not None:
-            return self._context.name_of_peer(agent.loan.borrower)
+        if agent.lent is not None:
+            return self._context.name_of_peer(agent.lent.borrower)
         return None if agent.booked is None else self._context.name_of(agent.booked[1])
 
     def lease_rows(self, now: Instant) -> list[results.Lease]:
@@ -303,7 +303,7 @@ class Lending(Service):
         If a booked agent is still leased to another borrower, that lease is ended.
         """
         self._offers.served(peer, request.type)
-        for other in filter(None, [agent.loan for agent in agents]):
+        for other in filter(None, [agent.lent for agent in agents]):
             self._close(other, BOOKED, now, out)
         self._context.counters["leases_granted"] += len(agents)
         leases = tuple(self._grant(agent, peer, request, longest_s, now, out) for agent in agents)
@@ -405,10 +405,10 @@ class Lending(Service):
     def _on_release(self, peer: PeerId, release: LeaseRelease, now: Instant, out: Outbox) -> None:
         self.end(self._roster.leases[release.lease], "", now, out)
 
-    def end(self, loan: LentLease, why: str, now: Instant, out: Outbox) -> None:
+    def end(self, lent: LentLease, why: str, now: Instant, out: Outbox) -> None:
         """End a lease, and tell the borrower `why` unless that is empty. The agent is free once it has stopped."""
-        self._close(loan, why, now, out)
-        self._lease_changed(loan.borrower, now, out)
+        self._close(lent, why, now, out)
+        self._lease_changed(lent.borrower, now, out)
 
     def _close(self, lent: LentLease, why: str, now: Instant, out: Outbox) -> None:
         run = lent.run
@@ -425,9 +425,9 @@ class Lending(Service):
 
     def moved(self, run: Run, to: PeerId, now: Instant, out: Outbox) -> None:
         """Tell the borrower that its run has moved to another node."""
-        lease = run.loan.lease.id
+        lease = run.lent.lease.id
         self._context.timers.cancel(("lease", lease))
-        self._roster.close(run.loan, LentState.MOVED, f"to {self._context.name_of_peer(to)}", out)
+        self._roster.close(run.lent, LentState.MOVED, f"to {self._context.name_of_peer(to)}", out)
         self._roster.forwarding[run.borrower, lease] = to
         self._runs.moved(run, to, now, out)
         self._say_moved(run.borrower, lease, now, out)
@@ -453,10 +453,10 @@ class Lending(Service):
     def resume(self, run: Run, now: Instant, out: Outbox) -> None:
         """Start a run that has moved here, on its reserved agent."""
         if self._runs.knows(run.name):
-            self.end(run.loan, "another run on this node has the same name", now, out)
+            self.end(run.lent, "another run on this node has the same name", now, out)
             self._roster.arriving[run.order.lease].ended(now, out)
             return
-        self._watch(run.loan, now)
+        self._watch(run.lent, now)
         self._runs.admit(run, now, out)
 
     # events from the runtime
@@ -495,7 +495,7 @@ class Lending(Service):
         )
         if agent.run is not None:
             self._runs.start(agent.run, now, out)
-        if agent.loan is None:
+        if agent.lent is None:
             self._publish(now, out)
 
     def _agent_gone(self, notice: AgentGone, now: Instant, out: Outbox) -> None:

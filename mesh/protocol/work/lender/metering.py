@@ -31,7 +31,7 @@ class _Meter:
     @property
     def pool(self) -> Pool:
         """The pool as it is configured now, so that a new quota applies to running tasks too."""
-        return self.run.loan.agent.pool
+        return self.run.lent.agent.pool
 
     def tell(self, out: Outbox) -> None:
         run = self.run
@@ -61,7 +61,7 @@ class Metering:
 
     def open(self, run: Run, now: Instant, out: Outbox) -> Quota | None:
         """Start metering a run, and return its borrower's quota."""
-        quota = self._availability.quota(run.borrower, run.loan.agent.pool, now)
+        quota = self._availability.quota(run.borrower, run.lent.agent.pool, now)
         self._meters[run.name] = _Meter(run, quota)
         if quota is not None:  # update the other runs too, so that none restores the previous day's quota
             self.share(now, out)

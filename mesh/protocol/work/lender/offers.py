@@ -49,7 +49,7 @@ class OwnOffers:
         self._roster = roster
         self._entitlement = entitlement
         self._availability = availability
-        self._told: dict[PeerId, tuple[Instant, AgentOffers]] = {}
+        self._last_sent: dict[PeerId, tuple[Instant, AgentOffers]] = {}
         self._waiting: dict[PeerId, dict[str, int]] = {}  # the highest priority of its requests for each type
         # by type: the waiting peers that were notified since the last grant
         self._invited: dict[str, dict[PeerId, None]] = {}
@@ -67,7 +67,7 @@ class OwnOffers:
 
     def linked(self, peer: PeerId, now: Instant, out: Outbox) -> None:
         """Send a member the current offers."""
-        self._told.pop(peer, None)
+        self._last_sent.pop(peer, None)
         self._tell(peer, now, out)
 
     def unlinked(self, peer: PeerId) -> None:
@@ -163,7 +163,7 @@ class OwnOffers:
         if resumes := [offer.resumes_ms for offer in offers.offers if offer.resumes_ms]:
             wait = min(LOOK_AT_CLOCK, (min(resumes) - self._context.wall_ms(now)) * MILLISECOND)
             self._context.timers.set(("offers resume", peer), now + wait, again)
-        at, last = self._told.get(peer, (0, AgentOffers(offers=())))
+        at, last = self._last_sent.get(peer, (0, AgentOffers(offers=())))
         awaited = any(offer.free and offer.type in self._waiting.get(peer, ()) for offer in offers.offers)
         if offers == last and not awaited:
             return
@@ -172,7 +172,7 @@ class OwnOffers:
         if not urgent and now < due:
             self._context.timers.set(("offers", peer), due, again)
         elif self._direct.send(peer, MessageType.AGENT_OFFERS, offers, now, out):
-            self._told[peer] = now, offers
+            self._last_sent[peer] = now, offers
             for type_ in self._waiting.pop(peer, ()):
                 self._invited.setdefault(type_, {})[peer] = None
 
@@ -230,11 +230,11 @@ def _terms(offers: AgentOffers) -> list[Offer]:
     return [replace(offer, free=0) for offer in offers.offers]
 
 
-def _is_near(offer: Offer, told: Offer) -> bool:
-    """Return True if `offer` differs so little from the last sent offer, `told`, that the update can be delayed.
+def _is_near(offer: Offer, last_sent: Offer) -> bool:
+    """Return True if `offer` differs so little from the last sent offer, `last_sent`, that the update can be delayed.
 
     This is the case if the number of free agents is unchanged. It is also the case if the number has neither doubled
     nor halved, provided that neither offer shows a completely idle pool.
     """
-    fewer, more = sorted((offer.free, told.free))
+    fewer, more = sorted((offer.free, last_sent.free))
     return fewer == more or more < min(2 * fewer, offer.total)

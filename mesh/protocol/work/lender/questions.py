@@ -53,7 +53,7 @@ class Questions:
         name, number = run.order.run, self._number()
         sendable(MessageType.EFFECT_ANSWER, EffectAnswer(name, key, number, False, Before.UNCONFIRMED.value, number))
         request = EffectRequest(name, key, number, polls=polls, timeout_ms=timeout_ms)
-        self._ask(run, _Question(MessageType.EFFECT, request, agent=run.loan.agent.name, asked=now), now, out)
+        self._ask(run, _Question(MessageType.EFFECT, request, agent=run.lent.agent.name, asked=now), now, out)
 
     def call(self, run: Run, notice: RunCall, now: Instant, out: Outbox) -> None:
         """Forward a call to the borrower, or refuse it immediately."""

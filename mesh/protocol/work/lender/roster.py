@@ -62,7 +62,7 @@ class Agent:
     retired: bool = False  # it is no longer in the configuration
     problem: str = ""  # why it cannot work
     # Its lease; this name is kept for compatibility with earlier releases, also as a parameter.
-    loan: LentLease | None = None
+    lent: LentLease | None = None
     counter: int = 0  # the number of leases granted on it
     # (borrower, conversation ID) of its last run, whose process may still be warm.
     conversation: tuple[PeerId, str] | None = None
@@ -72,17 +72,17 @@ class Agent:
 
     @property
     def free(self) -> bool:
-        return self.ready and self.loan is None and self.booked is None
+        return self.ready and self.lent is None and self.booked is None
 
     @property
     def run(self) -> Run | None:
-        return None if self.loan is None else self.loan.run
+        return None if self.lent is None else self.lent.run
 
     @property
     def state(self) -> results.AgentState:
         """The agent's state as a single word, for display."""
-        if self.loan is not None:
-            return "leased" if self.loan.run is None else "busy"
+        if self.lent is not None:
+            return "leased" if self.lent.run is None else "busy"
         if self.ready:
             return "free" if self.booked is None else "booked"
         return "busy" if self.worked and not self.problem else "starting"  # busy: it is stopping a cancelled run
@@ -123,7 +123,7 @@ class Run:
     """One attempt at a task, on one agent."""
 
     order: TaskOrder
-    loan: LentLease
+    lent: LentLease
     pool: Pool  # as it was configured when the run arrived
     key: str  # as the agent sees it
     confined: bool = False  # its agent has had access to a lender's project
@@ -145,7 +145,7 @@ class Run:
 
     @property
     def borrower(self) -> PeerId:
-        return self.loan.borrower
+        return self.lent.borrower
 
     @property
     def name(self) -> str:
@@ -248,32 +248,32 @@ class Roster:
     def _same(self, borrower: PeerId, other: PeerId) -> bool:
         return self._context.successor_of(borrower) == self._context.successor_of(other)
 
-    def open(self, loan: LentLease, state: LentState, out: Outbox) -> None:
-        loan.agent.loan = self.leases[loan.lease.id] = loan
-        self._step(loan, state, "", out)
+    def open(self, lent: LentLease, state: LentState, out: Outbox) -> None:
+        lent.agent.lent = self.leases[lent.lease.id] = lent
+        self._step(lent, state, "", out)
 
     def occupy(self, run: Run, out: Outbox) -> None:
         """Assign a run to its lease, and mark the lease as busy."""
-        run.loan.run = self.runs[run.name] = run
+        run.lent.run = self.runs[run.name] = run
         self._runs_begun += 1
-        agent, stays_warm = run.loan.agent, run.pool.coding_agent and run.pool.warm_s and run.order.conversation
+        agent, stays_warm = run.lent.agent, run.pool.coding_agent and run.pool.warm_s and run.order.conversation
         agent.conversation = (run.borrower, run.order.conversation) if stays_warm else None
         agent.used = self._runs_begun if stays_warm else 0
-        self._step(run.loan, LentState.BUSY, "", out)
+        self._step(run.lent, LentState.BUSY, "", out)
 
     def vacate(self, run: Run, why: str, out: Outbox) -> None:
         """Remove an ended run from its lease, and mark the lease as idle."""
-        self._step(run.loan, LentState.IDLE, why, out)
+        self._step(run.lent, LentState.IDLE, why, out)
         del self.runs[run.name]
-        run.loan.run = None
+        run.lent.run = None
 
-    def close(self, loan: LentLease, state: LentState, why: str, out: Outbox) -> None:
+    def close(self, lent: LentLease, state: LentState, why: str, out: Outbox) -> None:
         """Remove a lease and its run from the roster, and free the agent."""
-        self._step(loan, state, why, out)
-        del self.leases[loan.lease.id]
-        if loan.run is not None:
-            del self.runs[loan.run.name]
-        loan.run = loan.agent.loan = None
+        self._step(lent, state, why, out)
+        del self.leases[lent.lease.id]
+        if lent.run is not None:
+            del self.runs[lent.run.name]
+        lent.run = lent.agent.lent = None
 
     def _step(self, lent: LentLease, state: LentState, why: str, out: Outbox) -> None:
         lent.state = LEASES.step(

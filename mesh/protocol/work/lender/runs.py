@@ -260,7 +260,7 @@ class Runs(Service):
         run.admitted = now
         self._steering.open(run, now)
         run.row = {
-            "agent": run.loan.agent.name,
+            "agent": run.lent.agent.name,
             "type": run.pool.type,
             "borrower": self._context.name_of_peer(run.borrower),
             "task": run.order.task,
@@ -279,7 +279,7 @@ class Runs(Service):
 
     def start(self, run: Run, now: Instant, out: Outbox) -> None:
         """Start the run once its directories have arrived and its agent has cleaned up after the last task."""
-        order, lent, agent = run.order, run.loan, run.loan.agent
+        order, lent, agent = run.order, run.lent, run.lent.agent
         if run.started or run.awaited or not agent.ready:
             return
         run.started = True
@@ -387,9 +387,9 @@ class Runs(Service):
         if run.started:
             out.add(Instruct(order=StopRun(run=run.name)))
         if self._unfinished.get(run.name) is not None:
-            self._unfinished.stop(run.name, why or LEASE_ENDED, expired=now >= run.loan.ends)
+            self._unfinished.stop(run.name, why or LEASE_ENDED, expired=now >= run.lent.ends)
         self._lender.conversations.turn_ended(run, None, now, out)
-        self._backlogs.give_back(run.loan, now, out)
+        self._backlogs.give_back(run.lent, now, out)
         self._over(run, "stopped", now, out)
 
     def moved(self, run: Run, to: PeerId, now: Instant, out: Outbox) -> None:
@@ -400,7 +400,7 @@ class Runs(Service):
         self._unfinished.close(run.name, out)
         self._grants.release_run(run.name, now, out)
         self._lender.conversations.turn_moved(run, to, now, out)
-        self._backlogs.give_back(run.loan, now, out)
+        self._backlogs.give_back(run.lent, now, out)
         self._over(run, "moved", now, out)
 
     def cancel(self, covers: Covers, now: Instant, out: Outbox) -> bool:
@@ -602,7 +602,7 @@ class Runs(Service):
         if not run.saves_progress and (turn is None or turn.private):
             return
         number = run.saved[-1].number + 1 if run.saved else 1
-        agent = run.pool.coding_agent or lines_agent(run.loan.agent.version)
+        agent = run.pool.coding_agent or lines_agent(run.lent.agent.version)
         run.saved.append(Checkpoint(agent, notice.files, notice.state, number))
         for root in run.saved[-1].roots:
             self._lender.files.offer(root, run.borrower)
@@ -686,7 +686,7 @@ class Runs(Service):
         """End a run: store its result until the borrower acknowledges it, and start the next task in the backlog."""
         if stopped := self._why_stopped(run.borrower, run.order.task):
             ended = replace(ended, value=None, error=stopped, lost=False, trouble=False, out_of_tokens=False)
-        lent, result = run.loan, _fitting(self._result(run, ended, now))
+        lent, result = run.lent, _fitting(self._result(run, ended, now))
         outcome = "stopped" if stopped else "lost" if result.lost else "failed" if result.error else "done"
         self._roster.vacate(run, outcome, out)
         if (turn := self._unfinished.get(run.name)) is not None:
@@ -743,7 +743,7 @@ class Runs(Service):
             error_code=code_in(error),
             lost=ended.lost and not ended.out_of_tokens,
             files=ended.files,
-            others_wait=self._wanted_back(run.loan, now),
+            others_wait=self._wanted_back(run.lent, now),
             exit_status=ended.exit_status,
             warning=ended.warning[:512],
             output=ended.output,
@@ -788,7 +788,7 @@ class Runs(Service):
         if run.pool.coding_agent and not run.started:
             order, borrower = run.order, (self._context.swarm_behind(run.borrower) or b"").hex()
             expected = ExpectRun(
-                agent=run.loan.agent.name,
+                agent=run.lent.agent.name,
                 run=run.name,
                 on_image=bool(order.image),
                 comes=comes,
@@ -867,7 +867,7 @@ def _progress_for(run: Run) -> Checkpoint:
     version of the agent.
     """
     given = run.order.checkpoint
-    if not run.saves_progress or given is None or given.coding_agent != lines_agent(run.loan.agent.version):
+    if not run.saves_progress or given is None or given.coding_agent != lines_agent(run.lent.agent.version):
         return Checkpoint(LINES_AGENT)
     is_whole = given.state is not None and run.order.repo == (given.changes is not None)
     return given if is_whole else Checkpoint(LINES_AGENT)

@@ -30,7 +30,7 @@ from wire.time import SECOND, Instant
 class _Dialogue:
     run: Run
     remarks: dict[str, Remark]
-    told: int  # the number delivered to the agent
+    delivered: int  # the number delivered to the agent
     fetching: bool = False
     attached_until: Instant = 0
     attended: bool = False  # whether a client can answer, as last sent to the agent
@@ -68,7 +68,9 @@ class Steering:
         if (dialogue := self._dialogues.get(run.name)) is None:
             return (), False
         dialogue.ends, dialogue.attended = now + duration_s * SECOND, self._plan_look(dialogue, now)
-        return tuple(remark.words for remark in list(dialogue.remarks.values())[: dialogue.told]), dialogue.attended
+        return tuple(
+            remark.words for remark in list(dialogue.remarks.values())[: dialogue.delivered]
+        ), dialogue.attended
 
     def close(self, run: Run, now: Instant) -> list[Remark]:
         """End a run's dialogue, and return all steering messages that its borrower sent."""
@@ -120,13 +122,13 @@ class Steering:
         run, dialogue.fetching = dialogue.run, False
         if error or self._dialogues.get(run.name) is not dialogue:
             return
-        for remark in list(dialogue.remarks.values())[dialogue.told :]:
+        for remark in list(dialogue.remarks.values())[dialogue.delivered :]:
             if fetched < len(remark.attachments):
                 dialogue.fetching, then = True, partial(self._tell_words, dialogue, fetched + 1)
                 borrower = self._context.successor_of(run.borrower)
                 self._files.fetch(remark.attachments[fetched], borrower, then, now, out, MAX_ATTACHMENT)
                 return
-            dialogue.told, fetched = dialogue.told + 1, 0
+            dialogue.delivered, fetched = dialogue.delivered + 1, 0
             if run.started:
                 out.add(Instruct(order=TellRun(run=run.name, words=remark.words)))
 
@@ -141,7 +143,7 @@ class Steering:
         waits = attended and bool(dialogue.question)
         if waits:  # extend by the whole allowance now; the unused part is taken back later
             dialogue.asked = now
-            run.loan.ends += _patience(run)
+            run.lent.ends += _patience(run)
         if (attended, waits) != (dialogue.attended, waited):
             dialogue.attended, left = attended, dialogue.ends + waits * _patience(run) - now
             out.add(Instruct(order=TellRun(run=run.name, attended=attended, duration_s=max(1, left // SECOND))))
@@ -160,7 +162,7 @@ class Steering:
 
     def _end_wait(self, dialogue: _Dialogue, now: Instant) -> None:
         if dialogue.asked is not None:
-            lent, patience = dialogue.run.loan, _patience(dialogue.run)
+            lent, patience = dialogue.run.lent, _patience(dialogue.run)
             waited, dialogue.asked = min(now - dialogue.asked, patience), None
             lent.ends -= patience - waited
             lent.waited += waited
@@ -173,4 +175,4 @@ class Steering:
 
 def _patience(run: Run) -> int:
     """Return how much longer the agent of this lease may wait for answers."""
-    return MAX_WAITING_S * SECOND - run.loan.waited
+    return MAX_WAITING_S * SECOND - run.lent.waited

@@ -149,7 +149,7 @@ class Departures:
         )
 
     def _of_run(self, move: bytes, run: Run, now: Instant) -> MoveRequest:
-        lent, order = run.loan, run.order
+        lent, order = run.lent, run.order
         before = self._conversations.held(run.borrower, order.conversation) if order.resumes else None
         after = order.after and replace(order.after, changes=None)
         return MoveRequest(

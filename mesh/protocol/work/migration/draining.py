@@ -37,7 +37,7 @@ LOOK_WHILE_MOVING = seconds(0.25)
 LOOK = seconds(2)
 FIRST_RETRY = seconds(15)
 LAST_RETRY = seconds(900)
-CONVERSATIONS_AT_ONCE = 8
+MAX_CONCURRENT_CONVERSATIONS = 8
 
 
 @operation("drain/status")
@@ -145,7 +145,7 @@ class Draining(Service):
             work: self._attempts.get(work) or _Attempts() for work in everything if self._must_leave(work, now)
         }
         moving = {move.work: move for move in self._moves.all() if move.work is not None}
-        room = CONVERSATIONS_AT_ONCE - len(moving)
+        room = MAX_CONCURRENT_CONVERSATIONS - len(moving)
         for work, attempts in self._attempts.items():
             if work in moving:
                 attempts.move, attempts.obstacle = moving[work], ""
@@ -190,7 +190,7 @@ class Draining(Service):
     def _reply(self, request_id: int, out: Outbox) -> None:
         staying: list[results.Staying] = [
             {
-                "agent": work.loan.agent.name if isinstance(work, Run) else None,
+                "agent": work.lent.agent.name if isinstance(work, Run) else None,
                 "conversation": None if isinstance(work, Run) else work.id,
                 "borrower": self._context.name_of_peer(work.borrower),
                 "cause": attempts.cause,

@@ -284,7 +284,7 @@ class Moves(Service):
 
     def movable(self) -> list[str]:
         """Return the agents whose run can be resumed on another node."""
-        return [run.loan.agent.name for run in self._roster.runs.values() if not self._departures.why_immobile(run)]
+        return [run.lent.agent.name for run in self._roster.runs.values() if not self._departures.why_immobile(run)]
 
     # before HANDOFF
 

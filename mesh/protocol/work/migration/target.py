@@ -476,7 +476,7 @@ class Arrivals(Service):
         self._moves.back(request, out)
         self._give_up_later(arrival, now)
         if arrival.wanted or (request.order.permit and now < arrival.fresh_until):
-            self._go_on(arrival, now, out)
+            self._resume(arrival, now, out)
 
     def _say_active(self, peer: PeerId, handoff: MoveHandoff, now: Instant, out: Outbox) -> None:
         self._direct.send(peer, MessageType.MOVE_ACTIVE, MoveActive(move=handoff.move), now, out)
@@ -509,7 +509,7 @@ class Arrivals(Service):
         if request.idle_s:
             conversations.announce(conversation, now, out)
 
-    def _go_on(self, arrival: Arrival, now: Instant, out: Outbox) -> None:
+    def _resume(self, arrival: Arrival, now: Instant, out: Outbox) -> None:
         """Resume the run from its checkpoint. After a restart of this node, wait until an agent is ready for it."""
         request, staged = arrival.request, arrival.staged
         if staged is None or self._arrivals.get(request.move) is not arrival:
@@ -520,7 +520,7 @@ class Arrivals(Service):
                 self._forget(arrival, why, now, out)
                 return
             if isinstance(found := self._agent_for(request, now), str):
-                self._context.timers.set(("go on", request.move), now + AGAIN, partial(self._go_on, arrival))
+                self._context.timers.set(("go on", request.move), now + AGAIN, partial(self._resume, arrival))
                 return
             lent = self._lending.reserve(found, request.lease, arrival.borrower, now, out)
         self._cancel_timers(arrival)
@@ -544,7 +544,7 @@ class Arrivals(Service):
         arrival.wanted = True
         if arrival.ours:
             self._give_up_later(arrival, now)
-            self._go_on(arrival, now, out)
+            self._resume(arrival, now, out)
 
     def _give_up_later(self, arrival: Arrival, now: Instant) -> None:
         give_up = partial(self._forget, arrival, "the borrower did not ask for the run")

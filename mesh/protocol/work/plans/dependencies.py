@@ -246,8 +246,8 @@ class Dependencies(Service):
                 task.warn(Code.UNCHECKED, f"the merge was not checked: {check.error}")
             elif needs_agent := check.state is not TaskState.DONE:
                 failure = f"{check.error}\n{check.check.output if check.check else ''}".encode()[-room:]
-                told = Earlier(check.id, "the check of the merge", check.at, _beginning(failure, room))
-                earlier = (*earlier[: MAX_AFTER - 1], told)
+                failed_check = Earlier(check.id, "the check of the merge", check.at, _beginning(failure, room))
+                earlier = (*earlier[: MAX_AFTER - 1], failed_check)
                 warnings += (
                     "the merge was assigned to an agent because its check failed: see `zenmesh task logs"
                     f" {check.id[:8]}`",

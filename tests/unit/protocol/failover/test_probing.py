@@ -10,7 +10,7 @@ import pytest
 from consensus.governance.proposals import Choice
 from mesh.protocol.config import NodeConfig, VotingPolicy
 from mesh.protocol.effects import Send
-from mesh.protocol.failover.probes import LOOKS, MAX_ASKERS, Probes
+from mesh.protocol.failover.probes import LOOKS, MAX_REQUESTERS, Probes
 from mesh.protocol.messages import ProbeReport, ProbeRequest
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
@@ -308,7 +308,7 @@ def test_number_of_requesters_waiting_for_an_indirect_probe_is_bounded(post: Pos
             swarm=SwarmId(bytes([n]) * 16),
             queen=True,
         )
-        for n in range(MAX_ASKERS)
+        for n in range(MAX_REQUESTERS)
     ]
     for asker in askers:
         post.request(asker, "beta")

@@ -11,7 +11,14 @@ from mesh.protocol.commands import MemoryPut
 from mesh.protocol.events import WallClock
 from mesh.protocol.governance.replica_driver import ReplicaDriver
 from mesh.protocol.messages import HeldRow
-from mesh.protocol.replication.own_log_check import FORGOTTEN_FILE, Doubt, OwnLogCheck, Told, load_doubt, save_doubt
+from mesh.protocol.replication.own_log_check import (
+    FORGOTTEN_FILE,
+    Doubt,
+    OwnLogCheck,
+    UnprovenClaim,
+    load_doubt,
+    save_doubt,
+)
 from tests.support.governed import propose, result, sim_of
 from tests.support.small_swarms import SimFederation
 from wire.time import SECOND
@@ -52,7 +59,7 @@ def told_of_more(sim: SimFederation, term: int) -> None:
 
 
 @pytest.mark.parametrize(
-    ("term", "saved"), [(1, Told(((1, 1),))), (5, False)], ids=["her term", "a term that nobody knows"]
+    ("term", "saved"), [(1, UnprovenClaim(((1, 1),))), (5, False)], ids=["her term", "a term that nobody knows"]
 )
 def test_an_unproven_claim_and_a_crash_do_not_cost_a_queen_its_vote(
     sim: SimFederation, term: int, saved: Doubt
@@ -78,7 +85,9 @@ def test_a_queen_killed_after_fetching_its_own_log_may_have_lost_votes(
     assert held(sim) == had
     sim.world.run_until(lambda: held(sim) > had)
     sim.world.crash(sim[QUEEN])
-    sim[QUEEN].files |= {FORGOTTEN_FILE: save_doubt(Told(((1, had),)))}  # as if killed before it updated this file
+    sim[QUEEN].files |= {
+        FORGOTTEN_FILE: save_doubt(UnprovenClaim(((1, had),)))
+    }  # as if killed before it updated this file
     sim.world.start(sim[QUEEN])
     assert sim.node(QUEEN).services.find(OwnLogCheck).forgetful
     sim.world.run(10 * SECOND)
@@ -92,7 +101,7 @@ def test_a_queen_killed_after_fetching_its_own_log_may_have_lost_votes(
         (None, False),
         (b"\xf4", False),
         (b"\xf5", True),
-        (b"\x81\x81\x82\x01\x07", Told(((1, 7),))),
+        (b"\x81\x81\x82\x01\x07", UnprovenClaim(((1, 7),))),
         (b"", True),
         (b"\x01", True),
     ],

@@ -265,7 +265,7 @@ def test_a_question_outlives_a_restart_of_the_borrower() -> None:
         answer(sim, task, id=id_, answers={"colour": "red"})
     assert "answered differently" in refused(sim, "alpha", TaskAnswer(task=task["id"], id=id_, text="blue")).message
     ended(sim, task)
-    replies = [order.reply for order in agents.runs[0].listener.told if order.reply]
+    replies = [order.reply for order in agents.runs[0].listener.delivered if order.reply]
     assert replies == [Reply(id_, (("colour", ("red",)),))]
 
 
@@ -304,7 +304,7 @@ def test_timeouts_are_paused_while_a_question_is_pending() -> None:
     stay_attached(sim, task, 60)
     answer(sim, task, text="red")
     assert ended(sim, task)["state"] == "DONE"
-    limits = [order.duration_s for order in agents.runs[0].listener.told if order.duration_s]
+    limits = [order.duration_s for order in agents.runs[0].listener.delivered if order.duration_s]
     assert limits[0] > MAX_WAITING_S
 
 
@@ -315,7 +315,7 @@ def test_a_question_cannot_hold_an_agent_for_ever(monkeypatch: pytest.MonkeyPatc
     assert shown(sim, task)["question"] is not None
     stay_attached(sim, task, 20)
     assert shown(sim, task)["state"] == "DONE"
-    last = agents.runs[0].listener.told[-1]
+    last = agents.runs[0].listener.delivered[-1]
     assert (last.attended, agents.runs[0].order.duration_s - last.duration_s) == (False, 2)
 
 
@@ -415,9 +415,9 @@ def test_only_the_borrower_steers_and_answers_also_after_a_move() -> None:
     forge(sim, "gamma", "beta", MessageType.TASK_STEER, forged)
     ask(sim, "beta", MoveAgent(agent="indexer-1", wait=True))
     forge(sim, "beta", "gamma", MessageType.TASK_STEER, forged)
-    assert [(one.host, one.listener.told) for one in agents.runs] == [("beta", []), ("gamma", [])]
+    assert [(one.host, one.listener.delivered) for one in agents.runs] == [("beta", []), ("gamma", [])]
     forge(sim, "alpha", "gamma", MessageType.TASK_STEER, forged)
-    assert agents.runs[1].listener.told
+    assert agents.runs[1].listener.delivered
 
 
 @pytest.mark.parametrize(
@@ -440,4 +440,4 @@ def test_lender_enforces_its_limits_on_a_borrower() -> None:
     for batch in "ab":
         remarks = tuple(Remark(f"{batch}{number}", "more") for number in range(MAX_REMARKS))
         forge(sim, "alpha", "beta", MessageType.TASK_STEER, TaskSteer(run, remarks))
-    assert len(agents.runs[0].listener.told) == MAX_REMARKS
+    assert len(agents.runs[0].listener.delivered) == MAX_REMARKS

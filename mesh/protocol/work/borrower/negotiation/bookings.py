@@ -124,8 +124,8 @@ class HeldBookings(Service):
         states = {state.id: state for state in message.bookings}
         held = [one for one in self._bookings.values() if one.lender == peer and not one.ended]
         for booking in held:
-            if (told := self._as_told(booking, states.get(booking.id), now)) != booking:
-                self._save(told, out)
+            if (updated := self._as_reported(booking, states.get(booking.id), now)) != booking:
+                self._save(updated, out)
         kept = {one.id for one in self._bookings.values() if one.lender == peer and not one.ended}
         if (others := tuple(id_ for id_ in states if id_ not in kept)) and self._is_queen():
             self._send(peer, others, now, out)
@@ -135,7 +135,7 @@ class HeldBookings(Service):
             self._plan(now)
             out.notify(AgentsMayBeFree())
 
-    def _as_told(self, booking: HeldBooking, state: BookingState | None, now: Instant) -> HeldBooking:
+    def _as_reported(self, booking: HeldBooking, state: BookingState | None, now: Instant) -> HeldBooking:
         """Return the booking updated with the start time or the early end that the lender reports.
 
         The agreed duration, agent count and cost do not change.

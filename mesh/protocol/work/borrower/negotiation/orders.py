@@ -115,7 +115,7 @@ class BookingOrders(Service):
                 self._ask(order, lender, None, now, out)
             else:
                 order.refusals[lender] = f"bookings require {needed_for(Feature.BOOKINGS)}"
-        self._go_on(order, now, out)
+        self._advance_order(order, now, out)
 
     def _ask(self, order: _Order, lender: PeerId, quote: Quote | None, now: Instant, out: Outbox) -> None:
         """Ask a lender for a booking offer.
@@ -160,9 +160,9 @@ class BookingOrders(Service):
             if answer.booked and request.binding:
                 order.booked.append(_booking(request, quote))
                 self._held.add(order.booked[-1], now, out)
-        self._go_on(order, now, out)
+        self._advance_order(order, now, out)
 
-    def _go_on(self, order: _Order, now: Instant, out: Outbox) -> None:
+    def _advance_order(self, order: _Order, now: Instant, out: Outbox) -> None:
         if any(asked.order is order for asked in self._asked.values()):
             return
         quotes = sorted(order.quotes.values(), key=partial(self._rank, order))

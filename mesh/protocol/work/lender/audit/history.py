@@ -240,7 +240,7 @@ class History(Service):
             borrower=self._context.name_of_peer(run.borrower),
             task=run.order.task,
             type=run.pool.type,
-            agent=run.loan.agent.name,
+            agent=run.lent.agent.name,
             summary=_summary(run.order),
             started_ms=self._context.wall_ms(run.admitted),
             changed_ms=self._context.wall_ms(now),

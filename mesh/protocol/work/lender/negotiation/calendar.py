@@ -171,7 +171,7 @@ class Calendar:
 
         Agents that are leased to another swarm come last, ordered by when their guaranteed time ends.
         """
-        if (lent := agent.loan) is None:
+        if (lent := agent.lent) is None:
             return 1, bool(agent.problem)
         is_own = self._entitlement.swarm_of(lent.borrower) == booking.swarm
         if lent.booking == booking.id or (is_own and lent.promised <= now):
@@ -190,8 +190,8 @@ class Calendar:
             return lent is not None and self._entitlement.swarm_of(lent.borrower) == swarm
 
         own = (agent for agent in self._aside if agent.booked and agent.booked[1] == swarm)
-        found = [agent for agent in own if agent.pool.type == type_ and not (agent.problem or is_taken(agent.loan))]
-        return sorted(found, key=lambda agent: agent.loan is not None)
+        found = [agent for agent in own if agent.pool.type == type_ and not (agent.problem or is_taken(agent.lent))]
+        return sorted(found, key=lambda agent: agent.lent is not None)
 
 
 def fuller_than(most: int, uses: Iterable[Use]) -> list[tuple[int, int]]:

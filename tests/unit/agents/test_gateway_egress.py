@@ -23,6 +23,7 @@ import trio
 from bootstrap.system.agents import _pip_install, _run
 from mesh.agents.gateway.authorities import bundle
 from mesh.agents.gateway.connection import Connection, Refused
+from mesh.agents.gateway.egress import proxy_to
 from mesh.agents.gateway.hosts import Proxy
 from mesh.agents.gateway.mirrors.names import NPM
 from mesh.agents.gateway.own_settings import own_indexes, values_of, without_login
@@ -30,7 +31,6 @@ from mesh.agents.gateway.private.certificates import identity_for
 from mesh.agents.gateway.private.index import send
 from mesh.agents.gateway.private.tokens import trust_variables
 from mesh.agents.gateway.reach import Targets, Tried, try_all
-from mesh.agents.gateway.way_out import proxy_to
 from tests.support.gateways import gateway as gateway_of
 from tests.support.indexes import Index, basic
 from tests.unit.agents.test_gateway_client import serving, socks_proxy
