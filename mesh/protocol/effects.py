@@ -97,6 +97,7 @@ class Send(msgspec.Struct, frozen=True, kw_only=True):
     peer: PeerId
     channel: Channel
     message: bytes
+    can_wait: bool = False  # the interpreter may delay it by a few milliseconds, to save an fsync
 
 
 class Publish(msgspec.Struct, frozen=True, kw_only=True):

@@ -57,6 +57,7 @@ from mesh.protocol.peers.relay_io import RelaysChanged
 from mesh.protocol.trace import TraceRecord
 from mesh.runtime import clock
 from mesh.runtime.disk import Disk
+from mesh.runtime.postponed import Postponed
 from mesh.storage.store import Record, Store
 from wire.errors import Offence
 from wire.ids import PeerId
@@ -129,6 +130,7 @@ class NodeLoop:
         self.machine = machine
         self._network = network
         self._disk = Disk(store)
+        self._postponed = Postponed()
         self._reporter = reporter
         self._upgrade = upgrade
         self._deliberation = deliberation
@@ -208,7 +210,7 @@ class NodeLoop:
         self._stopping = True
         spent = [event for event in self._inbox if isinstance(event, Notice) and isinstance(event.body, RunUsage)]
         booked = [effect for event in spent for effect in self.machine.handle(event, clock.now())]
-        await self._carry_out(booked + self.machine.stop(clock.now()))
+        await self._carry_out(self._postponed.take() + booked + self.machine.stop(clock.now()))
         self._disk.close(self.machine.clean_mark())
         self._refuse_waiting()
 
@@ -263,8 +265,11 @@ class NodeLoop:
             effects += self.machine.tick(now)
             deadline = self._deadline()
         machine = self.machine
-        await self._carry_out(effects)
-        return deadline if machine is self.machine else self._deadline()
+        await self._carry_out(self._postponed.due(effects, now))
+        if machine is not self.machine:
+            deadline = self._deadline()
+        until = self._postponed.until
+        return deadline if until is None else min(until, deadline or until)
 
     def _deadline(self) -> Instant | None:
         deadline = self.machine.next_deadline()

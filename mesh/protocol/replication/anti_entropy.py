@@ -214,7 +214,8 @@ class AntiEntropy(Service):
         head = self._context.replica.head(author)
         if source.swarm == author.swarm and head is not None:
             row = HeldRow(swarm=author.swarm, term=author.term, seq=head.seq, head=head.hash)
-            out.send(source.peer, Channel.MESH, MessageType.HELD, Held(rows=(row,)))
+            message = pack(MessageType.HELD, Held(rows=(row,)))
+            out.add(Send(peer=source.peer, channel=Channel.MESH, message=message, can_wait=True))
 
     # sessions
 

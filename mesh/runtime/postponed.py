@@ -1,0 +1,57 @@
+"""Postpones rounds that nobody is waiting for, so that several of them share one fsync.
+
+When another swarm writes in a loop, each of its batches would cost this node an fsync and an acknowledgement. A batch
+that follows another within `DELAY` is applied immediately, but its record and acknowledgement wait for the following
+ones. Any other effect, such as a reply to a reader, ends the wait, so nothing leaves the node before its records are
+durable.
+
+A sender that waits for each acknowledgement would only be slowed down. As with TCP's delayed ACKs, this is detected
+when a wait collects no second batch, and nothing is then postponed for `PROMPT`.
+"""
+
+from __future__ import annotations
+
+from mesh.protocol.effects import Effect, Persist, Send, Trace
+from wire.time import MILLISECOND, Instant
+
+DELAY = 10 * MILLISECOND
+PROMPT = 250 * MILLISECOND
+
+
+class Postponed:
+    """Holds the effects of postponed rounds."""
+
+    def __init__(self) -> None:
+        self.until: Instant | None = None  # when the effects are due, if there are any
+        self._effects: list[Effect] = []
+        self._rounds = 0
+        self._window_ends: Instant = 0
+        self._prompt_until: Instant = 0
+
+    def due(self, effects: list[Effect], now: Instant) -> list[Effect]:
+        """Add a round's effects, and return all effects that must be executed now."""
+        if not effects and self.until is None:
+            return effects
+        can_wait = all(map(_can_wait, effects))
+        if self.until is None and not (can_wait and Send in map(type, effects)):
+            return effects
+        self._effects += effects
+        self._rounds += bool(effects)
+        if not can_wait:
+            return self.take()
+        if self._prompt_until <= now < self._window_ends:
+            self.until = self._window_ends
+            return []
+        if self.until is not None and self._rounds == 1:
+            self._prompt_until = now + PROMPT
+        self._window_ends = now + DELAY
+        return self.take()
+
+    def take(self) -> list[Effect]:
+        """Remove and return all postponed effects."""
+        effects, self._effects, self._rounds, self.until = self._effects, [], 0, None
+        return effects
+
+
+def _can_wait(effect: Effect) -> bool:
+    return type(effect) in (Persist, Trace) or (type(effect) is Send and effect.can_wait)
