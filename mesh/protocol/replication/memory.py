@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import heapq
 import json
+import math
 from collections.abc import Iterable, Iterator, Mapping
 from itertools import groupby
 from operator import itemgetter
@@ -66,9 +67,9 @@ class Memory(Service):
 
 
 def parse_json(text: bytes) -> object:
-    """Parse strict JSON. Raises ValueError, also for NaN and Infinity, which Python would accept."""
+    """Parse strict JSON. Raises ValueError, also for NaN, Infinity and 1e999, which Python would accept."""
     try:
-        value = json.loads(text, parse_constant=_no_constant)
+        value = json.loads(text, parse_constant=_no_constant, parse_float=_finite)
     except RecursionError as error:
         raise ValueError("nested too deeply") from error
     check_nesting(text)
@@ -77,6 +78,12 @@ def parse_json(text: bytes) -> object:
 
 def _no_constant(name: str) -> NoReturn:
     raise ValueError(f"{name} is not valid JSON")
+
+
+def _finite(text: str) -> float:
+    if math.isinf(number := float(text)):
+        raise ValueError("a number is too large")
+    return number
 
 
 def put_op(operation: MemoryPut) -> Op | Failure:

@@ -318,6 +318,7 @@ def test_memory_is_listed_replaced_and_removed() -> None:
         MemoryPut(key="", value=b"1"),
         MemoryPut(key="k", value=b"not json"),
         MemoryPut(key="k", value=b"NaN"),
+        MemoryPut(key="k", value=b"[1e999]"),
         MemoryPut(key="k" * 129, value=b"1"),
         MemoryPut(key="k", value=b'"' + b"x" * 20_000 + b'"'),
         MemoryPut(key="k", value=b"[" * 401 + b"]" * 401),
