@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING
 import trio
 from msgspec import Struct
 
+from bootstrap.daemon.package_copies import remove_unused_copies, update_copies
 from bootstrap.daemon.worker_code import code_version, importable_paths
 from bootstrap.home.config import Config
 from bootstrap.home.home import Home
@@ -78,7 +79,9 @@ class Pools:
         self.workers: Mapping[type[Struct], Worker] = {StartChecker: self._ask.send_nowait}
         self._config, self._checks = config, False
         self.notify = config.notify  # a reload updates the node's notify command as well as those of the pools
+        self._copies = home.agents / ".private" / "packages"
         pools, sandbox = self._prepare(config)
+        remove_unused_copies((copy for pool in pools for _, copy in pool.copies), self._copies)
         self.agents = Agents(pools, home.agents, report, chunks, sandbox, CALL_SERVER)
 
     @property
@@ -165,7 +168,7 @@ class Pools:
         sandbox = sandbox_of(self._home, config) if config.agents or self._checks else Sandbox()
         for warning in _warnings(config.agents, sandbox):
             LOGGER.warning("%s", warning)
-        pools, self._config = pools_of(self._home, config, sandbox), config
+        pools, self._config = pools_of(self._home, config, sandbox, self._copies), config
         pools = tuple(replace(pool, code_version=code_version(pool)) for pool in pools)
         return self._with_checker(pools), sandbox
 
@@ -258,12 +261,14 @@ def trial(
         files.remove(scratch)
 
 
-def pools_of(home: Home, config: Config, sandbox: Sandbox) -> tuple[Pool, ...]:
+def pools_of(home: Home, config: Config, sandbox: Sandbox, copies: Path | None = None) -> tuple[Pool, ...]:
     """Return the pools in config.toml, with their program paths resolved.
 
     A command argument that names a file in the home's `agents/` directory resolves to that file, and `~/` expands to
     the user's home directory. A command's script is never looked up elsewhere, because a borrower could then supply a
     missing script. Without a sandbox, agents that execute borrowers' code are not lent. Raises ConfigError.
+
+    If `copies` is given, the packages of lent Python functions are copied there for the closed sandbox.
     """
     pools = []
     keys = {pool.key_env for pool in config.agents}
@@ -285,7 +290,10 @@ def pools_of(home: Home, config: Config, sandbox: Sandbox) -> tuple[Pool, ...]:
         shown = [_readable(path, pool, home) for path in pool.readable]
         tools = tuple(_readable(path, pool, home, "tools") for path in pool.tools)
         shown += [path for word in command if (path := _to_show(word, home))]
-        shown += importable_paths(command) if pool.confined else ()
+        modules = [path for path in importable_paths(command) if path not in shown] if pool.confined else []
+        shown += modules
+        if copies is not None and pool.engine is Engine.LOCAL:
+            pool = replace(pool, copies=update_copies(pool.type, modules, copies))
         if pool.runs_code and pool.lend_to and sandbox.problem and pool.engine is Engine.LOCAL:
             why = f"no sandbox is available: {sandbox.problem}"
             LOGGER.warning(

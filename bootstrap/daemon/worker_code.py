@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import hashlib
+import json
 import os
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from itertools import islice
 from pathlib import Path
+from urllib.parse import unquote, urlsplit
 
 from mesh.agents.sandbox.processes import script_of
 from mesh.protocol.agent_io import Mode, Pool
@@ -48,12 +50,13 @@ def code_version(pool: Pool) -> str:
         script = Path(pool.command[index])
         if script.suffix in _SOURCES:
             paths += (path for path in _children(script.parent) if path.suffix in _SOURCES or _has_code(path))
-    if os.path.isabs(pool.command[0]):
-        paths += Path(pool.command[0]).parent.parent.glob("lib/python*/site-packages")
-    paths += map(Path, pool.readable)
+    environment = Path(pool.command[0]).parent.parent
+    installed = list(environment.glob("lib/python*/site-packages")) if environment.is_absolute() else []
+    paths += (*installed, *map(Path, pool.readable))
     if not pool.confined:  # any directory may be a namespace package; these come last because they may be large
         directories = map(Path, function_of(pool.command)[1])
         paths += (path for one in directories for path in _children(one) if _may_be_package(path))
+        paths += (path for one in installed for path in _editable_code(one))
     stamps = (stamp for path in dict.fromkeys(paths) for stamp in _stamps(path, is_named=True))
     return hashlib.sha256(os.fsencode("".join(islice(stamps, MAX_ENTRIES)))).hexdigest()[:16]
 
@@ -65,6 +68,16 @@ def _importable(command: Sequence[str]) -> Iterator[Path]:
         for path in _children(Path(directory)):
             if path.suffix in _MODULES or path.name == top or os.path.isfile(path / "__init__.py"):
                 yield path
+
+
+def _editable_code(site_packages: Path) -> Iterator[Path]:
+    """Yield the modules and packages of each project that is installed in editable mode, as recorded by PEP 610."""
+    for record in sorted(site_packages.glob("*.dist-info/direct_url.json")):
+        with suppress(OSError, ValueError, LookupError, TypeError):
+            origin = json.loads(record.read_bytes())
+            if origin["dir_info"]["editable"]:
+                project = Path(unquote(urlsplit(origin["url"]).path))
+                yield from (path for path in _children(project) if path.suffix in _MODULES or _has_code(path))
 
 
 def _may_be_package(path: Path) -> bool:

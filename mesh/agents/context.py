@@ -7,6 +7,7 @@
     agents/.private/interrupted/   what tasks saved for their next attempt
     agents/.private/workspaces/    files kept between the turns of conversations, and setup results
     agents/.private/images/        unpacked images, with their own size limit (`sandbox/images/store.py`)
+    agents/.private/packages/      copies of the packages of lent Python functions
     agents/.private/trash/
 
 Kept trees, `interrupted` and `workspaces` are all managed by the cache (`workspaces/cache.py`).

@@ -128,6 +128,9 @@ class Pool:
     project: str = ""  # the name under which borrowers find the repository of `works_on` or `knows`
     follow: bool = False  # fetch `base` from its remote, and start agents from the fetched commit
     code_version: str = ""  # set by the node; it changes when the code of a long-running program is edited
+    copies: tuple[
+        tuple[str, str], ...
+    ] = ()  # set by the node: a readable directory, and the copy to mount in its place
 
     @property
     def confined(self) -> bool:

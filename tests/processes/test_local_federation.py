@@ -120,9 +120,13 @@ def test_cli_exposes_only_code_to_a_closed_function(mesh: zenmesh.LocalFederatio
     for name in (".env", "notes.txt", "data/orders.csv", "app/__init__.py", "app/prompt.txt", "app/prod.env"):
         (project / name).parent.mkdir(exist_ok=True)
         (project / name).touch()
+    (project / "clean").mkdir()
+    (project / "clean/__init__.py").touch()
     output = run_cli("lend", "visible", "workers:visible", "--home", mesh.directory / "shop")
+    (project / "clean/.env").write_text("KEY=added after the package was checked")
     assert f"modules and packages in {project}" in output
-    assert mesh["shop"].submit("visible").result(60) == ["__init__.py", "prompt.txt", "release.py", "workers.py"]
+    visible = mesh["shop"].submit("visible").result(60)
+    assert visible == ["__init__.py", "__init__.py", "prompt.txt", "release.py", "workers.py"]
 
 
 @pytest.mark.parametrize(

@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+import json
+import os
+import shutil
 from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
+from bootstrap.daemon.package_copies import remove_unused_copies, update_copies
 from bootstrap.daemon.worker_code import FUNCTION_AGENT, code_version, importable_paths
 from mesh.protocol.agent_io import Mode, Pool
 
@@ -19,6 +23,8 @@ from mesh.protocol.agent_io import Mode, Pool
         ("app/package/deep/module.py", True),
         ("app/node_modules/.package-lock.json", True),
         ("shared/rules.js", True),
+        ("my library/src/library/module.py", True),
+        ("my library/docs/conf.py", False),
         ("venv/lib/python3.11/site-packages/httpx-1.0.dist-info/RECORD", True),
         ("venv/lib/python3.11/site-packages/__pycache__/six.pyc", False),
         ("app/package/__pycache__/module.pyc", False),
@@ -33,6 +39,8 @@ def test_only_code_changes_the_version(tmp_path: Path, file: str, is_code: bool)
 
     for name in ("app/worker.py", "app/package/__init__.py", "venv/lib/python3.11/site-packages/six.py"):
         write(name, "")
+    origin = {"url": (tmp_path / "my library").as_uri(), "dir_info": {"editable": True}}
+    write("venv/lib/python3.11/site-packages/library-1.0.dist-info/direct_url.json", json.dumps(origin))
     command = str(tmp_path / "venv/bin/python"), str(tmp_path / "app/worker.py")
     pool = Pool(type="work", command=command, mode=Mode.LINES, readable=(str(tmp_path / "shared"),))
     before = code_version(pool)
@@ -58,3 +66,24 @@ def test_editing_a_namespace_package_changes_the_version(tmp_path: Path) -> None
 def test_a_home_inside_a_package_is_not_exposed(tmp_path: Path) -> None:
     pool = function_pool(tmp_path, "app/__init__.py", "app/state/keys/node.key", "app/state/tasks.db")
     assert importable_paths(pool.command) == [str(tmp_path / "app/__init__.py")]
+
+
+def test_a_copy_follows_its_package_only_when_updated(tmp_path: Path) -> None:
+    def files(top: Path) -> dict[str, str]:
+        return {str(path.relative_to(top)): path.read_text() for path in top.rglob("*") if path.is_file()}
+
+    function_pool(tmp_path, "app/__init__.py", "app/gone.py", "app/becomes_a_file/x", "app/becomes_a_directory")
+    package, store = tmp_path / "app", tmp_path / "private/packages"
+    [(_, copy)] = update_copies("work", [str(package)], store)
+    before = files(package)
+    (package / "__init__.py").write_text("edited")
+    (package / "gone.py").unlink()
+    shutil.rmtree(package / "becomes_a_file")
+    (package / "becomes_a_directory").unlink()
+    function_pool(package, "becomes_a_file", "becomes_a_directory/y")
+    os.mkfifo(package / "pipe")
+    assert files(Path(copy)) == before
+    update_copies("work", [str(package)], store)
+    assert files(Path(copy)) == {"__init__.py": "edited", "becomes_a_file": "", "becomes_a_directory/y": ""}
+    remove_unused_copies([], store)
+    assert list(store.iterdir()) == []

@@ -173,7 +173,9 @@ class Setup:
         if self._closed:
             sandbox = replace(sandbox, hidden=(*sandbox.hidden, *activation_scripts(self._readable)))
         if self.image is None:
-            around = sandbox.around(pool, [*read_only(self._readable), *mounts], seen, variables=chosen)
+            copies = dict(pool.copies)
+            shown = [Mount(Path(copies.get(path, path)), Path(path)) for path in self._readable]
+            around = sandbox.around(pool, [*shown, *mounts], seen, variables=chosen)
         else:
             mounts += lender.mounts(self._readable)
             of_image = self._of_image(self.image, environment, view) | chosen
