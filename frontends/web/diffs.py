@@ -41,38 +41,45 @@ class GetDiff(msgspec.Struct, forbid_unknown_fields=True):
     """
 
     task: str
+    """The task's ID."""
 
 
 class GetReviewDiff(msgspec.Struct, forbid_unknown_fields=True):
     """Show a review's changes. For a pending review, this returns more of the diff than `review/show`."""
 
     review: str
+    """The review's ID."""
 
 
 class GetReviewFiles(msgspec.Struct, forbid_unknown_fields=True):
-    """Show a pending review's changed files in full, with syntax highlighting. `paths` comes from `review/diff`."""
+    """Show a pending review's changed files in full, with syntax highlighting."""
 
     review: str
+    """The review's ID."""
     paths: Annotated[list[tuple[HexPath, HexPath]], msgspec.Meta(max_length=MAX_FILES)]
+    """The old and new path of each file to show, in hex, as returned by `review/diff`."""
 
 
 class GetSize(msgspec.Struct, forbid_unknown_fields=True):
     """Show the size of a task's changes. If this user sent the task, also show the branch that it was sent from."""
 
     task: str
+    """The task's ID."""
 
 
 class Size(TypedDict):
-    """The size of a task's changes. If `partial` is true, the changes may be larger than reported.
-
-    While a task is running, only the edits that its agent has reported are counted.
-    """
+    """The size of a task's changes. While it is running, only the edits that its agent has reported are counted."""
 
     branch: str | None
+    """The branch that the task was sent from; null if unknown, for example if another user sent it."""
     files_changed: int
+    """The number of changed files."""
     added: int
+    """The number of lines added."""
     removed: int
+    """The number of lines removed."""
     partial: bool
+    """Whether the changes may be larger than reported, because the task is running or its diff is too large."""
 
 
 class FileVersions(TypedDict):
@@ -82,28 +89,36 @@ class FileVersions(TypedDict):
     """
 
     before: list[Line]
+    """The file's lines before the change."""
     after: list[Line]
+    """The file's lines after the change."""
 
 
 class ReviewFiles(TypedDict):
-    """The requested files, one for each item in `paths`."""
+    """The contents of a review's changed files."""
 
     files: list[FileVersions]
+    """One entry for each item in the request's `paths`, in the same order."""
 
 
 class Diff(TypedDict):
-    """A patch in git format. `truncated` is true if it was cut at 1 MiB. `warnings` describes anything omitted."""
+    """A patch, prepared for display."""
 
     diff: str
+    """The patch in git format, with invisible characters escaped."""
     truncated: bool
+    """Whether the patch is incomplete. It is cut at 1 MiB."""
     warnings: list[str]
+    """Human-readable descriptions of anything that was omitted."""
 
 
 class ReviewDiff(Diff):
-    """A review's changes. `commits` lists the messages of the agent's commits that the branch will keep."""
+    """A review's changes."""
 
     commits: list[str]
-    paths: Annotated[list[list[str]], msgspec.Meta(description="the old and new path of each file, in hex")]
+    """The messages of the agent's commits that the branch will keep. Empty once the review is decided."""
+    paths: list[list[str]]
+    """The old and new path of each changed file, in hex. Empty once the review is decided."""
 
 
 def diff(node: Client, body: bytes) -> Diff:

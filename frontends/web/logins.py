@@ -37,9 +37,13 @@ class Token(TypedDict):
     """An access token, with the standard OAuth 2 fields."""
 
     access_token: str
+    """The token. Send it in the header `Authorization: Bearer TOKEN`."""
     token_type: str
+    """Always `Bearer`."""
     expires_in: int
+    """The number of seconds until the token expires."""
     scope: Scope
+    """The scope, which determines the operations that the token allows."""
 
 
 class Logins:

@@ -41,16 +41,19 @@ _SYNTAX = re.compile(r"[\s!-/:-@\[-`{-~]+")  # blanks and ASCII's punctuation
 
 
 class ParseMarkdown(msgspec.Struct, forbid_unknown_fields=True):
-    """Parse Markdown texts for the web UI. With `complete`, no text in the source is hidden."""
+    """Parse Markdown texts for the web UI."""
 
     texts: Annotated[list[Annotated[str, msgspec.Meta(max_length=MAX_TEXT)]], msgspec.Meta(max_length=MAX_TEXTS)]
+    """The Markdown texts to parse."""
     complete: bool = False
+    """If true, the result shows all text in the source, including text that Markdown normally hides."""
 
 
 class Documents(TypedDict):
-    """A list of nodes for each text. A node is a string, or a list of a tag, its attributes and its children."""
+    """Parsed Markdown texts."""
 
     documents: list[list[Any]]
+    """A list of nodes for each text. A node is a string, or a list of a tag, its attributes and its children."""
 
 
 def documents(body: bytes) -> Documents:

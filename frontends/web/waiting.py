@@ -19,9 +19,10 @@ class GetWaiting(msgspec.Struct):
 
 
 class WaitingList(TypedDict):
-    """The items that need attention, newest conversation first."""
+    """The items from finished turns that need attention."""
 
     waiting: list[Waiting]
+    """The items, newest conversation first."""
 
 
 def answer(node: Client, body: bytes) -> WaitingList:

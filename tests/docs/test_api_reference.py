@@ -6,7 +6,7 @@ import re
 
 import zenmesh
 from mesh.api.routes import OPERATIONS
-from tests.support.api_reference import ROOT, api_objects, generated
+from tests.support.api_reference import ROOT, api_objects, generated, other_objects
 from zenmesh.results import RESULTS
 
 
@@ -22,6 +22,19 @@ def test_every_object_and_field_has_a_description() -> None:
     assert not missing, (
         f"no description for {', '.join(missing)}. Add a docstring to the class, or on the line below the field. "
         "Explain its purpose, its unit and what null means. Then run: python -m tests.support.api_reference"
+    )
+
+
+def test_every_field_of_a_command_or_web_operation_has_a_description() -> None:
+    missing = {
+        f"{schema['title']}.{field}"
+        for schema in other_objects()
+        for field, rule in schema["properties"].items()
+        if rule.get("description", "") in ("", "any JSON value")
+    }
+    assert not missing, (
+        f"no description for {', '.join(sorted(missing))}. Add a docstring on the line below the field, or write "
+        '`field=(TYPE, "Description.")` in command_results.py. Then run: python -m tests.support.api_reference'
     )
 
 

@@ -17,6 +17,8 @@ from frontends.cli.lending.update_steps import Updated
 from frontends.cli.main import FORMER_NAMES
 from frontends.cli.programs.hive import Attached
 from frontends.cli.work.pull_feedback import NothingToFix, PullStatus
+from frontends.web.logins import Token
+from frontends.web.own_operations import OWN_OPERATIONS
 from mesh.api.routes import OPERATIONS
 from mesh.api.schemas import Schema, components, request_schema, result_schema, schema_of
 from tests.support.command_results import LOCAL_RESULTS, Failed
@@ -35,140 +37,180 @@ class Opened(results.Proposed):
     """The result without --wait: a proposal that is still open."""
 
     status: Literal["OPEN"]
+    """Always `OPEN`: voting has not finished."""
 
 
 class NewestRules(TypedDict):
     """The federation already uses the newest rules."""
 
     protocol_version: int
+    """The version of the rules that the federation uses."""
 
 
 class DecisionsSince(results.Decisions):
     """The decisions at height `since` or later."""
 
     since: int
+    """The lowest consensus height that was requested."""
 
 
 class DecisionInFile(results.CertifiedDecision):
     """The result with --output: a decision whose proof is in `file`."""
 
     file: str
+    """The path of the file that contains the decision and its proof."""
 
 
 class TakeoverRequest(results.TakeoverPlan):
-    """A takeover plan. `file` contains the block to sign."""
+    """A takeover plan."""
 
     file: str
+    """The path of the file that contains the block to sign."""
 
 
 class Change(TypedDict):
     """A file that the agent changed."""
 
     path: str
+    """The file's path, relative to the directory that was sent. The agent chooses it, so treat it as untrusted."""
     status: Literal["added", "modified", "deleted", "renamed", "conflict"]
+    """How the file changed. `conflict` means that the change conflicts with your own edits."""
     old_path: str | None
+    """The previous path of a renamed file; otherwise null."""
 
 
 class Changes(TypedDict):
-    """What the agent changed. In `diff`, a byte that is not UTF-8 is mapped to U+DC80 through U+DCFF."""
+    """What the agent changed."""
 
     id: str
+    """The task's ID."""
     changes: list[Change]
+    """The files that the agent changed."""
     diff: NotRequired[str]
+    """The patch in git format. A byte that is not UTF-8 is mapped to U+DC80 through U+DCFF."""
 
 
 class Undone(TypedDict):
     """What `--undo` changed, when no task ID was specified."""
 
     id: None
+    """Always null, because no task was specified."""
     changes: list[Change]
+    """The files that `--undo` changed."""
 
 
 class SentFile(TypedDict):
     """A file or symlink that a task would send."""
 
     path: str
+    """The file's path."""
     bytes: int
+    """The file's size in bytes."""
 
 
 class Preview(TypedDict):
-    """With --dry-run: what a task would send. `git_bytes` counts the commits, and the history if that is sent."""
+    """With --dry-run: what a task would send."""
 
     files: list[SentFile]
+    """The project's files and symlinks that would be sent."""
     bytes: int
+    """The total size of `files`, in bytes."""
     git_bytes: int
+    """The size of the git data in bytes: the commits, and the history if that is sent."""
     personal: list[SentFile]
+    """Your personal files that would be sent with the task."""
 
 
 class Commit(TypedDict):
     """One commit of a branch."""
 
     id: str
+    """The commit's hash."""
     subject: str
+    """The first line of the commit message."""
 
 
 class Branch(TypedDict):
-    """A branch with the agent's commits, oldest first. If there are no commits, the branch was not created."""
+    """A branch with the agent's commits."""
 
     name: str
+    """The branch's name."""
     commits: list[Commit]
+    """The commits, oldest first. If this is empty, the branch was not created."""
 
 
 class Branched(TypedDict):
     """The branch that `--branch` created from a task."""
 
     id: str
+    """The task's ID."""
     branch: Branch
+    """The branch and its commits."""
     pull_request: NotRequired[PullRequest | None]
+    """With --pr: the branch's pull request; null if there is none."""
 
 
 class Delivered(results.TaskInfo):
-    """A task. With --out, `deleted` lists the files that the agent deleted. With --apply, `applied` lists changes."""
+    """A task, and what the command did with the files that it returned."""
 
     deleted: NotRequired[list[str]]
+    """With --out: the paths of the files that the agent deleted."""
     applied: NotRequired[list[Change]]
+    """With --apply: the changes that were applied to your files."""
     branch: NotRequired[Branch]
+    """With --branch or --pr: the branch that contains the agent's commits."""
     pull_request: NotRequired[PullRequest | None]
+    """With --pr: the branch's pull request; null if there is none."""
 
 
 class Batch(TypedDict):
     """A batch, with one task for each input line, in order."""
 
     key: str
+    """The batch's key, which identifies it in later commands."""
     tasks: list[results.TaskInfo]
+    """One task for each input line, in order."""
 
 
 class Conversations(TypedDict):
     """Conversations, most recently active first."""
 
     conversations: list[results.ConversationInfo]
+    """The conversations, most recently active first."""
 
 
 class PlanBranch(Branch):
     """The branch that a plan created in one repository."""
 
     directory: str
+    """The path of the repository."""
     pull_request: NotRequired[PullRequest | None]
+    """With --pr: the branch's pull request; null if there is none."""
 
 
 class AcceptedReview(results.Review):
-    """An accepted review. --pr adds `pull_request`."""
+    """An accepted review."""
 
     pull_request: NotRequired[PullRequest]
+    """With --pr: the pull request for the accepted change."""
 
 
 class RanPlan(results.PlanInfo):
-    """A plan. --wait adds `branches`. --dry-run adds `most_usd`, its highest possible cost; null means no limit."""
+    """A plan that was submitted, or previewed with --dry-run."""
 
     branches: NotRequired[list[PlanBranch]]
+    """With --wait: the branches that the plan created."""
     most_usd: NotRequired[float | None]
+    """With --dry-run: the highest possible cost in US dollars; null if only the lenders' quotas limit it."""
 
 
 class Drafted(TypedDict):
     """The plan file that an agent wrote."""
 
     file: str
+    """The path of the plan file."""
     text: str
+    """The contents of the plan file."""
 
 
 COMMANDS: dict[str, tuple[type, ...]] = {
@@ -257,6 +299,14 @@ def api_objects() -> list[Schema]:
     """Return the schema of every object in the API's requests and results."""
     _, named = components(*OPERATIONS.values(), *(kind for kinds in RESULTS.values() for kind in kinds))
     return [schema for schema in named.values() if "properties" in schema]
+
+
+def other_objects() -> list[Schema]:
+    """Return the schema of every object that a command prints, or that the web server's own operations use."""
+    kinds = [*(kind for kinds in COMMANDS.values() for kind in kinds), *LOCAL_RESULTS.values(), Failed, Token]
+    kinds += [kind for operation in OWN_OPERATIONS.values() for kind in (operation.request, operation.result)]
+    # One type at a time, because unrelated types may have the same name.
+    return [schema for kind in kinds for schema in components(kind)[1].values() if "properties" in schema]
 
 
 def _reference() -> Iterator[str]:

@@ -11,7 +11,7 @@ from zenmesh.results import Attempt, Backup, Ballot, Hash, Id, PeerId, Subject, 
 
 
 def _object(name: str, /, *bases: Any, **fields: Any) -> Any:
-    """Return a TypedDict with the fields of `bases` and these. A field is a type, or a type and its description."""
+    """Return a TypedDict with the fields of `bases` and `fields`. Each field is a type and its description."""
     hints = {key: hint for base in bases for key, hint in base.__annotations__.items()}
     for key, field in fields.items():
         hints[key.rstrip("_")] = _about(*field) if type(field) is tuple else field
@@ -22,61 +22,81 @@ def _about(kind: Any, description: str) -> Any:
     return Annotated[kind, Meta(description=description)]
 
 
+_HOME = "The path of the node's home."
+_SWARM = "The swarm's name."
+_PEER_ID = "The node's peer ID."
+_CHECKER = "The name of the checker that found the violation."
+_WHAT = "A human-readable description of the violation."
+
 _Error = _object(
     "Error",
-    kind=Literal[*(kind.name.lower() for kind in FailureKind)],
+    kind=(
+        Literal[*(kind.name.lower() for kind in FailureKind)],
+        "The category of the error. Each category has its own exit code.",
+    ),
     code=(Annotated[int, Meta(ge=1, le=int(max(FailureKind)))], "The command's exit code."),
     message=(str, "A human-readable explanation of what failed, why, and what to do."),
     error_code=(str, "A machine-readable code for the error."),
     retry_after_s=(float | None, "How many seconds to wait before retrying; null if there is no estimate."),
 )
-Failed = _object("Failed", error=_Error)
+Failed = _object("Failed", error=(_Error, "The error that ended the command."))
 
-_Grant = _object("Grant", name=str, scope=Literal["read", "tasks", "admin"], expires_ms=int, expired=bool)
-_Federation = _object("Federation", federation_id=Hash, federation_name=str)
-_Message = _object("Message", jsonrpc=Any)
+_Grant = _object(
+    "Grant",
+    name=(str, "The name that identifies the grant."),
+    scope=(Literal["read", "tasks", "admin"], "The scope, which determines the operations that the grant allows."),
+    expires_ms=(int, "When the grant expires."),
+    expired=(bool, "Whether the grant has expired."),
+)
+_Federation = _object(
+    "Federation", federation_id=(Hash, "The federation's ID."), federation_name=(str, "The federation's name.")
+)
+_Message = _object("Message", jsonrpc=(Any, "The JSON-RPC version, `2.0`."))
 _LINES = "Each line is one {} Protocol message. --json only affects how a startup error is reported."
 _Backups = _object(
     "Backups",
-    swarm=str,
-    term=int,
+    swarm=(str, _SWARM),
+    term=(int, "The current queen's term."),
     queen=(PeerId, "The peer ID of the queen's node."),
     backups=(list[Backup], "The nodes that may take over if the queen fails, in failover order."),
 )
 _Running = _object(
     "Running",
-    home=str,
-    pid=int,
-    swarm=str,
-    peer_id=PeerId,
+    home=(str, _HOME),
+    pid=(int, "The node's process ID."),
+    swarm=(str, _SWARM),
+    peer_id=(PeerId, _PEER_ID),
     addresses=(list[str], "The node's multiaddrs, each ending in /p2p/PEER_ID."),
-    lifecycle=Literal[*(state.value for state in Lifecycle)],
+    lifecycle=(Literal[*(state.value for state in Lifecycle)], "The node's lifecycle state."),
 )
 _Service = _object(
     "Service",
-    home=str,
-    name=str,
-    file=str,
-    state=Literal["not installed", "running", "starting", "restarting", "stopped", "failed"],
-    pid=int | None,
-    exit_code=int | None,
-    lingering=bool | None,
+    home=(str, _HOME),
+    name=(str, "The service's name in the system's service manager."),
+    file=(str, "The path of the file that defines the service."),
+    state=(
+        Literal["not installed", "running", "starting", "restarting", "stopped", "failed"],
+        "The service's state.",
+    ),
+    pid=(int | None, "The process ID; null if no process is running."),
+    exit_code=(int | None, "The exit code of the service's last process; null if unknown."),
+    lingering=(bool | None, "Whether it runs while you are logged out; null if the system has no such setting."),
 )
 _Home = _object(
     "Home",
-    home=str,
-    swarm=str,
-    swarm_id=Id,
-    project=str,
-    profile=Literal["lan", "wan", "spec"],
-    peer_id=PeerId,
+    home=(str, _HOME),
+    swarm=(str, _SWARM),
+    swarm_id=(Id, "The swarm's ID."),
+    project=(str, "The name of the swarm's project."),
+    profile=(Literal["lan", "wan", "spec"], "The network profile, which determines the timeouts."),
+    peer_id=(PeerId, _PEER_ID),
     root_key=NotRequired[_about(str, "The root key file, to be stored offline. Omitted for a backup.")],
     request=NotRequired[_about(str, "A backup's request file, for `zenmesh backup add`.")],
 )
 _Recovered = _object(
     "Recovered",
-    home=str,
-    swarm=str,
+    home=(str, _HOME),
+    swarm=(str, _SWARM),
     term=(int, "The new term. 0 for a new home with an existing root key, until it joins and learns the term."),
     waiting=(bool, "Whether an earlier `recover` had already prepared this term."),
     ordered=(bool, "With --alone: whether the term has started."),
@@ -84,20 +104,29 @@ _Recovered = _object(
 )
 _Relay = _object(
     "Relay",
-    pid=int,
-    peer_id=PeerId,
+    pid=(int, "The relay's process ID."),
+    peer_id=(PeerId, "The relay's peer ID."),
     addresses=(list[str], "The relay's multiaddrs, without the peer ID and token."),
     metrics=(list[str], "The addresses that serve metrics, as HOST:PORT."),
     address_file=(str, "The file that lists the relay's secret addresses, one per line."),
 )
 _Found = _object(
     "Found",
-    peer_id=str,
-    addresses=list[str],
+    peer_id=(str, _PEER_ID),
+    addresses=(list[str], "The multiaddrs that the node announces."),
     zenmesh=(bool, "False for other libp2p programs."),
-    **dict.fromkeys(("federation_id", "federation_name", "swarm", "project"), str | None),
+    federation_id=(str | None, "The ID of the node's federation; null if it announces none."),
+    federation_name=(str | None, "The name of the node's federation; null if it announces none."),
+    swarm=(str | None, "The name of the node's swarm; null if it announces none."),
+    project=(str | None, "The name of the swarm's project; null if it announces none."),
 )
-_Check = _object("Check", name=str, state=State, found=str, advice=(str, "What to do; empty if no action is needed."))
+_Check = _object(
+    "Check",
+    name=(str, "What was checked, for example `disk` or `ports`. Several checks may share a name."),
+    state=(State, "The outcome of the check."),
+    found=(str, "A human-readable description of what the check found."),
+    advice=(str, "What to do; empty if no action is needed."),
+)
 _Signed = _object(
     "Signed",
     _Federation,
@@ -112,32 +141,43 @@ _Signed = _object(
 _Verified = _object(
     "Verified",
     _Federation,
-    valid=Literal[True],
+    valid=(Literal[True], "Always true. An invalid decision is reported as an error."),
     decision=(str, "The path of the file."),
-    proposal=Id,
-    proposer_id=Id,
-    subject=Subject,
-    action=str,
+    proposal=(Id, "The proposal's ID."),
+    proposer_id=(Id, "The ID of the swarm that submitted the proposal."),
+    subject=(Subject, "The proposal's category."),
+    action=(str, "The name of the proposed action."),
     details=(dict[str, Any], "The action's parameters. Swarms are identified by ID."),
     created_ms=(int, "When the proposal was created, by the proposer's clock."),
-    deadline_ms=int,
-    status=Literal["APPROVED", "REJECTED", "EXPIRED"],
+    deadline_ms=(int, "The deadline for voting."),
+    status=(Literal["APPROVED", "REJECTED", "EXPIRED"], "The outcome of the vote."),
     void=(str | None, "Why an approved action had no effect; otherwise null."),
     height=(int, "The height of the block that decided the proposal."),
     decided_ms=(int, "The time of that block."),
-    tally=Tally,
+    tally=(Tally, "The totals of the votes."),
     votes=(list[Ballot] | None, "The votes cast before the decision; null if the proof omits their blocks."),
-    proposer=str,
+    proposer=(str, "The name of the swarm that submitted the proposal."),
     signers=(list[str], "The swarms whose queens certified the block."),
     blocks=(int, "The number of blocks in the proof."),
 )
-_DemoSwarm = _object("DemoSwarm", swarm=str, lifecycle=str, state_root=str, height=int, rss_bytes=int, links=int)
+_DemoSwarm = _object(
+    "DemoSwarm",
+    swarm=(str, _SWARM),
+    lifecycle=(str, "The node's lifecycle state."),
+    state_root=(str, "A hash of the node's replicated state. Nodes that have converged report the same hash."),
+    height=(int, "The height of the node's chain."),
+    rss_bytes=(int, "The node's memory use, in bytes."),
+    links=(int, "The number of peers in the node's status."),
+)
 _Demo = _object(
     "Demo",
     link=NotRequired[_about(str, "With --web: a single-use login link.")],
     review_link=NotRequired[_about(str, "With --web and a closed sandbox: a login link for the reviewing swarm.")],
     directory=(str | None, "The directory that contains the homes; null if they were removed."),
-    steps=(list[_object("Step", step=str, seconds=float)], "The completed steps, in order."),
+    steps=(
+        list[_object("Step", step=(str, "The step's name."), seconds=(float, "How long the step took, in seconds."))],
+        "The completed steps, in order.",
+    ),
     swarms=(list[_DemoSwarm], "The final state of each swarm."),
 )
 
@@ -147,38 +187,77 @@ _CANARY = (str | None, "The injected bug; null if there is none.")
 _PAGE = (str | None, "The path of the timeline page that --trace wrote.")
 _Violation = _object(
     "Violation",
-    checker=str,
+    checker=(str, _CHECKER),
     at_s=(float, "When it occurred, in simulated seconds."),
     host=(str | None, "The affected host; null if it is not specific to one."),
-    what=str,
+    what=(str, _WHAT),
 )
 _VIOLATIONS = (list[_Violation], "At most one entry, because a run stops at the first invariant violation.")
 _Happened = _object(
     "Happened",
-    tasks=_object(
-        "TaskCounts",
-        **dict.fromkeys(("submitted", "done", "failed", "cancelled", "unfinished"), int),
-        lent=(int, "The number of tasks that ran on another swarm's agent."),
-        retried=(int, "The number of tasks that were started more than once."),
+    tasks=(
+        _object(
+            "TaskCounts",
+            submitted=(int, "The number of tasks that were submitted."),
+            done=(int, "The number of tasks that succeeded."),
+            failed=(int, "The number of tasks that failed."),
+            cancelled=(int, "The number of tasks that were cancelled."),
+            unfinished=(int, "The number of tasks that were still queued or running at the end."),
+            lent=(int, "The number of tasks that ran on another swarm's agent."),
+            retried=(int, "The number of tasks that were started more than once."),
+        ),
+        "The number of tasks, by outcome.",
     ),
-    moves=_object("MoveCounts", done=int, aborted=int, unfinished=int),
-    decisions=_object("DecisionCounts", approved=int, rejected=int, expired=int),
+    moves=(
+        _object(
+            "MoveCounts",
+            done=(int, "The number of migrations that completed."),
+            aborted=(int, "The number of migrations that were aborted."),
+            unfinished=(int, "The number of migrations that were still in progress at the end."),
+        ),
+        "The number of migrations, by outcome.",
+    ),
+    decisions=(
+        _object(
+            "DecisionCounts",
+            approved=(int, "The number of proposals that were approved."),
+            rejected=(int, "The number of proposals that were rejected."),
+            expired=(int, "The number of proposals that expired."),
+        ),
+        "The number of decided proposals, by outcome.",
+    ),
     leaders=(
-        list[_object("Leader", at_ms=int, swarm=str)],
+        list[
+            _object(
+                "Leader",
+                at_ms=(int, "When the leader changed, in milliseconds since the start of the run."),
+                swarm=(str, "The name of the leader's swarm."),
+            )
+        ],
         "The first leader that a majority of nodes reported, and each later change.",
     ),
-    did_nothing=list[_object("SkippedAction", do=str, at_ms=int, why=(str, "A human-readable reason."))],
+    did_nothing=(
+        list[
+            _object(
+                "SkippedAction",
+                do=(str, "The action's `do` value in the scenario."),
+                at_ms=(int, "When the action was scheduled, in milliseconds since the start of the run."),
+                why=(str, "A human-readable reason."),
+            )
+        ],
+        "The scenario's actions that had no effect.",
+    ),
 )
 _Run = _object(
     "Run",
-    scenario=str,
-    seed=int,
-    swarms=int,
+    scenario=(str, "The scenario's name."),
+    seed=(int, "The seed for the run's random choices."),
+    swarms=(int, "The number of swarms."),
     canary=_CANARY,
     virtual_s=(float, "The simulated duration, in seconds."),
     settled_s=(float | None, "The seconds until the nodes converged after the faults ended; null if they did not."),
-    events=int,
-    happened=_Happened,
+    events=(int, "The number of events that the simulator processed."),
+    happened=(_Happened, "A summary of the run's tasks, migrations, decisions and leaders."),
     violations=_VIOLATIONS,
     trace_digest=(Id, "A hash of the trace. It is identical for the same scenario and code."),
     page=_PAGE,
@@ -188,70 +267,84 @@ _Run = _object(
 _Replay = _object(
     "Replay",
     _Run,
-    file=str,
+    file=(str, "The scenario file that was replayed."),
     recorded_digest=(str | None, "The original run's digest. It may differ if the code has changed."),
 )
 _FailedSeed = _object(
     "FailedSeed",
-    seed=int,
+    seed=(int, "The seed that generated the failing scenario."),
     violations=_VIOLATIONS,
-    trace_digest=str,
+    trace_digest=(str, "A hash of the failing run's trace."),
     file=(str, "The file that contains the failing scenario."),
     replay=(str, "The command that replays it."),
     minimize=(str, "The command that minimizes it."),
 )
 _Fuzzed = _object(
     "Fuzzed",
-    swarms=int,
+    swarms=(int, "The number of swarms in each scenario."),
     from_=(int, "The first seed."),
     seeds=(int, "The number of seeds that were run."),
-    virtual_s=float,
-    events=int,
-    failures=list[_FailedSeed],
+    virtual_s=(float, "The total simulated duration of all runs, in seconds."),
+    events=(int, "The total number of events that the simulator processed."),
+    failures=(list[_FailedSeed], "The seeds whose runs violated an invariant."),
     canary=_CANARY,
     govern=(bool | None, "Whether the queens govern; null if it depends on the seed."),
 )
 _Minimized = _object(
     "Minimized",
     file=(str, "The file that contains the minimized scenario."),
-    **dict.fromkeys(("swarms", "actions", "actions_before", "faults_s"), int),
+    swarms=(int, "The number of swarms in the minimized scenario."),
+    actions=(int, "The number of actions in the minimized scenario."),
+    actions_before=(int, "The number of actions in the original scenario."),
+    faults_s=(int, "How long the minimized scenario's fault phase lasts, in simulated seconds."),
     runs=(int, "The number of scenario runs during the search."),
     least=(bool, "False if the search was stopped early."),
     violations=_VIOLATIONS,
-    trace_digest=str,
+    trace_digest=(str, "A hash of the minimized scenario's trace."),
     command=(str, "The command that runs the minimized scenario."),
 )
 _Canary = _object(
     "Canary",
-    name=str,
+    name=(str, "The injected bug's name, as accepted by --canary."),
     what=(str, "A description of the injected bug."),
-    caught=bool,
+    caught=(bool, "Whether a checker detected the bug."),
     seeds=(int | None, "The number of seeds needed to detect it; null if it was not detected."),
     checker=(str | None, "The checker that detected it."),
 )
 _Scenario = _object(
-    "Scenario", name=str, swarms=(int, "The default number of swarms. --swarms overrides it."), what=str
+    "Scenario",
+    name=(str, "The scenario's name."),
+    swarms=(int, "The default number of swarms. --swarms overrides it."),
+    what=(str, "A description of the scenario."),
 )
 _Twin = _object(
     "Twin",
     queen=(int, "The duplicated queen: 0 leads the first view, and 1 the next."),
-    schedules=int,
-    states=int,
+    schedules=(int, "The number of schedules that were explored with this queen duplicated."),
+    states=(int, "The number of distinct states that those schedules reach."),
     minds=(int, "The number of distinct states of individual processes."),
-    violation=_object("TwinViolation", checker=str, what=str) | None,
+    violation=(
+        _object("TwinViolation", checker=(str, _CHECKER), what=(str, _WHAT)) | None,
+        "The invariant violation that was found; null if there was none.",
+    ),
     path=(list[str], "Which messages were delivered in each step, up to the violation."),
 )
 _Twins = _object(
     "Twins",
-    views=int,
-    grain=Literal["view", "phase", "exchange"],
-    late=bool,
+    views=(int, "The number of consensus views that were explored."),
+    grain=(Literal["view", "phase", "exchange"], "How often the network partition could change."),
+    late=(bool, "Whether messages that cross a partition were delayed instead of dropped."),
     canary=_CANARY,
     schedules=(int, "The number of schedules that were explored."),
     states=(int, "The number of distinct states that they reach."),
-    doubled=list[_Twin],
+    doubled=(list[_Twin], "The outcome for each queen that was duplicated."),
 )
-_Percentiles = _object("Percentiles", p50=int, p99=int) | None
+_Percentiles = (
+    _object(
+        "Percentiles", p50=(int, "The median, in milliseconds."), p99=(int, "The 99th percentile, in milliseconds.")
+    )
+    | None
+)
 _Latencies = _object(
     "Latencies",
     writes=(_Percentiles, "The time until a write was readable on every node; null if unknown."),
@@ -260,7 +353,7 @@ _Latencies = _object(
 )
 _LiveSwarm = _object(
     "LiveSwarm",
-    swarm=str,
+    swarm=(str, _SWARM),
     lifecycle=(str | None, "The final lifecycle state; null if the node did not respond."),
     height=(int | None, "The final chain height."),
     hostile=(bool, "Whether the swarm is Byzantine, and so exempt from the checks."),
@@ -273,40 +366,55 @@ _LiveSwarm = _object(
 )
 _LiveTask = _object(
     "LiveTask",
-    id=str,
+    id=(str, "The task's ID."),
     host=(str, "The host that submitted the task."),
-    type=str,
-    input=Any,
+    type=(str, "The agent type that the task requested."),
+    input=(Any, "The task's input, which can be any JSON value."),
     state=(TaskState | None, "The task's state; null if its node did not respond."),
-    result=Any,
-    error=str | None,
+    result=(Any, "The task's result, which can be any JSON value; null if it has none."),
+    error=(str | None, "Why the task failed; null if it did not."),
     reason=(str | None, "Why the task is waiting, or why it was restarted."),
-    attempts=list[Attempt],
+    attempts=(list[Attempt], "Each attempt to run the task."),
 )
 _Live = _object(
     "Live",
-    scenario=str,
-    seed=int,
-    ground=Literal["network namespaces", "loopback relays"],
+    scenario=(str, "The scenario's name."),
+    seed=(int, "The seed for the run's random choices."),
+    ground=(
+        Literal["network namespaces", "loopback relays"],
+        "How the nodes were connected so that network faults could be injected.",
+    ),
     for_s=(float, "How long the faults and the load lasted, in seconds."),
     left_out=(list[str], "The actions that real processes or this network do not support, with reasons."),
     writes_per_minute=(int, "The rate of acknowledged writes across all swarms."),
     tasks_per_minute=(int, "The rate of completed tasks across all swarms."),
     tasks_lent=(int, "The number of tasks that ran on another swarm's agent."),
-    faults=(list[_object("LiveFault", at_ms=int, what=str)], "The injected faults, with roles resolved to hosts."),
-    happened=_Happened,
+    faults=(
+        list[
+            _object(
+                "LiveFault",
+                at_ms=(int, "When the fault was injected, in milliseconds since the start of the run."),
+                what=(str, "A human-readable description of the fault."),
+            )
+        ],
+        "The injected faults, with roles resolved to hosts.",
+    ),
+    happened=(_Happened, "A summary of the run's tasks, migrations, decisions and leaders."),
     results=(list[_LiveTask], "The tasks that were submitted to the scenario's own pools."),
     file=(str | None, "The scenario file that --save wrote."),
-    latency_ms=_Latencies,
-    swarms=list[_LiveSwarm],
-    violations=list[
-        _object(
-            "LiveViolation",
-            checker=str,
-            swarm=(str | None, "The affected swarm; null if it is not specific to one."),
-            what=str,
-        )
-    ],
+    latency_ms=(_Latencies, "The measured latencies, in milliseconds."),
+    swarms=(list[_LiveSwarm], "The measurements and final state of each swarm."),
+    violations=(
+        list[
+            _object(
+                "LiveViolation",
+                checker=(str, _CHECKER),
+                swarm=(str | None, "The affected swarm; null if it is not specific to one."),
+                what=(str, _WHAT),
+            )
+        ],
+        "The violations that the checks found; empty if the run passed.",
+    ),
     directory=(str | None, "The directory with the homes, logs and traces, if they were kept."),
     page=_PAGE,
 )
@@ -315,12 +423,14 @@ LOCAL_RESULTS: dict[str, Any] = {
     **dict.fromkeys(("up", "run"), _about(_Running, "Printed once, when the node starts listening.")),
     **dict.fromkeys(("backup add", "backup list", "backup rm"), _Backups),
     **dict.fromkeys(("service install", "service status"), _Service),
-    "service logs": _object("Logs", lines=list[str]),
-    "down": _object("Stopped", home=str, stopped=(bool, "False if no node was running.")),
-    "service uninstall": _object("Uninstalled", home=str, removed=bool),
-    "access grant": _object("Granted", _Grant, file=str),
-    "access list": _object("Grants", grants=list[_Grant]),
-    "access revoke": _object("Revoked", name=str),
+    "service logs": _object("Logs", lines=(list[str], "The most recent lines of the service's log.")),
+    "down": _object("Stopped", home=(str, _HOME), stopped=(bool, "False if no node was running.")),
+    "service uninstall": _object(
+        "Uninstalled", home=(str, _HOME), removed=(bool, "False if no service was installed.")
+    ),
+    "access grant": _object("Granted", _Grant, file=(str, "The path of the file with the client's credentials.")),
+    "access list": _object("Grants", grants=(list[_Grant], "The grants that this node has issued.")),
+    "access revoke": _object("Revoked", name=(str, "The name of the grant that was revoked.")),
     "acp": _about(_Message, _LINES.format("Agent Client")),
     "mcp": _about(_Message, _LINES.format("Model Context")),
     "web": _object("Web", link=(str, "A single-use login link."), api=(str, "The API's URL.")),
@@ -329,70 +439,94 @@ LOCAL_RESULTS: dict[str, Any] = {
     "init": _Home,
     "project init": _object(
         "ProjectProposal",
-        file=str,
+        file=(str, "The path of the project's settings file."),
         written=(bool, "False with --dry-run, or if the file already existed."),
-        text=str,
+        text=(str, "The proposed contents of the file."),
         files=(list[str], "The files that the settings were derived from."),
         image=(str, "The dev container's image; empty if there is no usable one."),
         tools=(list[str], "The programs that the sandbox requires; empty if there is an image."),
         hosts=(list[str], "The hosts that the lock files refer to."),
     ),
     "recover": _Recovered,
-    "home export": _object("Exported", home=str, file=str, files=int, with_root_key=bool),
-    "home restore": _object("Restored", home=str, file=str, restored=Literal[True]),
+    "home export": _object(
+        "Exported",
+        home=(str, _HOME),
+        file=(str, "The path of the archive that was written. It contains keys, so keep it secret."),
+        files=(int, "The number of files in the archive."),
+        with_root_key=(bool, "Whether the archive includes the root key."),
+    ),
+    "home restore": _object(
+        "Restored",
+        home=(str, _HOME),
+        file=(str, "The path of the archive that was restored."),
+        restored=(Literal[True], "Always true. A failure is reported as an error."),
+    ),
     "federation create": _object(
         "Created",
         _Federation,
-        home=str,
-        admission=Literal["ticket", "vote", "open"],
+        home=(str, _HOME),
+        admission=(
+            Literal["ticket", "vote", "open"],
+            "How new swarms are admitted: by ticket, by ticket or vote, or open to all.",
+        ),
         genesis=(str, "The path of the file."),
     ),
     "federation genesis": _object(
         "Genesis",
         _Federation,
-        created_ms=int,
+        created_ms=(int, "When the federation was created."),
         genesis=(str, "The contents of the genesis file to distribute."),
-        file=str | None,
+        file=(str | None, "The path that the genesis was written to; null if it was only printed."),
     ),
     "federation secret": _object(
-        "Secret", file=str | None, secret=(str | None, "The secret. Only included if the file is `-`.")
+        "Secret",
+        file=(str | None, "The path that the secret was written to; null if the file is `-`."),
+        secret=(str | None, "The secret. Only included if the file is `-`."),
     ),
     "join": _object(
         "Joined",
-        home=str,
+        home=(str, _HOME),
         state=(
             Literal["kept", "asking", "pending", "admitted"],
             "`kept` means saved for the node's next start; `pending`, waiting for approval.",
         ),
-        reason=str,
+        reason=(str, "A human-readable explanation of `state`."),
     ),
     "relay": _about(_Relay, "Printed once, when the relay starts listening."),
-    "discover": _object("Discovered", found=list[_Found]),
-    "doctor": _object("Checks", checks=list[_Check]),
+    "discover": _object("Discovered", found=(list[_Found], "The nodes that were discovered on the local network.")),
+    "doctor": _object("Checks", checks=(list[_Check], "The checks that were run.")),
     "takeover sign": _Signed,
     "verify": _Verified,
     "version": _object(
-        "Version", version=str, python=str, home_format=int, protocols=list[str], commit=NotRequired[str | None]
+        "Version",
+        version=(str, "The zenmesh version."),
+        python=(str, "The Python version."),
+        home_format=(int, "The version of the home's storage format that this release writes."),
+        protocols=(list[str], "The libp2p protocol IDs that this release supports."),
+        commit=NotRequired[_about(str | None, "The commit that this version was built from; null if unknown.")],
     ),
     "demo": _Demo,
-    "chaos list": _object("Scenarios", scenarios=list[_Scenario]),
+    "chaos list": _object("Scenarios", scenarios=(list[_Scenario], "The built-in scenarios.")),
     "chaos run": _Run,
     "chaos replay": _Replay,
     "chaos fuzz": _Fuzzed,
     "chaos minimize": _Minimized,
-    "chaos canaries": _object("Canaries", canaries=list[_Canary]),
+    "chaos canaries": _object("Canaries", canaries=(list[_Canary], "The outcome for each injected bug.")),
     "chaos twins": _Twins,
     "chaos timeline": _object(
         "Timeline",
-        nodes=list[
-            _object(
-                "Lane",
-                name=str,
-                records=int,
-                clock_ahead_ms=(int, "The clock offset that the timeline subtracts from this node's times."),
-            )
-        ],
-        page=str,
+        nodes=(
+            list[
+                _object(
+                    "Lane",
+                    name=(str, "The node's name on the timeline."),
+                    records=(int, "The number of trace records that were read for the node."),
+                    clock_ahead_ms=(int, "The clock offset that the timeline subtracts from this node's times."),
+                )
+            ],
+            "The nodes that the timeline shows.",
+        ),
+        page=(str, "The path of the HTML page that was written."),
     ),
     "chaos live": _Live,
 }

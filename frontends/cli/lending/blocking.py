@@ -18,17 +18,18 @@ SwarmArgument = Annotated[str, typer.Argument(metavar="SWARM", help="The swarm's
 
 
 class Blocked(TypedDict):
-    """The result of `lent block` or `lent unblock`.
-
-    `types` lists the agent types that the swarm lost or regained access to. `blocked` lists all currently blocked
-    swarms. `tasks` lists your own tasks that are running on that swarm.
-    """
+    """The result of `lent block` or `lent unblock`."""
 
     swarm: str
+    """The swarm that was blocked or unblocked."""
     types: list[str]
+    """The agent types that the swarm lost or regained access to."""
     blocked: list[str]
+    """All swarms that config.toml now blocks."""
     running: bool
+    """Whether a running node has applied the change. If false, it takes effect when the node starts."""
     tasks: list[str]
+    """The IDs of your own tasks that are running on that swarm."""
 
 
 def block(swarm: SwarmArgument, home: HomeOption = None, as_json: JsonOption = False) -> None:

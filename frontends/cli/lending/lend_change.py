@@ -70,19 +70,22 @@ _OPTIONS = {  # config field to option, where their names differ
 
 
 class Lent(TypedDict):
-    """The result of `zenmesh lend`.
-
-    `pool` is the pool's saved config.toml table, or null after --stop. `running` is true if a running node has
-    applied the change.
-    """
+    """The result of `zenmesh lend`."""
 
     type: str
+    """The agent type that was configured."""
     pool: dict[str, Any] | None
+    """The pool's table as saved in config.toml, with header values masked; null after --stop."""
     running: bool
+    """Whether a running node has applied the change. If false, it takes effect when the node starts."""
     warnings: list[str]
-    trial: str | None  # the outcome of --try
-    lost: list[str]  # the swarms that can no longer borrow it
-    code_changed: NotRequired[list[str]]  # the agent types whose workers restart because their code was edited
+    """Human-readable warnings about the change."""
+    trial: str | None
+    """The outcome of --try; null if no trial was run."""
+    lost: list[str]
+    """The swarms that can no longer borrow this agent type."""
+    code_changed: NotRequired[list[str]]
+    """The agent types whose workers restart because their code was edited. Omitted if there are none."""
 
 
 def change_pool(

@@ -25,23 +25,27 @@ LATEST = "latest"
 
 
 class Update(TypedDict):
-    """The outcome of updating one agent type, or of updating the model prices if `type` is null.
-
-    If the update failed, `problem` gives the reason, and the previous version (`before`) remains in use.
-    """
+    """The outcome of updating one agent type, or the model prices."""
 
     type: str | None
+    """The agent type; null for the model prices."""
     package: str
+    """The name of the package that provides the agent or the prices."""
     before: str
+    """The version that was in use before the update."""
     version: str
+    """The version that is now in use. If the update failed, `before` remains in use."""
     problem: str | None
+    """Why the update failed; null if it succeeded."""
     notes: list[str]
+    """Human-readable details, for example the command to roll back."""
 
 
 class Updated(TypedDict):
     """The result of `lent update`."""
 
     updates: list[Update]
+    """One entry for each agent type or price table that the command tried to update."""
 
 
 def update_all(home: Home, type_: str | None, agent: str | None, prices: str | None) -> Updated:

@@ -26,18 +26,22 @@ Texts = list[str] | None
 
 
 class Attached(TypedDict):
-    """The result that `hive attach` prints when the bridge starts.
-
-    `lent` lists the hive roles that this node lends.
-    """
+    """The result that `hive attach` prints when the bridge starts."""
 
     directory: str
+    """The project directory that contains the hive."""
     kind: str
+    """The program that created the hive, with its major version, for example `ruflo 3`."""
     swarm: str
+    """The name of this node's swarm."""
     workers: int
+    """The number of workers in the hive."""
     shared: list[str]
+    """The hive's memory namespaces that all members can read."""
     lent: list[str]
+    """The hive roles that this node lends."""
     votes: bool
+    """Whether the hive may submit proposals and vote for this swarm."""
 
 
 def attach(
