@@ -218,7 +218,9 @@ class Player:
 
     def _link(self, action: Link) -> None:
         way = _conditions(action)
-        self._spoil(action, True, f"bad links: {sides(action)}, {way}", worse=action.sources, way=way)
+        self._spoil(
+            action, True, f"bad links: {sides(action)}, {way}", worse=action.sources, towards=action.targets, way=way
+        )
 
     def _spoil(self, action: Cut | Clog | Link, both: bool, text: str, **step: Any) -> None:
         """Cut or degrade the links that `action` specifies, and schedule their repair for when the action ends.
@@ -232,11 +234,11 @@ class Player:
         self._cluster.say(text, **step)
         self._bad_links.append(fault)
         self._show_links()
-        self._later(action.for_ms / 1_000, self._repair, fault, f"repaired: {sides(action)}")
+        self._later(action.for_ms / 1_000, self._repair, fault, f"repaired: {sides(action)}", text)
 
-    def _repair(self, fault: tuple[Pairs, LinkConditions], text: str) -> None:
+    def _repair(self, fault: tuple[Pairs, LinkConditions], text: str, repairs: str) -> None:
         self._bad_links.remove(fault)
-        self._cluster.say(text, healed=not self._bad_links)
+        self._cluster.say(text, healed=not self._bad_links, repairs=repairs)
         self._show_links()
 
     def _show_links(self) -> None:

@@ -12,7 +12,10 @@ from chaos.scenarios.actions import Cut, Lie, Link
 from chaos.scenarios.scenario import Scenario
 from chaos.simulator.trace import Kind, Trace, TraceRecord
 from chaos.timeline import node_traces, page
+from chaos.timeline.events import node_events
 from chaos.timeline.node_traces import MILLISECOND, Line
+from chaos.timeline.task_history import Outage, task_histories
+from mesh.protocol.trace import TraceKind
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -20,7 +23,8 @@ class StoryStep:
     """One step of a live run, as shown on its timeline.
 
     For a partition, `cut` lists the groups of swarms. For degraded links, `worse` lists the affected swarms and `way`
-    gives the link conditions. Both kinds of fault last until a later step has `healed` set.
+    gives the link conditions. If only the links to certain swarms are degraded, `towards` lists those swarms. Both
+    kinds of fault last until a later step has `healed` set, or has the fault's text in `repairs`.
     """
 
     wall_ms: int
@@ -34,6 +38,12 @@ class StoryStep:
     started: tuple[str, ...] = ()
     paused: tuple[str, ...] = ()
     resumed: tuple[str, ...] = ()
+    towards: tuple[str, ...] = ()
+    repairs: str = ""
+
+    @property
+    def is_fault(self) -> bool:
+        return bool(self.cut or self.worse or self.killed or self.paused)
 
 
 def live_page(
@@ -48,10 +58,13 @@ def live_page(
     command: str,
     ground: str,
     began_ms: int = 0,
+    task_labels: Mapping[str, str] | None = None,
+    inconclusive: Sequence[str] = (),
 ) -> str:
     """Return the HTML page. `peers` maps peer IDs to swarm names. Each violation is (check, swarm, message).
 
     `began_ms` is the wall clock time at which the scenario began. Earlier setup steps are shown with negative times.
+    `task_labels` and `inconclusive` are passed to `chaos.timeline.page`.
     """
     begin = min([deed.wall_ms for deed in deeds] + [line["wall_ms"] for lines in traced.values() for line in lines])
     trace = Trace(keep=True)
@@ -60,11 +73,61 @@ def live_page(
     ):
         trace.note(record.at, record.host, record.kind, *record.values)
     end = trace.records[-1].at if trace.records else 0
-    scenario = Scenario(name=name, seed=seed, swarms=swarms, actions=tuple(_faults(deeds, tuple(traced), begin, end)))
-    title = f"{name}, live: {violations[0][0] if violations else 'passed'}"
+    scenario = Scenario(name=name, seed=seed, swarms=swarms)
+    title = f"{name}, live: {violations[0][0] if violations else 'inconclusive' if inconclusive else 'passed'}"
     broken = [Violation(check, end, swarm, what) for check, swarm, what in violations]
     zero = max(0, began_ms - begin) * MILLISECOND
-    return page(trace, scenario, title=title, violations=broken, command=command, ground=ground, zero=zero)
+    return page(
+        trace,
+        scenario,
+        title=title,
+        violations=broken,
+        command=command,
+        ground=ground,
+        zero=zero,
+        hosts=() if traced.keys() <= set(scenario.hosts) else tuple(traced),
+        faults=tuple(_faults(deeds, tuple(traced), begin, end)),
+        task_labels=task_labels,
+        inconclusive=inconclusive,
+    )
+
+
+def disturbed_tasks(
+    deeds: Sequence[StoryStep], traced: Mapping[str, Sequence[Line]]
+) -> list[tuple[StoryStep, dict[str, bool]]]:
+    """Return each fault among `deeds` with the tasks that it disturbed: their IDs, and whether each was retried."""
+    faults = [deed for deed in deeds if deed.is_fault]
+    end_ms = max(
+        [0, *(deed.wall_ms for deed in deeds), *(lines[-1]["wall_ms"] for lines in traced.values() if lines)]
+    )
+    outages = [
+        Outage(
+            deed.wall_ms * MILLISECOND,
+            _end_ms(deed, deeds, end_ms) * MILLISECOND,
+            deed.text,
+            deed.cut[0] if deed.cut else deed.worse or deed.killed or deed.paused,
+            sum(deed.cut[1:], ()) or deed.towards or (tuple(traced) if deed.worse else ()),
+        )
+        for deed in faults
+    ]
+    lines = {swarm: [line for line in lines if line["kind"] == TraceKind.TASK] for swarm, lines in traced.items()}
+    events = node_events(list(node_traces.records(lines, 0, {})), (TraceKind.TASK,))
+    tasks = task_histories(events, outages, end_ms * MILLISECOND)
+    return [
+        (deed, {task.id: task.is_retried_after(outage) for task in tasks if task.is_disturbed_by(outage)})
+        for deed, outage in zip(faults, outages, strict=True)
+    ]
+
+
+def _end_ms(fault: StoryStep, deeds: Sequence[StoryStep], never: int) -> int:
+    """Return the wall time of the step that ended `fault`. Return `never` if the fault lasted until the end."""
+
+    def ends_it(step: StoryStep) -> bool:
+        if fault.cut or fault.worse:
+            return step.healed or step.repairs == fault.text
+        return not fault.lies and bool({*fault.killed, *fault.paused} & {*step.started, *step.resumed})
+
+    return next((step.wall_ms for step in deeds[deeds.index(fault) + 1 :] if ends_it(step)), never)
 
 
 def _deeds(deeds: Sequence[StoryStep], begin: int) -> Iterator[TraceRecord]:
@@ -72,6 +135,7 @@ def _deeds(deeds: Sequence[StoryStep], begin: int) -> Iterator[TraceRecord]:
         at = (deed.wall_ms - begin) * MILLISECOND
         if not deed.started:  # a start already shows as a mark on the swarm's lane
             kind = "cut" if deed.cut else "link" if deed.worse else "lie" if deed.lies else "step"
+            kind = "fault" if kind == "step" and deed.is_fault else kind
             yield TraceRecord(at, "", Kind.FAULT, (kind, deed.text.removeprefix(f"{kind}: ")))
         yield from (TraceRecord(at, swarm, Kind.STATE, ("down", deed.text)) for swarm in deed.killed)
         yield from (TraceRecord(at, swarm, Kind.STATE, ("started", None)) for swarm in deed.started)
@@ -83,15 +147,14 @@ def _faults(deeds: Sequence[StoryStep], swarms: tuple[str, ...], begin: int, end
     """Yield a scenario action for each partition, degraded link and Byzantine swarm, so that the page draws it."""
     for deed in deeds:
         at = deed.wall_ms - begin
-        over = [other.wall_ms - begin for other in deeds if other.wall_ms >= deed.wall_ms and other.healed]
-        for_ms = max(0, min(over, default=end // MILLISECOND) - at)
+        for_ms = max(0, _end_ms(deed, deeds, begin + end // MILLISECOND) - deed.wall_ms)
         if len(deed.cut) > 1:
-            yield Cut(at_ms=at, sources=deed.cut[0], targets=deed.cut[1], for_ms=for_ms)
+            yield Cut(at_ms=at, sources=deed.cut[0], targets=sum(deed.cut[1:], ()), for_ms=for_ms)
         elif deed.worse:
             yield Link(
                 at_ms=at,
                 sources=deed.worse,
-                targets=tuple(swarm for swarm in swarms if swarm not in deed.worse),
+                targets=tuple(swarm for swarm in deed.towards or swarms if swarm not in deed.worse),
                 for_ms=for_ms,
                 delay_ms=deed.way.delay_ms,
                 jitter_ms=deed.way.jitter_ms,
@@ -99,4 +162,4 @@ def _faults(deeds: Sequence[StoryStep], swarms: tuple[str, ...], begin: int, end
                 loss=deed.way.loss,
             )
         elif deed.lies:
-            yield Lie(at_ms=at, host=deed.lies, rate=RATE, for_ms=max(0, end // MILLISECOND - at))
+            yield Lie(at_ms=at, host=deed.lies, rate=RATE, for_ms=for_ms)

@@ -54,6 +54,7 @@ from mesh.protocol.events import AddressesChanged, Command, InEvent, Notice, Pee
 from mesh.protocol.node.assembly import assemble, recovered_of
 from mesh.protocol.node.node import Node
 from mesh.protocol.peers.relay_io import UseRelays
+from mesh.protocol.trace import TraceKind
 from mesh.storage.store import Record, Recovered, Store
 from wire.errors import StoreError
 from wire.keys import Verify
@@ -71,6 +72,9 @@ _ENDS = (Crash, StoreError, AssertionError)  # a planned crash, a disk failure, 
 _ARCHIVE_STEP = 50_000  # microseconds
 _CALL_STEP = 1_000
 _WALL_PERIOD = 1_000_000  # the daemon reads its wall clock once a second
+
+# Trace records that affect neither the digest nor a crash's `steps`, so that saved scenarios replay identically.
+_ANNOTATIONS = (TraceKind.CHECKPOINT, TraceKind.EFFECT)
 
 
 class Environment(Protocol):
@@ -333,7 +337,7 @@ class Process:
                 for record in commit.records:
                     self.world.kept(self, record)
             for effect in commit.rest:
-                if self.fuse is not None:
+                if self.fuse is not None and not (type(effect) is Trace and effect.record.kind in _ANNOTATIONS):
                     if self.fuse == 0:
                         raise Crash
                     self.fuse -= 1
@@ -347,7 +351,8 @@ class Process:
                 world.links.send(host, effect.peer, effect.channel, effect.message)
             case Trace(record=record):
                 detail = " ".join(f"{name}={value}" for name, value in record.fields.items())
-                world.trace.note(world.now, host.name, Kind.NODE, record.kind.value, detail)
+                note = world.trace.annotate if record.kind in _ANNOTATIONS else world.trace.note
+                note(world.now, host.name, Kind.NODE, record.kind.value, detail)
             case Publish(topic=topic, message=message):
                 world.gossip.publish(host, topic, message)
             case Subscribe(topic=topic):

@@ -86,6 +86,12 @@ class Trace:
         if len(records) >= _TOGETHER:
             self._hash()
 
+    def annotate(self, at: int, host: str, kind: Kind, *values: Value) -> None:
+        """Add a record that only the timeline page needs. It does not affect the digest."""
+        if self._records.maxlen is None:
+            self._records.append((at, host, kind, values))
+            self.count += 1
+
     def content(self, data: bytes) -> None:
         """Add data to the digest without storing it in a record, for example the body of a message."""
         contents = self._unhashed[1]

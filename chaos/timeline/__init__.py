@@ -1,7 +1,9 @@
 """Renders the timeline of a run as one self-contained HTML page.
 
 Each host has a lane, time runs to the right, and each message is an arrow from sender to receiver. This package
-computes the arrows, the process states, the spans of faults and the milestones; `page.js` only draws them.
+computes the arrows, the process states, the spans of faults, the milestones and each task's attempts;
+`page.js` only draws them.
+
 The page loads nothing, and its content security policy allows only its own script. Texts in a trace may come from
 hostile peers, so the data block is escaped and the script shows them only as text.
 """
@@ -12,18 +14,22 @@ import hashlib
 import html
 import json
 from base64 import b64encode
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from datetime import UTC, datetime
 from importlib import resources
 from typing import Any
 
 from chaos.checkers.base import Violation
+from chaos.scenarios.actions import AnyAction
 from chaos.scenarios.named import again
 from chaos.scenarios.scenario import Scenario
 from chaos.simulator.trace import VALUES, Kind, Trace, TraceRecord, Value
+from chaos.timeline import task_history
 from chaos.timeline.arrows import arrows
+from chaos.timeline.events import node_events
 from chaos.timeline.milestones import milestones
-from chaos.timeline.spans import lanes, lasting
+from chaos.timeline.spans import lanes, lasting, outages
+from chaos.timeline.task_rows import task_rows
 
 KINDS = tuple(Kind)
 _PARTS = ("html", "css", "js")
@@ -39,12 +45,20 @@ def page(
     command: str = "",
     ground: str = "",
     zero: int = 0,
+    hosts: Sequence[str] = (),
+    faults: Sequence[AnyAction] | None = None,
+    task_labels: Mapping[str, str] | None = None,
+    inconclusive: Sequence[str] = (),
 ) -> str:
     """Return the HTML of the timeline page.
 
     `command` is the command that reproduces the run, and defaults to the command for a named scenario. `ground` names
     the network of a live run, and is empty for a simulated run. The page opens at the time `zero`, and shows times
     relative to it.
+
+    `hosts` and `faults` replace the scenario's hosts and actions, for a run that did not follow a scenario file.
+    `task_labels` describes tasks, by task ID. `inconclusive` lists the reasons why the run did not test what it
+    should have.
     """
     records = with_violations(trace.records, violations)
     facts: dict[str, Any] = {
@@ -58,15 +72,19 @@ def page(
         "zero": zero,
         "left_out": trace.count - len(trace.records),
         "command": command or again(scenario),
+        "inconclusive": list(inconclusive),
     }
-    return _html(facts | model(records, scenario))
+    names = dict.fromkeys(hosts or scenario.hosts) | dict.fromkeys(record.host for record in records if record.host)
+    actions = scenario.actions if faults is None else faults
+    return _html(facts | model(records, list(names), actions, task_labels or {}))
 
 
 def traces_page(records: Sequence[TraceRecord], hosts: Sequence[str], begin_ms: int) -> str:
     """Return the timeline page for trace files from real nodes, which have no scenario or check results."""
     began = datetime.fromtimestamp(begin_ms / 1_000, UTC).strftime("%Y-%m-%d %H:%M:%S UTC")
     return _html(
-        {"title": f"{len(hosts)} nodes" if len(hosts) > 1 else hosts[0], "began": began} | _drawn(records, hosts)
+        {"title": f"{len(hosts)} nodes" if len(hosts) > 1 else hosts[0], "began": began}
+        | model(records, hosts, (), {})
     )
 
 
@@ -96,19 +114,15 @@ def with_violations(records: Iterable[TraceRecord], violations: Sequence[Violati
     return sorted([*known, *extra], key=lambda record: record.at)
 
 
-def model(records: Sequence[TraceRecord], scenario: Scenario) -> dict[str, Any]:
-    """Return the data that `page.js` draws. Each distinct string is stored only once, in `texts`."""
-    names = dict.fromkeys(f"s{number}" for number in range(1, scenario.swarms + 1))
-    hosts = list(names | dict.fromkeys(record.host for record in records if record.host))
-    return _drawn(records, hosts) | {"spans": lasting(records, scenario, _places(hosts))}
-
-
-def _places(hosts: Sequence[str]) -> dict[str, int]:
-    return {name: place for place, name in enumerate(hosts)} | {"": -1}
-
-
-def _drawn(records: Sequence[TraceRecord], hosts: Sequence[str]) -> dict[str, Any]:
-    places = _places(hosts)
+def model(
+    records: Sequence[TraceRecord], hosts: Sequence[str], faults: Sequence[AnyAction], task_labels: Mapping[str, str]
+) -> dict[str, Any]:
+    """Return the data that `page.js` draws. Each distinct string of the records is stored only once, in `texts`."""
+    places = {name: place for place, name in enumerate(hosts)} | {"": -1}
+    end = records[-1].at if records else 0
+    stretches, spans = lanes(records, hosts), lasting(records, faults, places)
+    events = node_events(records, task_history.KINDS)
+    tasks = task_history.task_histories(events, list(outages(hosts, stretches, spans)), end)
     texts: dict[str, int] = {}
     rows = [
         [
@@ -121,15 +135,16 @@ def _drawn(records: Sequence[TraceRecord], hosts: Sequence[str]) -> dict[str, An
     ]
     return {
         "hosts": hosts,
-        "end": records[-1].at if records else 0,
+        "end": end,
         "kinds": list(KINDS),
         "fields": [VALUES[kind] for kind in KINDS],
         "records": rows,
         "arrows": arrows(records, places),
-        "lanes": lanes(records, hosts),
-        "spans": [],
+        "lanes": stretches,
+        "spans": spans,
         "milestones": milestones(records),
         "texts": list(texts),
+        **task_rows(tasks, task_labels, end),
     }
 
 

@@ -7,14 +7,13 @@ clicked.
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
-from chaos.simulator.trace import Kind, TraceRecord
+from chaos.simulator.trace import TraceRecord
+from chaos.timeline.events import NodeEvent, node_events
 from mesh.protocol.trace import TraceKind
 
-_FIELD = re.compile(r"(\w+)=(.*?)(?= \w+=|\Z)", re.DOTALL)
 _OUTCOMES = ("APPROVED", "REJECTED", "EXPIRED")
 _ALARMS = {
     TraceKind.BANNED: "bans a peer",
@@ -38,21 +37,9 @@ class Milestone(NamedTuple):
     end: int
 
 
-class _Event(NamedTuple):
-    record: int
-    at: int
-    host: str
-    kind: str
-    fields: dict[str, str]
-
-
 def milestones(records: Sequence[TraceRecord]) -> list[Milestone]:
     """Return the milestones in the order of their records."""
-    events = [
-        _Event(index, at, host, str(values[0]), dict(reversed(_FIELD.findall(str(values[1])))))
-        for index, (at, host, kind, values) in enumerate(records)
-        if kind is Kind.NODE and values[0] in _READ
-    ]
+    events = node_events(records, _READ)
     steps = [event for event in events if event.kind == TraceKind.CONSENSUS]
     found = [*_leaders(steps), *_decisions(events, steps), *_moves(events)]
     found += [
@@ -63,7 +50,7 @@ def milestones(records: Sequence[TraceRecord]) -> list[Milestone]:
     return sorted(found)
 
 
-def _leaders(steps: Sequence[_Event]) -> Iterator[Milestone]:
+def _leaders(steps: Sequence[NodeEvent]) -> Iterator[Milestone]:
     """Yield a milestone for each view change, and for each other change of leader.
 
     A node counts as the leader only once a block that it proposed is decided. An isolated leader's proposals are
@@ -84,16 +71,16 @@ def _leaders(steps: Sequence[_Event]) -> Iterator[Milestone]:
             leader, view, left = step.host, step.fields.get("view"), None
 
 
-def _decided(steps: Sequence[_Event]) -> dict[tuple[str | None, ...], int]:
+def _decided(steps: Sequence[NodeEvent]) -> dict[tuple[str | None, ...], int]:
     """Return, for each block, the time at which the last node decided it."""
     return {_block(step): step.at for step in steps if step.fields.get("step") == "decided"}
 
 
-def _block(step: _Event) -> tuple[str | None, ...]:
+def _block(step: NodeEvent) -> tuple[str | None, ...]:
     return step.fields.get("view"), step.fields.get("height"), step.fields.get("detail")
 
 
-def _decisions(events: Sequence[_Event], steps: Sequence[_Event]) -> Iterator[Milestone]:
+def _decisions(events: Sequence[NodeEvent], steps: Sequence[NodeEvent]) -> Iterator[Milestone]:
     """Yield one milestone for each decided proposal.
 
     The milestone spans the PBFT round that committed the block containing the decision.
@@ -117,8 +104,8 @@ def _decisions(events: Sequence[_Event], steps: Sequence[_Event]) -> Iterator[Mi
             yield Milestone(event.record, "decision", text, times[0], times[-1])
 
 
-def _moves(events: Sequence[_Event]) -> Iterator[Milestone]:
-    requests: dict[str | None, _Event] = {}
+def _moves(events: Sequence[NodeEvent]) -> Iterator[Milestone]:
+    requests: dict[str | None, NodeEvent] = {}
     for event in events:
         if event.kind != TraceKind.MOVE:
             continue

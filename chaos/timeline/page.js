@@ -4,10 +4,13 @@
 (() => {
   const data = JSON.parse(document.getElementById("data").textContent);
   const by = (id) => document.getElementById(id);
-  const GUTTER = 72, AXIS = 24, ROW = 18, PAD = 14, NEAR = 7, SECOND = 1e6, MOST_ARROWS = 6000;
+  const AXIS = 24, ROW = 18, PAD = 14, NEAR = 7, SECOND = 1e6, MOST_ARROWS = 6000;
   const HIDDEN_TYPES = new Set(["PING", "PONG"]), HIDDEN_KINDS = new Set(["disk", "node"]);
+  const GENERIC = new Set(["step", "fault"]); // names of live steps, whose details describe them fully
   const FATE = { arrived: 0, gossip: 1, lost: 2, never: 3 };
   const { hosts, records, kinds, spans, lanes } = data;
+  const GUTTER = Math.min(200, Math.max(72, ...hosts.map((host) => 8 * host.length + (data.tasks.length ? 116 : 24))));
+  const FONT = "11px system-ui, 'DejaVu Sans', sans-serif";
   const END = Math.max(data.end, SECOND / 100), ZERO = data.zero ?? 0;
 
   const text = (value) => (typeof value === "number" && value < 0 ? data.texts[-1 - value] : value);
@@ -97,13 +100,14 @@
     rowEnds[row] = Math.max(rowEnds[row] || 0, span.until);
     span.row = row;
   }
-  const TOP = AXIS + (rowEnds.length + 1) * ROW + 10; // one more row for faults without a duration
+  const MOMENT_ROWS = 2; // for faults without a duration
+  const TOP = AXIS + (rowEnds.length + MOMENT_ROWS) * ROW + 12;
 
   // the view
 
   const canvas = by("canvas"), pen = canvas.getContext("2d");
   const view = { from: 0, until: END, scroll: 0, width: 0, height: 0, lane: 60, share: 1 };
-  let hits = [], pinned = null, pointed = null, colours = {}, asked = false;
+  let hits = [], captions = [], pinned = null, pointed = null, colours = {}, asked = false;
 
   const scale = () => (view.width - GUTTER - PAD) / (view.until - view.from);
   const xOf = (at) => GUTTER + (at - view.from) * scale();
@@ -152,12 +156,13 @@
 
   function draw() {
     hits = [];
+    captions = [];
     pen.clearRect(0, 0, view.width, view.height);
     pen.save();
     pen.beginPath();
     pen.rect(GUTTER, 0, view.width - GUTTER, view.height);
     pen.clip();
-    pen.font = "11px system-ui, 'DejaVu Sans', sans-serif";
+    pen.font = FONT;
     pen.save();
     pen.beginPath();
     pen.rect(GUTTER, TOP - 8, view.width, view.height);
@@ -170,7 +175,9 @@
     drawSpans();
     const marked = drawMarks();
     drawMilestones();
+    drawCaptions();
     drawChosen();
+    placeTasks();
     pen.restore();
     placeLabels();
     canvas.dataset.arrows = drawn;
@@ -180,13 +187,40 @@
       (view.share > 1 ? ` (showing 1 in ${view.share}, plus all lost messages; zoom in to see all)` : "");
   }
 
+  // All text on the canvas is drawn last, in the order of RANK. A caption never covers one that is already drawn.
+  const RANK = { axis: 0, span: 1, fault: 2, violation: 3, alarm: 4, milestone: 5, state: 6, step: 7 }, CAPTION = 15;
+  const overlap = (a, b) => a.left < b.left + b.width && b.left < a.left + a.width && Math.abs(a.top - b.top) < CAPTION;
+
+  /* Queue a caption. `places` returns the preferred [left, top] positions for a caption of the given width. */
+  function caption(rank, words, ink, places, background = null) {
+    if (words) captions.push({ rank, words, ink, places, background });
+  }
+
+  /* Draw each caption at its first free position. One that fits nowhere is omitted: its marker has a tooltip. */
+  function drawCaptions() {
+    const taken = [];
+    pen.textAlign = "left";
+    pen.textBaseline = "middle";
+    for (const { words, ink, places, background } of captions.sort((a, b) => a.rank - b.rank)) {
+      const width = pen.measureText(words).width + 8;
+      const box = places(width).map(([left, top]) => ({ left, top, width })).find((one) =>
+        one.left >= GUTTER && one.left + width <= view.width && !taken.some((other) => overlap(one, other)));
+      if (!box) continue;
+      taken.push(box);
+      if (background) {
+        pen.fillStyle = background;
+        pen.fillRect(box.left, box.top, width, CAPTION);
+      }
+      pen.fillStyle = ink;
+      pen.fillText(words, box.left + 4, box.top + CAPTION / 2 + 0.5);
+    }
+  }
+
   function drawAxis() {
     const rough = (view.until - view.from) / Math.max(2, view.width / 110);
     const power = 10 ** Math.floor(Math.log10(rough));
     const step = [1, 2, 5, 10].map((times) => times * power).find((one) => one >= rough);
     const digits = Math.max(0, Math.ceil(6 - Math.log10(step)));
-    pen.textBaseline = "middle";
-    pen.textAlign = "center";
     pen.strokeStyle = colours.edge;
     pen.lineWidth = 1;
     pen.beginPath();
@@ -194,8 +228,7 @@
       const x = Math.round(xOf(at)) + 0.5;
       pen.moveTo(x, AXIS - 4);
       pen.lineTo(x, AXIS);
-      pen.fillStyle = colours.dim;
-      pen.fillText(`${seconds(at, digits)} s`, x, AXIS / 2);
+      caption(RANK.axis, `${seconds(at, digits)} s`, colours.dim, (width) => [[x - width / 2, 4]]);
     }
     pen.moveTo(GUTTER, AXIS + 0.5);
     pen.lineTo(view.width, AXIS + 0.5);
@@ -221,10 +254,8 @@
         else if (state === "absent") pen.fillRect(left, y - 0.5, width, 1);
         else pen.fillRect(left, y - 1, width, 2);
         if (state === "OPERATIONAL" || state === "absent" || width < 70) continue;
-        pen.textAlign = "left";
-        pen.textBaseline = state === "down" || state === "paused" ? "middle" : "bottom";
-        const shift = pen.textBaseline === "middle" ? 0 : -3;
-        pen.fillText(fitting(state, width - 8), left + 9, y + shift);
+        const top = state === "down" || state === "paused" ? y - CAPTION / 2 : y - CAPTION - 1;
+        if (top >= TOP - 8) caption(RANK.state, fitting(state, width - 14), pen.fillStyle, () => [[left + 5, top]]);
         if (index >= 0) hits.push({ kind: "mark", x: left + 4, y, records: [index] });
       }
     });
@@ -252,8 +283,9 @@
   }
 
   function fitting(words, width) {
-    const most = Math.floor(width / 6.4);
-    return words.length <= most ? words : most < 4 ? "" : `${words.slice(0, most - 1)}…`;
+    if (pen.measureText(words).width <= width) return words;
+    const most = firstPlace(words.length, (length) => pen.measureText(`${words.slice(0, length + 1)}…`).width > width);
+    return most < 3 ? "" : `${words.slice(0, most)}…`;
   }
 
   /* Shade the lanes on the two sides of a fault. One side gets a strip at the top edge, the other at the bottom. */
@@ -276,19 +308,17 @@
   }
 
   function drawSpans() {
-    pen.textBaseline = "middle";
     for (const span of spans) {
       if (span.until < view.from || span.from > view.until) continue;
       const left = Math.max(GUTTER, xOf(span.from)), width = Math.max(3, Math.min(view.width, xOf(span.until)) - left);
-      const top = AXIS + 4 + (span.row + 1) * ROW;
+      const top = AXIS + 4 + (span.row + MOMENT_ROWS) * ROW;
       pen.fillStyle = colours.warm;
       pen.globalAlpha = 0.25;
       pen.fillRect(left, top, width, ROW - 3);
       pen.globalAlpha = 1;
       pen.fillRect(left, top, 2, ROW - 3);
-      pen.fillStyle = colours.ink;
-      pen.textAlign = "left";
-      pen.fillText(fitting(`${text(span.name)}  ${text(span.detail) ?? ""}`, width - 8), left + 6, top + (ROW - 3) / 2 + 0.5);
+      const words = fitting(`${text(span.name)}  ${text(span.detail) ?? ""}`, width - 12);
+      caption(RANK.span, words, colours.ink, () => [[left + 2, top]]);
       hits.push({ kind: "box", left, top, width, height: ROW - 3, records: [span.record] });
     }
   }
@@ -392,7 +422,7 @@
   function drawMarks() {
     const first = firstPlace(marks.length, (place) => marks[place].at >= view.from);
     const columns = new Set();
-    let red = 0, lastLabel = -Infinity;
+    let red = 0;
     for (let place = first; place < marks.length && marks[place].at <= view.until; place++) {
       const mark = marks[place];
       if (off.kinds.has(mark.kind)) continue;
@@ -403,7 +433,7 @@
       if (mark.lane >= 0 && y < TOP - 8) continue;
       pen.fillStyle = colours[INKS[mark.kind]];
       if (mark.kind === "violation") { drawViolation(mark, x); red++; }
-      if (mark.kind === "fault") lastLabel = drawMoment(mark, x, y, lastLabel);
+      if (mark.kind === "fault") drawMoment(mark, x, y);
       const look = lookOf(mark);
       pen.fillStyle = colours[INKS[look]];
       SHAPES[look](x, y);
@@ -412,42 +442,31 @@
     return red;
   }
 
-  function drawMoment(mark, x, y, lastLabel) {
-    if (x < lastLabel) return lastLabel;
-    const record = records[mark.index];
-    const words = fitting(`${valueOf(record, "name")} ${valueOf(record, "detail") ?? ""}`.replace(/^step /, ""), 300);
+  function drawMoment(mark, x, y) {
+    const name = valueOf(records[mark.index], "name"), detail = valueOf(records[mark.index], "detail") ?? "";
     pen.globalAlpha = 0.35;
     pen.fillRect(x, y, 1, view.height);
     pen.globalAlpha = 1;
-    pen.fillStyle = colours.dim;
-    const width = pen.measureText(words).width, fits = x + 8 + width < view.width;
-    const left = fits ? x + 8 : x - 8 - width;
-    if (left < lastLabel) return lastLabel;
-    pen.textAlign = "left";
-    pen.textBaseline = "middle";
-    pen.fillText(words, left, y - 4);
-    return (fits ? left + width : x) + 6;
+    const [rank, ink] = name === "step" ? [RANK.step, colours.dim] : [RANK.fault, colours.warm];
+    caption(rank, fitting(GENERIC.has(name) ? detail : `${name} ${detail}`, 300), ink, (width) => beside(x, 5, width), colours.back);
+  }
+
+  /* Return the positions for a caption in the rows above the lanes: to the right of `x`, and then to the left. */
+  function beside(x, gap, width) {
+    const tops = Array.from({ length: MOMENT_ROWS }, (_, row) => AXIS + 4 + row * ROW);
+    return [x + gap, x - gap - width].flatMap((left) => tops.map((top) => [left, top]));
   }
 
   function drawViolation(mark, x) {
     pen.fillRect(x - 1, AXIS, 2, view.height);
     const words = `violation: ${valueOf(records[mark.index], "checker")}`;
-    const width = pen.measureText(words).width + 12, left = x + width > view.width ? x - width : x;
-    pen.fillRect(left, AXIS + 1, width, 16);
-    pen.fillStyle = colours.back;
-    pen.textAlign = "left";
-    pen.textBaseline = "middle";
-    pen.fillText(words, left + 6, AXIS + 9.5);
-    pen.fillStyle = colours.bad;
+    caption(RANK.violation, words, colours.back, (width) => beside(x, 0, width).reverse(), colours.bad);
   }
 
   const TONES = { leader: "focus", decision: "good", move: "warm", alarm: "bad" };
 
-  /* Draw a dot for each milestone, and its text unless it would overlap another label on its lane. */
+  /* Draw a dot and a caption for each milestone. */
   function drawMilestones() {
-    const taken = new Map();
-    pen.textAlign = "left";
-    pen.textBaseline = "middle";
     for (const { index, kind, words } of milestones) {
       const [at, lane] = records[index], x = xOf(at), y = yOf(lane);
       if (at < view.from || at > view.until || y < TOP - 8) continue;
@@ -456,13 +475,10 @@
       pen.arc(x, y, 5, 0, 7);
       pen.fill();
       hits.push({ kind: "mark", x, y, records: [index] });
-      const label = fitting(words, 320), width = pen.measureText(label).width + 12;
-      const left = Math.max(GUTTER, Math.min(x - 10, view.width - width - 2)), top = kind === "leader" ? y - 26 : y + 9;
-      if (left < taken.get(top)) continue;
-      taken.set(top, left + width + 2);
-      pen.fillRect(left, top, width, 17);
-      pen.fillStyle = colours.back;
-      pen.fillText(label, left + 6, top + 9);
+      const above = y - CAPTION - 8, below = y + 8;
+      const tops = (kind === "leader" ? [above, below] : [below, above]).filter((top) => top >= TOP - 8);
+      const places = (width) => tops.map((top) => [Math.max(GUTTER, Math.min(x - 10, view.width - width - 2)), top]);
+      caption(kind === "alarm" ? RANK.alarm : RANK.milestone, fitting(words, 320), colours.back, places, pen.fillStyle);
     }
   }
 
@@ -483,11 +499,82 @@
 
   const labels = hosts.map((host) => element("li", { textContent: host, title: host }));
   by("lanes").append(...labels);
+  by("lanes").style.width = `${GUTTER - 8}px`;
   function placeLabels() {
     labels.forEach((label, lane) => {
       label.style.top = `${yOf(lane)}px`;
       label.style.visibility = yOf(lane) < TOP - 4 ? "hidden" : "visible";
     });
+  }
+
+  // the tasks: one row per attempt, on the same time axis as the canvas
+
+  const LABEL_ROWS = 6, BAR = 19;
+  const attempts = data.tasks.flatMap((task) => {
+    const about = ` ${[task.type, `from ${task.borrower}`, task.label, task.state.toLowerCase()].filter(Boolean).join(" · ")}`;
+    const rows = task.attempts.map(attemptRow);
+    by("tasks").append(element("article", {},
+      element("h3", { textContent: `task ${task.id.slice(0, 8)}`, title: task.id }, element("span", { textContent: about })),
+      ...(task.notes.length ? [element("p", { textContent: task.notes.join(" ") })] : []), ...rows.map(({ row }) => row)));
+    return rows;
+  });
+  if (data.tasks_left_out) by("tasks").append(element("p", { className: "dim", textContent: `and ${data.tasks_left_out} more tasks` }));
+  by("tasks").hidden = !data.tasks.length;
+
+  /* Create the bars, markers and labels of an attempt. The labels are listed in order of importance. */
+  function attemptRow({ number, lender, record, queued, began, ended, stopped, finished, outcome, why, steps, faults }) {
+    const name = element("b", { title: `attempt ${number} on ${lender}` });
+    const row = element("div", { className: "attempt" }, name), shapes = [], texts = [];
+    const shape = (className, from, until, title, index = record) =>
+      shapes.push({ from, until, node: row.appendChild(element("i", { className, title, onclick: () => pin([index]) })) });
+    const label = (className, at, words, until = at) =>
+      texts.push({ at, until, words, node: row.appendChild(element("span", { className, title: words })) });
+    for (const [from, until, words] of faults) {
+      shape("fault", from, until, words);
+      label("fault", from, words, until);
+    }
+    shape("queued", queued, began, "queued");
+    shape(`running ${outcome}`, began, outcome === "LOST" ? Math.min(ended, stopped) : ended, name.title);
+    const result = outcome === "LOST" ? "abandoned" : outcome.toLowerCase();
+    label(outcome, ended, why ? `${result}: ${why}` : result);
+    if (outcome === "LOST" && stopped !== ended) label(outcome, stopped, finished ? "agent finished" : "agent stopped");
+    if (outcome === "LOST" && stopped < ended) shape("unnoticed", stopped, ended, "the agent has stopped, but the borrower does not know yet");
+    if (outcome === "LOST" && stopped > ended) shape("abandoned", ended, stopped, "the attempt is abandoned, but its agent is still running");
+    for (const [index, kind, words] of steps) shape(kind, records[index][0], null, words, index);
+    const ofKind = (kind) => steps.filter((step) => step[1] === kind), checkpoints = ofKind("checkpoint");
+    const named = [...ofKind("effect"), ...new Set([checkpoints.at(-1), checkpoints[0]].filter(Boolean))];
+    for (const [index, kind, words] of named) label(kind, records[index][0], words);
+    return { row, name, shapes, texts };
+  }
+
+  /* Position the attempts for the current view. Labels that would overlap are stacked in up to LABEL_ROWS rows. */
+  function placeTasks() {
+    const right = view.width - PAD;
+    for (const { row, name, shapes, texts } of attempts) {
+      pen.font = `bold ${FONT}`;
+      name.textContent = fitting(name.title, GUTTER - 16);
+      for (const { from, until, node } of shapes) {
+        const left = Math.max(GUTTER, xOf(from));
+        node.hidden = (until ?? from) < view.from || from > view.until;
+        node.style.left = `${left}px`;
+        if (until !== null) node.style.width = `${Math.max(2, Math.min(right, xOf(until)) - left)}px`;
+      }
+      const taken = [];
+      for (const { at, until, words, node } of texts) {
+        node.hidden = true;
+        if (until < view.from || at > view.until) continue;
+        pen.font = node.className === "effect" ? `bold ${FONT}` : FONT;
+        const shown = fitting(words, Math.min(420, right - GUTTER - 10)), width = pen.measureText(shown).width + 10;
+        const left = Math.max(GUTTER, Math.min(xOf(at) - 3, right - width));
+        const box = Array.from({ length: LABEL_ROWS }, (_, line) => ({ left, width, top: BAR + line * CAPTION }))
+          .find((one) => !taken.some((other) => overlap(one, other)));
+        if (!box) continue;
+        taken.push(box);
+        Object.assign(node, { hidden: false, textContent: shown });
+        Object.assign(node.style, { left: `${left}px`, top: `${box.top}px` });
+      }
+      row.style.height = `${Math.max(BAR, ...taken.map((box) => box.top + CAPTION)) + 2}px`;
+    }
   }
 
   // pointer, keyboard and tooltips
@@ -607,7 +694,7 @@
     const items = [...milestones];
     records.forEach((record, index) => {
       if (!told.has(kindOf(record))) return;
-      const words = [hosts[record[1]], ...record.slice(3).map(text)].filter((word) => word && word !== "step").join(" · ");
+      const words = [hosts[record[1]], ...record.slice(3).map(text)].filter((word) => word && !GENERIC.has(word)).join(" · ");
       items.push({ index, kind: kindOf(record), words });
     });
     items.sort((a, b) => a.index - b.index);
@@ -652,6 +739,10 @@
       [[shape("17,0 23,6 17,12 11,6", "currentColor")], "user command completed"],
       [[shape("17,0 19,4 24,4 20,7 22,12 17,9 12,12 14,7 10,4 15,4", "var(--bad)")], "violation"],
     ];
+    if (attempts.length) rows.push(
+      [[["circle", { cx: 17, cy: 6, r: 4, fill: "var(--ink)" }]], "checkpoint"],
+      [[shape("17,0 23,6 17,12 11,6", "var(--ink)")], "once-only action (in a task)"],
+    );
     const used = new Set(colourOf.values());
     for (const [job, , colour] of JOBS.filter((row) => used.has(row[2])))
       by("jobs").append(element("span", {}, svg([["rect", { x: 8, y: 4, width: 26, height: 4, fill: colour }]]), job));
@@ -668,8 +759,12 @@
       by("command").parentElement.remove();
       return;
     }
-    by("verdict").textContent = broken ? "failed: an invariant was violated" : "passed: no invariant was violated";
-    by("verdict").className = broken ? "broken" : "held";
+    const [className, textContent] = broken ? ["broken", "failed: an invariant was violated"]
+      : data.inconclusive.length ? ["inconclusive", "inconclusive: part of the scenario was not tested"]
+      : ["held", "passed: no invariant was violated"];
+    Object.assign(by("verdict"), { className, textContent });
+    const reasons = broken ? violations.map((mark) => valueOf(records[mark.index], "what")) : data.inconclusive;
+    by("reasons").append(...reasons.slice(0, 20).map((reason) => element("li", { textContent: reason })));
     for (const mark of violations.slice(0, 20)) {
       const words = `go to ${valueOf(records[mark.index], "checker")} at ${seconds(mark.at, 2)} s`;
       const button = element("button", { type: "button", textContent: words, title: String(valueOf(records[mark.index], "what")) });
@@ -697,7 +792,7 @@
   legend();
   by("types-summary").textContent = `messages (${typeCounts.length} types)`;
   if (violations.length) pin([violations[0].index]);
-  new ResizeObserver(measure).observe(by("picture"));
+  new ResizeObserver(() => requestAnimationFrame(measure)).observe(by("picture"));
   matchMedia("(prefers-color-scheme: dark)").addEventListener("change", measure);
   show(ZERO - (END - ZERO) * 0.02, END + (END - ZERO) * 0.02);
   measure();

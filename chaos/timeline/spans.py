@@ -6,12 +6,13 @@ hosts that it affects are healed.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
-from chaos.scenarios.actions import Clog, Cut, Lag, Lie, Link, Pause, Silence
-from chaos.scenarios.scenario import Scenario, hosts_of
+from chaos.scenarios.actions import AnyAction, Clog, Cut, Lag, Lie, Link, Pause, Silence
+from chaos.scenarios.scenario import hosts_of
 from chaos.simulator.trace import Kind, TraceRecord
+from chaos.timeline.task_history import Outage
 
 Lasting = Cut | Clog | Link | Silence | Pause | Lag | Lie
 Stretch = tuple[int, int, str, int]  # from, until, state, the record that began it (-1: none)
@@ -54,10 +55,12 @@ def _lifecycle(detail: str) -> str:
     return next((word[6:] for word in detail.split() if word.startswith("state=")), "running")
 
 
-def lasting(records: Sequence[TraceRecord], scenario: Scenario, places: Mapping[str, int]) -> list[dict[str, Any]]:
+def lasting(
+    records: Sequence[TraceRecord], faults: Sequence[AnyAction], places: Mapping[str, int]
+) -> list[dict[str, Any]]:
     """Return each fault that has a duration, with its start and end times, its name, and the affected hosts."""
     end = records[-1].at if records else 0
-    actions = _by_start(scenario)
+    actions = _by_start(faults)
     heals = [
         (record.at, set(str(record.values[1] or "").split()))
         for record in records
@@ -87,13 +90,28 @@ def lasting(records: Sequence[TraceRecord], scenario: Scenario, places: Mapping[
     return spans
 
 
-def _by_start(scenario: Scenario) -> dict[tuple[int, str], list[Lasting]]:
+def outages(
+    hosts: Sequence[str], stretches: Sequence[Sequence[Stretch]], spans: Sequence[Mapping[str, Any]]
+) -> Iterator[Outage]:
+    """Yield the faults that can disturb a task. `stretches` is the result of `lanes`, and `spans` of `lasting`."""
+    for host, lane in zip(hosts, stretches, strict=True):
+        for begin, end, state, _ in lane:
+            if state in ("down", "paused"):
+                yield Outage(begin, end, f"{host} is {state}", (host,), is_down=state == "down")
+    for span in spans:
+        ours, theirs = ([hosts[place] for place in side] for side in span["sides"])
+        if span["name"] != "pause":  # the host's lane already has the pause
+            peers = theirs or (ours if span["name"] == "link" else ())
+            yield Outage(span["from"], span["until"], f"{span['name']}: {span['detail']}", ours, peers)
+
+
+def _by_start(faults: Sequence[AnyAction]) -> dict[tuple[int, str], list[Lasting]]:
     """Index the scenario's actions by start time and name, so that trace records can be matched to them.
 
     Only actions that have a duration are included.
     """
     found: dict[tuple[int, str], list[Lasting]] = {}
-    for action in scenario.actions:
+    for action in faults:
         if isinstance(action, Lasting):
             found.setdefault((action.at_ms * 1_000, type(action).__name__.lower()), []).append(action)
     return found

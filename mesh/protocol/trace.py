@@ -47,6 +47,8 @@ class TraceKind(StrEnum):
     CHAIN_FORKED = "chain_forked"
     TASK = "task"
     LEASE = "lease"
+    CHECKPOINT = "checkpoint"
+    EFFECT = "effect"
     MOVE = "move"
     REVIEW = "review"
     DELETION = "deletion"

@@ -61,6 +61,8 @@ LEVELS: dict[TraceKind, int] = {
     TraceKind.CHAIN_FORKED: logging.ERROR,
     TraceKind.TASK: logging.INFO,
     TraceKind.LEASE: logging.INFO,
+    TraceKind.CHECKPOINT: logging.DEBUG,
+    TraceKind.EFFECT: logging.DEBUG,
     TraceKind.REVIEW: logging.INFO,
     TraceKind.DELETION: logging.INFO,
     TraceKind.MOVE: logging.INFO,

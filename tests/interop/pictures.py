@@ -152,3 +152,13 @@ def test_capture_screenshot_of_a_leader_change(browser, tmp_path):
     page.get_by_role("button", name="after a view change").first.click()
     page.locator("canvas").press("Escape")
     save(page, "timeline.png")
+
+
+def test_capture_screenshot_of_a_double_charge(browser, tmp_path):
+    file, scenario = tmp_path / "billing.html", ROOT / "examples/testing/billing.json"
+    arguments = ("chaos", "live", str(scenario), "--no-root", "--trace", str(file))
+    assert zenmesh(*arguments, check=False, env={"TMPDIR": str(tmp_path)}, patience_s=300).code == 1
+    page = opened(browser, file.as_uri(), 940)
+    page.locator("#command").evaluate("one => { one.textContent = 'zenmesh chaos live billing.json'; }")
+    page.locator("canvas").press("Escape")
+    save(page, "double-charge.png")

@@ -9,6 +9,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 from collections.abc import Mapping, Sequence
 from pathlib import Path
@@ -30,6 +31,7 @@ if TYPE_CHECKING:
     from chaos.scenarios.scenario import Scenario
 
 MAX_FAULTS = 8  # the maximum number of faults printed
+MAX_LABEL = 100  # the maximum number of characters of a task's input that the timeline shows
 
 
 def live(
@@ -116,6 +118,11 @@ def _write_page(file: Path, scenario: Scenario, verdict: Verdict, again: str) ->
         command=again,
         ground=verdict.ground,
         began_ms=evidence.began_ms,
+        task_labels={
+            task["id"]: json.dumps(task["input"])[:MAX_LABEL]
+            for task in evidence.own_tasks
+            if task["input"] is not None
+        },
     )
     file.write_text(text, "utf-8")
 

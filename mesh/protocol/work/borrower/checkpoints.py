@@ -15,6 +15,7 @@ from functools import partial
 
 from mesh.protocol.core.timers import Call
 from mesh.protocol.outbox import Outbox
+from mesh.protocol.trace import TraceKind
 from mesh.protocol.work.borrower.attempt import LAST, task_of
 from mesh.protocol.work.borrower.store import TaskStore
 from mesh.protocol.work.borrower.task import Task
@@ -71,6 +72,8 @@ class Checkpoints:
                 if not error and (task := self._taker(peer, run, number)) is not None:
                     keep(task)
                     self._tasks.checkpoint_came(task, then, late)
+                    if number != LAST:
+                        late.trace(TraceKind.CHECKPOINT, run=run, step="received", number=number)
                 if not error and done is not None:
                     done(then, late)
 

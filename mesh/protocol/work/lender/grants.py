@@ -16,6 +16,7 @@ from mesh.protocol.core.direct import Direct
 from mesh.protocol.effects import Instruct
 from mesh.protocol.features import Feature
 from mesh.protocol.outbox import Outbox
+from mesh.protocol.trace import TraceKind
 from mesh.protocol.work.lender.roster import borrower_of
 from mesh.protocol.work.messages import EffectRequest
 from wire.time import MILLISECOND, Instant
@@ -59,6 +60,7 @@ class HeldGrants:
         if len(self._done) > MAX_RUNS:
             del self._done[next(iter(self._done))]
         self._direct.send(borrower_of(name), MessageType.EFFECT, report, now, out)
+        out.trace(TraceKind.EFFECT, run=report.run, step="completed", key=key)
 
     def repeat_done(self, name: str, now: Instant, out: Outbox) -> None:
         """Send a run's last `done` reports again. Call this before sending its result again."""
@@ -68,7 +70,10 @@ class HeldGrants:
     def release(self, name: str, key: str, now: Instant, out: Outbox) -> None:
         """Tell the borrower that the agent has stopped an action whose outcome is unknown."""
         grant, borrower = self._remove(name, key), borrower_of(name)
-        if grant is not None and self._direct.knows(borrower, Feature.EXCLUSIVE_EFFECTS):
+        if grant is None:
+            return
+        out.trace(TraceKind.EFFECT, run=grant.request.run, step="released", key=key)
+        if self._direct.knows(borrower, Feature.EXCLUSIVE_EFFECTS):
             report = EffectRequest(grant.request.run, key, grant.request.number, released=True)
             self._direct.send(borrower, MessageType.EFFECT, report, now, out)
 

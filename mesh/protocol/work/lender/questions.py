@@ -18,6 +18,7 @@ from mesh.protocol.core.sendable import Unsendable, sendable
 from mesh.protocol.effects import Instruct
 from mesh.protocol.features import Feature
 from mesh.protocol.outbox import Outbox
+from mesh.protocol.trace import TraceKind
 from mesh.protocol.work.lender.grants import HeldGrants
 from mesh.protocol.work.lender.roster import Run, borrower_of, run_name
 from mesh.protocol.work.messages import MAX_GRANT_AGE, CallAnswer, EffectAnswer, EffectRequest, TaskCall
@@ -84,6 +85,7 @@ class Questions:
             self.grants.add(name, question.agent, request, now)
         self._settle(name, answer.number)
         out.add(Instruct(order=AnswerEffect(run=name, key=answer.key, granted=answer.granted, before=before)))
+        out.trace(TraceKind.EFFECT, run=answer.run, step="granted" if answer.granted else before, key=answer.key)
 
     def on_call_answer(self, peer: PeerId, answer: CallAnswer, now: Instant, out: Outbox) -> None:
         """Pass the borrower's answer to a call on to the agent, ignoring duplicates."""

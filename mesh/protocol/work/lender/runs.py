@@ -51,6 +51,7 @@ from mesh.protocol.effects import Instruct, RecordKind
 from mesh.protocol.features import Feature
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
+from mesh.protocol.trace import TraceKind
 from mesh.protocol.work.lender.audit.history import LentStop
 from mesh.protocol.work.lender.backlog import Backlogs, unstarted
 from mesh.protocol.work.lender.conversations import ANOTHER_TURN
@@ -340,6 +341,8 @@ class Runs(Service):
             idempotency_key=sha256(swarm + order.key.encode()).hex()[:32],  # `run.key` differs between lenders
         )
         out.add(Instruct(order=task))
+        if progress.state or state:
+            out.trace(TraceKind.CHECKPOINT, run=order.run, step="restored")
 
     def _state_for(self, run: Run) -> bytes | None:
         """Return the root hash of the agent history that a run starts with, or None.
@@ -604,6 +607,7 @@ class Runs(Service):
         number = run.saved[-1].number + 1 if run.saved else 1
         agent = run.pool.coding_agent or lines_agent(run.lent.agent.version)
         run.saved.append(Checkpoint(agent, notice.files, notice.state, number))
+        out.trace(TraceKind.CHECKPOINT, run=run.order.run, step="saved", number=number)
         for root in run.saved[-1].roots:
             self._lender.files.offer(root, run.borrower)
         self._withdraw_saved(run, OFFERED_CHECKPOINTS)
