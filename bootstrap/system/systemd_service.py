@@ -24,6 +24,8 @@ StartLimitIntervalSec=0
 
 [Service]
 Type=notify
+# Loading a large home on a busy machine can take minutes. A timeout would restart the node before it ever finished.
+TimeoutStartSec=infinity
 ExecStart={command}
 SyslogIdentifier=zenmesh
 Restart=on-failure

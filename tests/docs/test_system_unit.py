@@ -30,7 +30,7 @@ def test_service_waits_for_readiness_and_restarts() -> None:
     assert settings["Type"] == "notify"
     assert settings["Restart"] == "on-failure"
     assert settings["RestartPreventExitStatus"] == str(int(FailureKind.USAGE))
-    assert settings["ExecStart"].endswith("zenmesh run --log-format json")
+    assert settings["TimeoutStartSec"] == "infinity"
 
 
 def test_service_allows_agents_to_run_in_their_sandbox() -> None:

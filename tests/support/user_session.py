@@ -56,7 +56,7 @@ class UserSession:
     def __init__(self, name: str, lan: Lan, index: int, *, home: str = "", before: Sequence[str] = ()) -> None:
         self._name, self._lan, self._index, self._before = name, lan, index, before
         self._scratch = Path(tempfile.mkdtemp(prefix="zenmesh-user-"))
-        self._group = _control_groups() / self._scratch.name
+        self._group = control_groups() / self._scratch.name
         self.home = Path("/home", home or name)
         self.files = self._scratch / "homes" / self.home.name  # the home, as the test sees it
         self.typed: list[str] = []
@@ -139,7 +139,7 @@ class UserSession:
         return [*user, "env", "-i", *(f"{name}={value}" for name, value in variables.items())]
 
 
-def _control_groups() -> Path:
+def control_groups() -> Path:
     """Return the directory of this process's cgroup v2."""
     mounts = [line.split() for line in Path("/proc/mounts").read_text().splitlines()]
     own = Path("/proc/self/cgroup").read_text().rpartition("0::/")[2].strip()
