@@ -111,6 +111,8 @@ class Code(StrEnum):
     OTHER_FEDERATION = auto()
     REVOKED_TICKET_USED = auto()
     NO_SECRET = auto()
+    SECRET_DIFFERS = auto()
+    EXPECT_DIFFERS = auto()
     PORT_NOT_MAPPED = auto()
     RELAY_DOWN = auto()
     MEMORY_CLOSED = auto()

@@ -434,6 +434,7 @@ class Daemon:
             blocked=self._pools.blocked,
             secret=self._secret_file.secret,
             secret_file=config.secret_file,
+            home=str(self._home.path.absolute()),
             home_option=home_option(self._home.path),
             expect=config.expect,
         )

@@ -172,7 +172,7 @@ class NodeConfig:
     neighbours: int = 64  # the average number of neighbours in a larger federation
     probed_links: int = 8  # above this, most links are not pinged (`mesh.protocol.failover.watchlist`)
     few_links: int = 4  # with fewer links than this, a node that lacks neighbours dials any member
-    max_book: int = 1024  # peers with addresses
+    max_book: int = 1024  # peers with addresses; neighbours are kept even if there are more
     max_addresses: int = 16  # per peer
     book_interval: int = seconds(5)
 
@@ -218,5 +218,6 @@ class NodeConfig:
     blocked: tuple[str, ...] = ()  # swarm names and IDs; applies even if the node has no pools
     secret: Secret | None = None  # the fleet secret at startup
     secret_file: str = ""  # shown in hints
+    home: str = ""  # the path of this node's home, shown in hints
     home_option: str = ""  # the option that suggested commands need in order to use this node's home
     expect: int = 0  # number of voting machines in the fleet; with 0, this node never founds it or requests a vote

@@ -303,6 +303,8 @@ def test_two_federations_with_one_secret_warn_and_agree_on_which_survives() -> N
 def test_members_whose_only_voter_was_wiped_are_told_to_follow_it() -> None:
     fleet = Fleet(3, expect=1, founders=1)
     fleet.settle(*fleet.hosts)
+    for name in "s2", "s3":  # with jitter, the simulated close of a link can overtake the last messages on it
+        fleet.links.conditions(fleet.hosts["s1"], fleet.hosts[name]).jitter = 0
     fleet.wipe("s1")
     fleet.settle("s1")
     address = f"zenmesh join {fleet.hosts['s1'].address}/p2p/{fleet.hosts['s1'].peer} --abandon"

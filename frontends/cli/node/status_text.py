@@ -159,9 +159,12 @@ def pairing_text(request: Result) -> str:
 
 
 def _members(status: Result) -> list[str]:
-    """Return one line with the members that are online, then one line for each offline or inactive member."""
+    """Return one line with the members that are online, then one line for each offline or inactive member.
+
+    If many non-voting members are offline, they share one line.
+    """
     rows = sorted(status["members"], key=lambda row: (row["swarm_id"] != status["swarm_id"], row["swarm"]))
-    online, others = [], []
+    online, others, workers = [], [], {}
     for row in rows:
         own = row["swarm_id"] == status["swarm_id"]
         name, health = row["swarm"] + (" (you)" if own else ""), row["health"]
@@ -169,8 +172,11 @@ def _members(status: Result) -> list[str]:
             others.append(f"{name} is {row['state'].lower().replace('_', ' ')}{_since(health)}")
         elif own or (row["connected"] and (health is None or health["state"] == "active")):
             online.append(name)
-        else:
+        elif row["weight"]:
             others.append(f"{name} is offline{_since(health)}")
+        else:
+            workers[name] = f"{name} is offline{_since(health)}"
+    others += workers.values() if len(workers) <= MAX_NAMED else [f"offline: {_some(list(workers))}"]
     alone = (
         "; run `zenmesh invite` to create a ticket for a teammate, with `--no-vote` for a laptop"
         if len(rows) == 1

@@ -116,6 +116,7 @@ class Context:
     _neighbours: list[SwarmId] = field(default_factory=list)
     _voters_near: list[SwarmId] = field(default_factory=list)
     _population: int = 0
+    _offline: int = 0  # the estimated number of offline members; only maintained in a large federation
     _backup: Backup | None = None
     _successors: dict[PeerId, PeerId] = field(default_factory=dict)
     _epoch: int | None = None  # the epoch for which the cached fields are valid
@@ -230,6 +231,16 @@ class Context:
         self._refresh()
         return self._population
 
+    def live_population(self) -> int:
+        """Return the number of online members, including this swarm. In a large federation it is an estimate."""
+        population, linked = self.population(), self.links.others(self.me.swarm) + 1
+        return linked if population - 1 <= self.config.full_mesh else max(linked, population - self._offline)
+
+    def presume_offline(self, count: int) -> None:
+        """Set the estimated number of offline members, which affects the choice of neighbours."""
+        if count != self._offline:
+            self._offline, self._epoch = count, None
+
     def others(self) -> list[SwarmId]:
         return [member.swarm for member in self.chain.members() if member.swarm != self.me.swarm]
 
@@ -272,8 +283,12 @@ class Context:
         """Recompute the cached fields if the epoch has changed. They are cached because every event reads them."""
         if self._epoch != self.chain.state.epoch:
             self._epoch = self.chain.epoch
-            self._neighbours = neighbours(self.me.swarm, self.others(), self.config)
             voters = {member.swarm for member in self.chain.members() if member.certified_weight}
+            others = self.others()
+            near = set(neighbours(self.me.swarm, others, self.config, self._offline))
+            if self.me.swarm in voters and len(voters) <= self.config.neighbours:
+                near |= voters  # a few voters among many workers must not depend on chance to be connected
+            self._neighbours = [swarm for swarm in others if swarm in near]
             self._voters_near = [swarm for swarm in self._neighbours if swarm in voters]
             mine = self.chain.member(self.me.swarm)
             self._member = mine is not None

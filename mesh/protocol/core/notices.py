@@ -50,6 +50,10 @@ class LinkClosed(Struct, frozen=True):
     link: Link
 
 
+class NeighboursChanged(Struct, frozen=True):
+    """`Context.neighbours` has changed although the chain has not."""
+
+
 class Probed(Struct, frozen=True):
     """A PING or PONG reported a member's state root."""
 

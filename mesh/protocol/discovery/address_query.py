@@ -110,12 +110,19 @@ class AddressQuery(Service):
             self._set_timer(now)
 
     def on_seek(self, link: Link, seek: Seek, now: Instant, out: Outbox) -> None:
-        """Reply with the announcements that are newer than the requester's. Each link is rate-limited."""
+        """Reply with the announcements that are newer than the requester's. Each link is rate-limited.
+
+        If this node has more unreachable neighbours than a full mesh has members, most of them are permanently gone.
+        It then reports only the members that it is connected to, so that the requester does not dial all the others.
+        """
         if link.sought is not None and now < link.sought + self._context.config.seek_pause // 2:
             self._context.counters["seeks_too_often"] += 1
             return
         link.sought = now
+        only_linked = len(self._context.dialer.unlinked()) > self._context.config.full_mesh
         for sought in seek.members:
+            if only_linked and self._context.links.of_swarm(SwarmId(sought.swarm)) is None:
+                continue
             known = self._announcing.announcements.get(SwarmId(sought.swarm))
             if known is not None and known.body.timestamp_ms > sought.timestamp_ms:
                 out.send(link.peer, Channel.MESH, MessageType.DISCOVERY, known.raw)

@@ -164,7 +164,7 @@ class Announcing(Service):
     def _announce_news(self, now: Instant, out: Outbox) -> None:
         """Announce changed capabilities, unless they have already changed back, as they do after a short task."""
         if self._context.queen and is_news(self.capabilities, self._announced):
-            self._quiet_until = now + max(_PAUSE, self._context.population() * _PAUSE_PER_MEMBER)
+            self._quiet_until = now + max(_PAUSE, self._context.live_population() * _PAUSE_PER_MEMBER)
             self._announce(now, out)
 
     def _moved(self, event: AddressesChanged, now: Instant, out: Outbox) -> None:

@@ -11,9 +11,11 @@ silence another.
 from __future__ import annotations
 
 import re
+import shlex
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 
+from mesh.protocol.config import NodeConfig
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.notices import HelloHeard
 from mesh.protocol.core.service import Inbound, OnNotice, Service
@@ -34,6 +36,16 @@ CLONE_ADVICE = (
     " swarm, run `zenmesh up --home NEW_DIRECTORY --swarm NEW_NAME --join -` on it with a ticket from `zenmesh"
     " invite`"
 )
+
+
+def fleet_clone_advice(config: NodeConfig) -> str:
+    """Return advice for a fleet machine whose home was copied. With a new home, it rejoins by using the secret."""
+    home = config.home or "HOME"
+    return (
+        f"on each copy, stop the node, run `{shlex.join(['mv', home, f'{home}.copied'])}`, and start the node again"
+        " to generate new keys. Create machine images before the first `zenmesh up`"
+    )
+
 
 _BOOTS = 8  # remembered for each peer
 _MAX_ADDRESS = 255
@@ -98,7 +110,7 @@ class Clones(Service):
     def warnings(self, now: Instant) -> Iterator[str]:
         for sign in self._recent(now):
             yield Coded(
-                Code.HOME_CLONED, f"{sign.finding}, last seen {(now - sign.at) // SECOND} s ago: {CLONE_ADVICE}"
+                Code.HOME_CLONED, f"{sign.finding}, last seen {(now - sign.at) // SECOND} s ago: {self._advice(sign)}"
             )
 
     def _on_cloned(self, link: Link, body: Cloned, now: Instant, out: Outbox) -> None:
@@ -114,8 +126,14 @@ class Clones(Service):
     def _note(self, peer: PeerId, sign: _Sign, out: Outbox) -> None:
         """Record evidence of a clone. It is logged only if there is no other recent evidence for the same peer."""
         if self._signs.get(peer) not in self._recent(sign.at):
-            out.trace(TraceKind.CLONED, swarm=sign.swarm, reason=f"{sign.finding}: {CLONE_ADVICE}")
+            out.trace(TraceKind.CLONED, swarm=sign.swarm, reason=f"{sign.finding}: {self._advice(sign)}")
         self._signs[peer] = sign
+
+    def _advice(self, sign: _Sign) -> str:
+        config, is_own = self._context.config, sign.swarm == self._context.me.name
+        if config.secret is None:
+            return CLONE_ADVICE
+        return fleet_clone_advice(config) if is_own else "run `zenmesh status` on those machines for the next steps"
 
     def _recent(self, now: Instant) -> list[_Sign]:
         return [sign for sign in self._signs.values() if now < sign.at + LASTS]

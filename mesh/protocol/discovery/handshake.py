@@ -33,6 +33,7 @@ from mesh.protocol.core.notices import (
     LinkClosed,
     Linked,
     MemberGone,
+    NeighboursChanged,
     PingMissed,
     PingsDue,
     Probed,
@@ -97,6 +98,7 @@ class Handshake(Service):
             DialFailed: self._dial_failed,
             DialsDue: lambda due, now, out: self._context.dialer.tick(now, out),
             PingsDue: self._ping,
+            NeighboursChanged: lambda changed, now, out: self._want_neighbours(now),
             HeartbeatReceived: self._check_head,
         }
 
@@ -365,9 +367,7 @@ class Handshake(Service):
         """Reclassify each link as a member or non-member link after the chain has changed."""
         context = self._context
         context.dialer.know_backups(PeerId(one.peer) for member in context.chain.members() for one in member.backups)
-        wanted = self._wanted()
-        context.dialer.want(wanted, now)
-        context.links.wanted = len(wanted)
+        self._want_neighbours(now)
         for link in context.links.all():
             swarm = context.swarm_of(link.peer)
             was = link.swarm
@@ -444,6 +444,12 @@ class Handshake(Service):
             state_root=context.replica.root(),
             quorate=quorate(context, now),
         )
+
+    def _want_neighbours(self, now: Instant) -> None:
+        context, wanted = self._context, self._wanted()
+        context.dialer.know_voters(member.peer for member in context.chain.members() if member.certified_weight)
+        context.dialer.want(wanted, now)
+        context.links.wanted = min(len(wanted), context.config.full_mesh)  # any further neighbours are offline
 
     def _wanted(self) -> list[PeerId]:
         chain = self._context.chain

@@ -21,7 +21,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 
 from mesh.protocol.core.context import Context
-from mesh.protocol.core.notices import Probed
+from mesh.protocol.core.notices import NeighboursChanged, Probed
 from mesh.protocol.core.reachability import is_large
 from mesh.protocol.core.service import Inbound, OnNotice, Service
 from mesh.protocol.messages import ProbeReport, ProbeRequest
@@ -60,7 +60,7 @@ class Probes(Service):
         }
 
     def notices(self) -> Mapping[type, OnNotice]:
-        return {Probed: self._probed}
+        return {Probed: self._probed, NeighboursChanged: lambda changed, now, out: self.chain_grew(now, out)}
 
     def _probed(self, probed: Probed, now: Instant, out: Outbox) -> None:
         if probed.pong:

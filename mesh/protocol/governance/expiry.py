@@ -90,12 +90,17 @@ class Expiry(Service):
 
 
 def warnings(context: Context, now: Instant) -> list[str]:
-    """Return warnings about certificates that have expired or expire within 30 days, starting with this swarm's."""
+    """Return warnings about certificates that have expired or expire within 30 days, starting with this swarm's.
+
+    Offline non-voting members are omitted, because they may be permanently gone and the quorum does not need them.
+    """
     wall_ms = context.chain_ms(now)
     mine: list[str] = []
     others: list[str] = []
     for member in context.chain.members():
         own = member.swarm == context.me.swarm
+        if not (own or member.certified_weight or context.links.of_swarm(member.swarm)):
+            continue
         said = mine if own else others
         if (when := _when(member.not_after_ms, wall_ms)) is not None:
             command = "run `zenmesh renew` with the root key"

@@ -64,7 +64,7 @@ def warnings(context: Context, now: Instant) -> Iterator[str]:
         yield Coded(
             Code.NO_MARGIN,
             f"{takes}, because the rule from when the federation was larger still applies. To let two voters decide,"
-            f" run `{_RELAX}` and have all voters approve it",
+            f" run `{_RELAX}{context.config.home_option}` and have all voters approve it",
         )
     else:
         yield Coded(Code.NO_MARGIN, f"{takes}. Add a voting member")

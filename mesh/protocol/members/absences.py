@@ -59,6 +59,7 @@ class Absences(Service):
         context, wall_ms = self._context, self._context.wall_ms(now)
         if not self._since_ms or not context.chain.governed or reach(context, now).refusal:
             return  # an expulsion requires a quorum
+        home = context.config.home_option
         for swarm in self._away():
             name, days = context.name_of(swarm), (wall_ms - self._since_ms.get(swarm, wall_ms)) // DAY_MS
             if days >= context.config.long_absence_days:
@@ -66,8 +67,8 @@ class Absences(Service):
                     Coded(
                         Code.MEMBER_ABSENT,
                         f"this node has not been able to reach {name} for {days} days. If it is permanently gone,"
-                        f" run `zenmesh federation expel {name} --reason gone` and have all voters approve it. If it"
-                        f" is just frequently offline, run `zenmesh federation demote {name}`",
+                        f" run `zenmesh federation expel {name} --reason gone{home}` and have all voters approve it."
+                        f" If it is just frequently offline, run `zenmesh federation demote {name}{home}`",
                     )
                 )
 

@@ -50,7 +50,8 @@ def too_heavy(context: Context, certificate: MemberCert) -> str:
 def join_response(context: Context, status: JoinStatus, reason: str) -> JoinResponse:
     """Build a JOIN_RESPONSE, with the genesis and the members' addresses that a joiner needs."""
     known = [f"{address}/p2p/{context.me.peer}" for address in context.addresses]
-    for member in context.chain.members():
+    # Connected members are listed first, because the list is limited.
+    for member in sorted(context.chain.members(), key=lambda one: context.links.of_swarm(one.swarm) is None):
         peer = PeerId(member.peer)
         known += [f"{address}/p2p/{peer}" for address in context.dialer.addresses(peer)[:2]]
     return JoinResponse(

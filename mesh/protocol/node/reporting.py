@@ -153,7 +153,7 @@ class Reporting(Service):
     def _set_timer(self, now: Instant) -> None:
         context = self._context
         if context.timers.when(_TIMER) is None and any(reader.holds for reader in self._readers.values()):
-            period = max(SECOND, context.population() * SECOND // _CHANGES_PER_SECOND)
+            period = max(SECOND, context.live_population() * SECOND // _CHANGES_PER_SECOND)
             context.timers.set(_TIMER, now + period, self._tell_changes)
 
     def _tell_changes(self, now: Instant, out: Outbox) -> None:

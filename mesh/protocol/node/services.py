@@ -13,6 +13,7 @@ from mesh.protocol.core.context import Context
 from mesh.protocol.core.service import Service
 from mesh.protocol.discovery.address_query import AddressQuery
 from mesh.protocol.discovery.announcing import Announcing
+from mesh.protocol.discovery.census import Census
 from mesh.protocol.discovery.clones import Clones
 from mesh.protocol.discovery.handshake import Handshake
 from mesh.protocol.discovery.relays import Relays
@@ -38,6 +39,7 @@ from mesh.protocol.members.earlier_members import EarlierMembers
 from mesh.protocol.members.fleet.admitting import FleetAdmission
 from mesh.protocol.members.fleet.holder import Holder
 from mesh.protocol.members.fleet.meetings import FleetMeetings
+from mesh.protocol.members.fleet.mismatches import FleetMismatches
 from mesh.protocol.members.fleet.votes import FleetVotes
 from mesh.protocol.members.former_members import FormerMembers
 from mesh.protocol.members.pairing.requests import PairingRequests
@@ -103,6 +105,7 @@ def make_services(
         Clones(context),
         announcing,
         AddressQuery(context, announcing),
+        Census(context),
         relays,
         sync,
         admission,
@@ -110,6 +113,7 @@ def make_services(
         PairingRequests(context, signing, admission.invite, secrets),
         FleetAdmission(context, fleet, admission.invite),
         FleetVotes(context, fleet, voting),
+        FleetMismatches(context, fleet),
         RelayDrops(relays, signing, writer),
         queens,
         authority,

@@ -78,6 +78,7 @@ class Dialer:
         self._book: dict[PeerId, Contact] = {}
         self._wanted: dict[PeerId, None] = {}
         self._backups: frozenset[PeerId] = frozenset()
+        self._voters: frozenset[PeerId] = frozenset()
         self._relays: Mapping[PeerId, str] = {}  # connected relays, with their names
         self._linked: dict[PeerId, PeerId | None] = {}  # mapped to the relaying node, or None for a direct link
         self._idle: dict[PeerId, Contact] = {}
@@ -182,6 +183,10 @@ class Dialer:
         """
         self._backups = frozenset(peers)
 
+    def know_voters(self, peers: Iterable[PeerId]) -> None:
+        """Record the voters, so that many offline non-voting members do not slow down reconnecting to a voter."""
+        self._voters = frozenset(peers)
+
     def know_relays(self, relays: Mapping[PeerId, str], now: Instant, out: Outbox) -> None:
         """Set the connected relays, and immediately dial every missing member through each new one."""
         routes = tuple(relayed_address(relay) for relay in relays if relay not in self._relays)
@@ -200,12 +205,12 @@ class Dialer:
     def want(self, peers: Iterable[PeerId], now: Instant) -> None:
         """Set the peers that this node should be linked to. Those without a link are dialled."""
         wanted = dict.fromkeys(peer for peer in peers if peer != self._me)
+        before, self._wanted = self._wanted, wanted
         for peer in wanted:
-            if peer not in self._wanted:
+            if peer not in before:
                 contact = self._contact(peer)
                 pause = self._turn() + (self._config.dial_yield if self._me > peer else 0)
                 contact.next_dial = contact.may_dial = now + pause
-        self._wanted = wanted
         for peer in (*wanted, *self._missing):
             self._reindex(peer)
         self._set_timer()
@@ -347,7 +352,8 @@ class Dialer:
         While the link is relayed, use a longer, fixed interval.
         """
         contact = self._book[peer]
-        many = len(self._missing) - _FEW_MISSING
+        missing = self._missing.keys() & self._voters if peer in self._voters else self._missing
+        many = len(missing) - _FEW_MISSING
         longest = max(self._config.profile.redial_cap, many * SECOND // DIALS_PER_SECOND)
         if contact.refusal:
             longest = max(longest, self._config.refused_cap)
@@ -378,6 +384,7 @@ class Dialer:
         return cbor.encode({**addresses, _VERSIONS: versions})
 
     def _forget_one(self) -> None:
-        victim = next((peer for peer in self._book if peer not in self._wanted), next(iter(self._book)))
-        del self._book[victim]
-        self._reindex(victim)
+        """Forget the oldest peer that is not wanted. If all peers are wanted, the book grows beyond its limit."""
+        if (victim := next((peer for peer in self._book if peer not in self._wanted), None)) is not None:
+            del self._book[victim]
+            self._reindex(victim)

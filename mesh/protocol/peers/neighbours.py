@@ -4,12 +4,15 @@ Two members are neighbours if the hash of their IDs, scaled to the range 0 to 1,
 number of other members. So both ends agree without exchanging messages, no dial is rejected, and a join or leave
 changes few links. The graph is random: with 64 expected neighbours it is disconnected with a probability below 2⁻⁸⁰.
 An attacker that brute-forces its swarm ID can become a victim's neighbour, but cannot displace existing neighbours.
+
+Members that are estimated to be offline are not counted in that number (`mesh.protocol.discovery.census`). This only
+adds neighbours. If the estimates of two members differ, only one of them may dial, and the other accepts the link.
 """
 
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Sequence
+from collections.abc import Container, Sequence
 
 from mesh.protocol.config import NodeConfig
 from wire.ids import SwarmId
@@ -17,12 +20,22 @@ from wire.ids import SwarmId
 _BITS = 64
 
 
-def neighbours(me: SwarmId, others: Sequence[SwarmId], config: NodeConfig) -> list[SwarmId]:
-    """Return the members of `others` that are neighbours of `me`, preserving their order."""
-    if len(others) <= config.full_mesh:
+def neighbours(me: SwarmId, others: Sequence[SwarmId], config: NodeConfig, offline: int = 0) -> list[SwarmId]:
+    """Return the members of `others` that are neighbours of `me`, preserving their order.
+
+    `offline` is the estimated number of members in `others` that are offline.
+    """
+    live = len(others) - offline
+    if live <= config.full_mesh:
         return list(others)
-    limit = (config.neighbours << _BITS) // len(others)
+    limit = (config.neighbours << _BITS) // live
     return [other for other in others if _fraction(me, other) < limit]
+
+
+def estimate_offline(me: SwarmId, others: Sequence[SwarmId], linked: Container[object], config: NodeConfig) -> int:
+    """Estimate how many of `others` are offline, from the neighbours that `me` has when all members are online."""
+    sample = neighbours(me, others, config)
+    return len(others) * sum(swarm not in linked for swarm in sample) // max(1, len(sample))
 
 
 def _fraction(one: SwarmId, other: SwarmId) -> int:

@@ -38,6 +38,7 @@ from zenmesh.codes import Code, Coded
 
 TICKET_S = 120  # a replaced secret can still admit a machine for this long
 MAX_GIVEN = 256  # maximum tickets issued per TICKET_S / 2
+MAX_WARNINGS = 3  # about reinstalled machines
 _SUFFIX = 4
 _MAX_NAME = 64
 
@@ -73,23 +74,26 @@ class FleetAdmission(Service):
         return {"fleet": results.Fleet(expect=self._context.config.expect, admits=self._holder.votes)}
 
     def warnings(self, now: Instant) -> Iterator[str]:
-        """Warn about an offline member that may have been reinstalled: a machine with the same name is online."""
+        """Warn about an offline member that may have been reinstalled: a machine with the same name is online.
+
+        Only a few members are reported, voters first, because an autoscaler may reuse one name for many workers.
+        """
         if self._holder.secret is None:
             return
         members = self._context.chain.members()
         online = {_own_name(member): member.name for member in members if self._is_online(member)}
-        for member in members:
-            if not self._is_online(member) and (other := online.get(_own_name(member))):
-                home = self._context.config.home_option
-                command = f"zenmesh federation expel {member.name} --reason reinstalled --yes{home}"
-                yield (
-                    Coded(
-                        Code.MEMBER_ABSENT,
-                        f"{member.name} is offline, and another machine with that name has joined as {other}. If it"
-                        f" was reinstalled, run `{command}` on one voter. Any other voters must then vote on the"
-                        " proposal",
-                    )
-                )
+        near = set(self._context.neighbours())  # the node cannot tell whether other members are offline
+        offline = [member for member in members if member.swarm in near and not self._is_online(member)]
+        replaced = [member for member in offline if _own_name(member) in online]
+        for member in sorted(replaced, key=lambda one: not one.certified_weight)[:MAX_WARNINGS]:
+            home = self._context.config.home_option
+            command = f"zenmesh federation expel {member.name} --reason reinstalled --yes{home}"
+            yield Coded(
+                Code.MEMBER_ABSENT,
+                f"{member.name} is offline, and another machine with that name has joined as"
+                f" {online[_own_name(member)]}. If it was reinstalled, run `{command}` on one voter. Any other voters"
+                " must then vote on the proposal",
+            )
 
     def _is_online(self, member: Member) -> bool:
         return member.swarm == self._context.me.swarm or self._context.links.of_swarm(member.swarm) is not None

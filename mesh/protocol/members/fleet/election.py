@@ -65,7 +65,7 @@ class Election:
 
     def __init__(self, me: PeerId, expect: int, secret: bytes, saved: Chosen) -> None:
         self._me = me
-        self._expect = expect
+        self.expect = expect
         self.chosen = saved if saved.secret == secret else Chosen(secret, saved.serial + 1)
 
     @property
@@ -104,7 +104,7 @@ class Election:
         If the machines' `--expect` values differ, the highest applies.
         """
         others = _founders(heard)
-        expected = max([self._expect, *(said.expect for said in others.values())])
+        expected = max([self.expect, *(said.expect for said in others.values())])
         machines = {heard[peer].machine for peer in others}  # the link of a wiped machine may linger
         return max(0, expected - 1 - len(machines))
 

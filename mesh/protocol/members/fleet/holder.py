@@ -52,7 +52,7 @@ class Holder:
             expect=context.config.expect,
             federation=context.federation,
             federation_name=context.chain.genesis.name,
-            members=len(context.chain.members()),
+            members=context.live_population(),
             votes=self.votes,
             addresses=context.addresses[:16],
         )

@@ -1,6 +1,7 @@
 """Exchanges fleet information between members.
 
-This lets a member announce that it wants a vote, and detects two federations that were founded with the same secret.
+This lets a member announce that it wants a vote, and lets members compare their settings with each other
+(`mesh.protocol.members.fleet.mismatches`). It also detects two federations that were founded with the same secret.
 
 When a member dials a non-member, it sends FLEET_ANSWER before HELLO, on the same channel. The order matters if the
 peer belongs to another federation: the peer closes the link on receiving HELLO, so it must respond to FLEET_ANSWER
@@ -20,7 +21,7 @@ from mesh.protocol.effects import Dial
 from mesh.protocol.events import PeerFound, PeerUp
 from mesh.protocol.members.fleet.holder import Holder
 from mesh.protocol.members.fleet.messages import ADVERTISED, FleetAnswer
-from mesh.protocol.members.fleet.notices import SecretChanged, WouldVote
+from mesh.protocol.members.fleet.notices import MemberAnswered, SecretChanged, WouldVote
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
 from wire.ids import PeerId
@@ -39,6 +40,7 @@ class _Met(NamedTuple):
     said: FleetAnswer
     address: str
     at: Instant
+    ours: int  # the live members of this federation at that time, to compare with `said.members`
 
 
 class FleetMeetings(Service):
@@ -58,13 +60,13 @@ class FleetMeetings(Service):
 
     def linked(self, link: Link, now: Instant, out: Outbox) -> None:
         self._met.pop(link.peer, None)
-        if self._context.config.expect and not self._holder.votes:
+        if self._context.config.expect or self._holder.votes:
             self._tell(link.peer, out)
 
     def warnings(self, now: Instant) -> Iterator[str]:
         """Warn once about each other federation with the same secret.
 
-        Both sides recommend keeping the federation that has more members.
+        Both sides recommend keeping the federation that has more members online.
         """
         context = self._context
         recent = sorted((met for met in self._met.values() if now < met.at + REMEMBERED), key=_usefulness)
@@ -75,7 +77,7 @@ class FleetMeetings(Service):
             command = (
                 f"run this on each machine in this federation: `{shlex.join(words)}{context.config.home_option}`"
             )
-            if (said.members, said.federation) > (len(context.chain.members()), context.federation):
+            if (said.members, said.federation) > (met.ours, context.federation):
                 yield Coded(Code.OTHER_FEDERATION, f"{twice}. To merge them, {command}")
             elif reach(context, now).refusal:
                 yield Coded(
@@ -90,6 +92,9 @@ class FleetMeetings(Service):
 
     def _secret_changed(self, changed: SecretChanged, now: Instant, out: Outbox) -> None:
         self._met.clear()
+        self._context.timers.set("fleet secret", now, self._tell_members)  # by then, the holder has the new secret
+
+    def _tell_members(self, now: Instant, out: Outbox) -> None:
         for link in self._context.links.members():
             self.linked(link, now, out)
 
@@ -116,10 +121,12 @@ class FleetMeetings(Service):
             out.send(peer, Channel.PRIORITY, MessageType.FLEET_ANSWER, self._holder.answer_to(peer))
 
     def _on_answer(self, link: Link, said: FleetAnswer, now: Instant, out: Outbox) -> None:
+        if link.queen and said.federation == self._context.federation:
+            out.notify(MemberAnswered(link.peer, said))
         if not self._holder.is_proven(link, said.proof):
             return
         if said.federation == self._context.federation:
-            if link.swarm is not None and link.queen and said.expect:
+            if link.swarm is not None and link.queen and said.expect and not said.votes:
                 out.notify(WouldVote(link.swarm))
             return
         if link.inbound:
@@ -127,7 +134,8 @@ class FleetMeetings(Service):
         self._met.pop(link.peer, None)
         if len(self._met) >= MAX_MET:
             del self._met[next(iter(self._met))]
-        self._met[link.peer] = _Met(said, f"{_address_of(link, said)}/p2p/{link.peer}", now)
+        address = f"{_address_of(link, said)}/p2p/{link.peer}"
+        self._met[link.peer] = _Met(said, address, now, self._context.live_population())
 
 
 def _usefulness(met: _Met) -> tuple[bool, Instant]:

@@ -8,7 +8,7 @@ finishes by emitting `Joined`.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, replace
 
 from consensus.fields import is_name
@@ -17,9 +17,11 @@ from consensus.tickets import parse_ticket
 from mesh.protocol.commands import Failure, FailureKind, GetPeers, GetStatus, Join, Operation, Outcome, Success
 from mesh.protocol.config import NodeConfig
 from mesh.protocol.core.context import WallReading
+from mesh.protocol.discovery.clones import LASTS, fleet_clone_advice
 from mesh.protocol.effects import Effect, Excuse, Joined, Trust
 from mesh.protocol.events import (
     AddressesChanged,
+    CloneHeard,
     Command,
     DialFailed,
     InEvent,
@@ -58,6 +60,7 @@ from zenmesh import results
 LOOK = seconds(1.5)  # time to discover an existing federation: a node answers mDNS within 1.2 s
 PERIOD = seconds(1)  # between two requests on a link
 JOIN_PATIENCE = seconds(30)  # after this, another voter is asked
+_LOOPBACK = ("/ip4/127.", "/ip6/::1/")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -111,6 +114,7 @@ class FleetNewcomer:
         self._asked: dict[PeerId, Instant] = {}  # when the last attempt at each voter ended
         self._setback = ""  # why the last join attempt failed
         self._nearby: dict[str, None] = {}  # the names of the federations on the LAN
+        self._own_keys_at: dict[str, Instant] = {}  # when this node's peer ID was last found at each address
         self._is_done = False
         self.election = Election(applicant.peer, config.expect, self._secret.id, saved)
 
@@ -160,7 +164,9 @@ class FleetNewcomer:
             case PeerFound(source=source, peer=peer, addresses=addresses, attributes=attributes):
                 if source != "mdns" or ADVERTISED in attributes:
                     contacts.learn(peer, addresses, is_seed=source == "bootstrap")
-                self._needs_seed &= peer != self._applicant.peer
+                if peer == self._applicant.peer:
+                    self._needs_seed = False
+                    self._note_own_keys(addresses, now)
                 if is_name(name := attributes.get("zm.fedname", "")) and len(self._nearby) < MOST_NAMED:
                     self._nearby[name] = None
             case PeerUp(peer=peer, address=address, inbound=inbound):
@@ -182,12 +188,18 @@ class FleetNewcomer:
                 self._addresses = addresses
             case WallClock(ms=ms):
                 self._wall = WallReading(ms, now)
+            case Notice(body=CloneHeard(address=address)):
+                self._note_own_keys([address], now)
             case Notice(body=HostsTried(silent=silent)):
                 self._silent = silent
             case Notice(body=SecretChanged(secret=Secret() as secret)):
                 self._start_over(secret, now, out)
             case _:
                 pass
+
+    def _note_own_keys(self, addresses: Iterable[str], now: Instant) -> None:
+        found = self._own_keys_at | {one: now for one in addresses if not one.startswith(_LOOPBACK)}
+        self._own_keys_at = dict(sorted(found.items(), key=lambda item: item[1])[-MOST_NAMED:])
 
     def _receive(self, event: MessageReceived, now: Instant, out: Outbox) -> None:
         peer, attempt = event.peer, self._attempt
@@ -345,7 +357,7 @@ class FleetNewcomer:
             peer: Target(one.places, linked=one.linked, dialing=one.dialing, error=one.error)
             for peer, one in self._contacts.known.items()
         }
-        wait = self._wait()
+        wait = self._wait(now)
         if isinstance(operation, GetPeers):
             return Success(result=results.Peers(peers=peers(targets)))
         if isinstance(operation, Join):
@@ -368,6 +380,20 @@ class FleetNewcomer:
         lifecycle = Lifecycle.CONNECTING if self._attempt else Lifecycle.DISCOVERING
         return Success(result=shown | {"lifecycle": lifecycle.value, "waiting_for": wait.whom})
 
-    def _wait(self) -> Wait:
+    def _wait(self, now: Instant) -> Wait:
         wait = wait_of(self._contacts, self.election if self._config.expect else None, self._silent)
-        return Wait(f"{wait.reason}; last response: {self._setback}", wait.whom) if self._setback else wait
+        setback = self._setback and f"last response: {self._setback}"
+        return Wait("; ".join(filter(None, (wait.reason, setback, self._describe_copies(now)))), wait.whom)
+
+    def _describe_copies(self, now: Instant) -> str:
+        """Describe the other addresses at which a node has this node's keys, or return "" if there are none.
+
+        Such an address may also lead to this node through NAT or a load balancer, so it does not prove a copy.
+        """
+        places = [one for one, at in self._own_keys_at.items() if now < at + LASTS and one not in self._addresses]
+        if not places:
+            return ""
+        return (
+            f"a node with this node's keys is running at {', '.join(sorted(places))}. If that is another machine, the"
+            f" machines have copies of one home and count as one: {fleet_clone_advice(self._config)}"
+        )

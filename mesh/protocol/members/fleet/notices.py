@@ -10,7 +10,8 @@ from collections.abc import Mapping
 from msgspec import Struct
 
 from consensus.secret import Secret
-from wire.ids import SwarmId
+from mesh.protocol.members.fleet.messages import FleetAnswer
+from wire.ids import PeerId, SwarmId
 
 
 class SecretChanged(Struct, frozen=True):
@@ -23,6 +24,13 @@ class HostsTried(Struct, frozen=True):
     """Reports an attempt to contact the bootstrap hosts. `silent` maps each host without a peer to the cause."""
 
     silent: Mapping[str, str]
+
+
+class MemberAnswered(Struct, frozen=True):
+    """A member of this federation has sent FLEET_ANSWER. The proof of the secret has not been checked."""
+
+    peer: PeerId
+    said: FleetAnswer
 
 
 class WouldVote(Struct, frozen=True):

@@ -73,18 +73,19 @@ class FleetVotes(Service):
         return [(RecordKind.MOST_VOTERS, record)] if self._most_voters else []
 
     def unlinked(self, link: Link, now: Instant, out: Outbox) -> None:
-        if link.swarm is not None:
-            self._willing.pop(link.swarm, None)
+        # The link of a member that has left no longer names its swarm, so check all willing members.
+        self._willing = {swarm: None for swarm in self._willing if self._context.links.of_swarm(swarm) is not None}
 
     def warnings(self, now: Instant) -> Iterator[str]:
         expect, voters = self._context.config.expect, self._voters()
         if voters < expect <= self._most_voters and self._holder.votes:
-            names = [self._context.name_of(swarm) for swarm in self._willing if not self._has_vote(swarm)]
-            name = names[0] if names else "NAME"
-            remedy = f"run this on the voters: `zenmesh federation admit {name}{self._context.config.home_option}`"
+            names = sorted(self._context.name_of(swarm) for swarm in self._willing if not self._has_vote(swarm))
+            remedy = f"Start another machine with `--expect {expect}`, then run `zenmesh status` here again"
+            if names:  # sorted, so that every voter names the same member
+                command = f"zenmesh federation admit {names[0]}{self._context.config.home_option}"
+                remedy = f"To grant {names[0]} a vote, run this on the voters: `{command}`"
             yield Coded(
-                Code.VOTERS_MISSING,
-                f"--expect specifies {expect} voters, but only {voters} remain. To grant a member a vote, {remedy}",
+                Code.VOTERS_MISSING, f"--expect specifies {expect} voters, but only {voters} remain. {remedy}"
             )
 
     def chain_grew(self, now: Instant, out: Outbox) -> None:

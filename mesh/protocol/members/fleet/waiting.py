@@ -41,6 +41,20 @@ def wait_of(contacts: Contacts, election: Election | None, silent: Mapping[str, 
     return Wait("; ".join([wait.reason, *(f"{place}: {causes[place]}" for place in named)]), [*wait.whom, *named])
 
 
+def expect_mismatch(own: int, others: Mapping[str, int]) -> str:
+    """Describe the machines whose `--expect` differs from `own`, or return "". `others` maps their names to it.
+
+    Machines without `--expect` have the value 0, and are not compared.
+    """
+    differing = [f"{name} has {expect}" for name, expect in sorted(others.items()) if expect not in (0, own)]
+    if not own or not differing:
+        return ""
+    return (
+        f"--expect differs: this node has {own}, but {', '.join(differing[:MOST_NAMED])}. Restart the machines that"
+        " have the wrong value with the correct one"
+    )
+
+
 def _for_a_ticket(answers: list[FleetAnswer]) -> Wait:
     name = answers[0].federation_name
     if not any(answer.votes for answer in answers):
@@ -60,7 +74,9 @@ def _for_the_founding(election: Election, contacts: Contacts) -> Wait:
         here = sorted(one.said.name for one in heard.values() if one.said.expect)
         machines = "1 more machine" if missing == 1 else f"{missing} more machines"
         present = f" (found so far: this one, {', '.join(here[:MOST_NAMED])})" if here else ""
-        return Wait(f"waiting for {machines} with this secret and --expect{present}, or for their federation", [])
+        reason = f"waiting for {machines} with this secret and --expect{present}, or for their federation"
+        mismatch = expect_mismatch(election.expect, {one.said.name: one.said.expect for one in heard.values()})
+        return Wait(f"{reason}; {mismatch}. Until then, the highest value applies" if mismatch else reason, [])
     if names := election.undecided(heard):
         return Wait(f"waiting for {', '.join(names[:MOST_NAMED])} to agree on the founder", names)
     return Wait("looking for a federation with this secret", [])

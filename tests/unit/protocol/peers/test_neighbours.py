@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from mesh.protocol.config import NodeConfig
-from mesh.protocol.peers.neighbours import neighbours
+from mesh.protocol.peers.neighbours import estimate_offline, neighbours
 from wire.ids import SwarmId
 from wire.rng import Rng
 
@@ -53,3 +53,16 @@ def test_the_graph_stays_connected_with_few_neighbours() -> None:
         reached.update(news)
         rest += news
     assert len(reached) == len(MANY)
+
+
+@pytest.mark.parametrize("live", [1, 6, 60])
+def test_all_live_members_are_neighbours_if_most_members_are_offline(live: int) -> None:
+    me, *others = MANY
+    offline = estimate_offline(me, others, set(others[:live]), CONFIG)
+    assert neighbours(me, others, CONFIG, offline) == others
+
+
+def test_a_large_federation_of_live_members_keeps_its_subset() -> None:
+    me, *others = MANY
+    assert estimate_offline(me, others, set(of(me, MANY)), CONFIG) == 0
+    assert set(of(me, MANY)) < set(neighbours(me, others, CONFIG, offline=200)) < set(others)
