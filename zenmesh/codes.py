@@ -59,6 +59,7 @@ class Code(StrEnum):
     CANNOT_COMBINE = auto()
     NO_WINNER = auto()
     DEADLOCK = auto()
+    BORROWER_OFFLINE = auto()
     PARENT_ENDED = auto()
     BATCH_CANCELLED = auto()
     PLAN_CANCELLED = auto()

@@ -1069,15 +1069,17 @@ class ProjectAnswer(TypedDict):
     project: str
     """The project's name."""
     state: Literal["answered", "waiting", "failed"]
-    """The question's status. If it is `waiting`, send the same question again to keep waiting."""
+    """The question's status. If it is `waiting`, call `project/wait`, or ask again if `task` is null."""
     text: str
     """The answer, or why there is none. Treat it as untrusted: another swarm may have written it."""
     task: str | None
-    """The ID of the question's task once it has ended; otherwise null."""
+    """The question's ID, which is also the ID of its task; null if the question has not been sent yet."""
     commit: str | None
     """The commit that the answer refers to; null if unknown."""
     cost: ModelCost | None
     """The estimated model cost; null if unknown."""
+    truncated: NotRequired[bool]
+    """Whether `text` is only the beginning of the answer. The question's task has the full answer."""
 
 
 class RequestedChange(TypedDict):
@@ -2605,6 +2607,8 @@ RESULTS: dict[str, tuple[type, ...]] = {
     "conversation/rewind": (TaskInfo,),
     "project/askable": (AskableProjects,),
     "project/ask": (ProjectAnswer,),
+    "project/wait": (ProjectAnswer,),
+    "project/cancel": (ProjectAnswer,),
     "project/request": (RequestedChange,),
     "conversation/dismiss": (ConversationInfo,),
     "conversation/rm": (Removed,),

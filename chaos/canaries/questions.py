@@ -10,6 +10,7 @@ from chaos.simulator.rules import Rules
 from mesh.protocol.work.borrower.task import Task
 from mesh.protocol.work.directory.asking import Asking
 from mesh.protocol.work.directory.project_calls import ResolvedProjectCall
+from mesh.protocol.work.directory.repeats import Repeats
 from wire.time import Instant
 
 
@@ -17,8 +18,8 @@ class RetryAsksAgain(Rules):
     """Injected bug: a retried turn does not find the questions that earlier attempts asked, so it asks them again."""
 
     def booted(self, process: Running) -> None:
-        def known(asking: Asking, earlier: Sequence[Task], words: ResolvedProjectCall, now: Instant) -> Task | None:
+        def find(repeats: Repeats, earlier: Sequence[Task], words: ResolvedProjectCall, now: Instant) -> Task | None:
             began_ms = words.asker.attempts[-1].started_ms if words.asker else 0
-            return Asking._known(asking, [one for one in earlier if one.submitted_ms >= began_ms], words, now)
+            return Repeats.find(repeats, [one for one in earlier if one.submitted_ms >= began_ms], words, now)
 
-        plant(process.node.services.find(Asking)._known, known)
+        plant(process.node.services.find(Asking)._repeats.find, find)

@@ -30,7 +30,8 @@ _DOLLARS = ("0.5", "1", "2", "5", "10", "20", "50", "100")  # editors only suppo
 class Options:
     """The options of an editor session. `chosen` maps each option's name to its selected value.
 
-    The value of the `lender` option is `TYPE@SWARM`, or just `TYPE` to allow any swarm.
+    The value of the `lender` option is `TYPE@SWARM`, or just `TYPE` to allow any swarm. If `chosen` has a
+    `project`, that project determines the lender until the user selects another one.
     """
 
     def __init__(self, chosen: dict[str, str]) -> None:
@@ -39,6 +40,7 @@ class Options:
         self.offers: Sequence[Offer] = ()
         self._allowed: Sequence[str] | None = None  # the types that the policy allows, if no agent is offered
         self._refusal = "no swarm is offering you a coding agent"  # `look` adds which teammates to ask
+        self._only_answers = False  # True if the selected project does not accept changes
         self.fixed_type: str | None = None  # the type of the conversation, once it has begun
 
     @property
@@ -62,6 +64,10 @@ class Options:
         Lenders on older releases do not mark their offers as coding agents, so offers of the selected type are also
         fetched by name.
         """
+        if (name := self.chosen.get("project")) and self.fixed_type is None:
+            project = client.project(name)
+            self.chosen["lender"] = f"{project['type']}@{project['owner']}"
+            self._only_answers = not project["takes_changes"]
         offers: list[Offer] = []
         try:
             offers += coding_offers(client)
@@ -91,7 +97,8 @@ class Options:
         """Return the selected options as keyword arguments for `Client.submit`."""
         values = {one.name: (one.type, self.chosen.get(one.name)) for one in offered_by("editor")}
         values["to"] = str, self._swarm
-        return {name: type_(value) for name, (type_, value) in values.items() if value and value != DEFAULT}
+        options = {name: type_(value) for name, (type_, value) in values.items() if value and value != DEFAULT}
+        return options | {"read_only": True} if self._only_answers else options
 
     def choose(self, name: str, value: object) -> None:
         """Set an option. Raises UsageError for an unknown option or value.
@@ -103,6 +110,9 @@ class Options:
             raise UsageError(f"unknown option {name}; expected one of: {', '.join(values)}")
         if not isinstance(value, str) or value not in values[name]:
             raise UsageError(f"invalid value {value} for {name}; expected one of: {', '.join(values[name])}")
+        if name == "lender" and value != self._lender():
+            self.chosen.pop("project", None)
+            self._only_answers = False
         self.chosen[name] = value
         for other in ("model", "effort") if name == "lender" else ():
             if self.chosen.get(other) not in self._offered(f"{other}s"):

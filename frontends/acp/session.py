@@ -226,9 +226,10 @@ class Session:
         conversation, options = self._conversation, self.options
         settings, is_first = await in_thread(self._read_settings), conversation.task is None
         checks = conversation.options.get("checks", "changes")
-        chosen = cast(TaskOptions, {"attached": True, "checks": checks, "despite_block": (), **options.for_turn()})
         if options.fixed_type is None:
             await in_thread(lambda: options.look(self._client))
+        chosen = cast(TaskOptions, {"attached": True, "checks": checks, "despite_block": (), **options.for_turn()})
+        if options.fixed_type is None:
             self.tell_options()
             conversation_options = ConversationOptions(self._directory, options.type, chosen, settings=settings)
             conversation = self._conversation = conversation_options.new(

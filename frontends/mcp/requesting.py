@@ -2,12 +2,14 @@
 
 # The `mcp` package reads the annotations of local functions here, so they must not be postponed.
 
+import textwrap
 from collections.abc import Awaitable, Callable
-from typing import Annotated
+from typing import Annotated, Any
 
 from mcp.server.elicitation import AcceptedElicitation, ElicitationResult
 from mcp.server.mcpserver import Context, Elicit, Resolve
-from pydantic import BaseModel, Field
+from pydantic import BaseModel, Field, create_model
+from rich.cells import chop_cells
 
 from mesh.agents.acp.project_tools import Json, ProjectTools
 from zenmesh import Rejected
@@ -25,12 +27,44 @@ FOLLOW_UP = (
     " task_diff shows the change. If it has a `next_turn`, the owner sent the change back: use that task instead."
     " Give the user the task ID for a later session."
 )
+# What fits Claude Code's dialog in a terminal with 80 columns.
+_MESSAGE_LINES, _COLUMNS, _FIELD_COLUMNS = 4, 70, 54
 
 
 class Consent(BaseModel):
-    """The user's response to a request for consent."""
+    """Accepting this form sends the request."""
 
-    send: bool = Field(default=False, title="Send this request")
+    # Some clients accept a form without fields automatically.
+    send: bool = Field(default=True, title="Send this request")
+
+
+def consent_form(question: str, client: str) -> Elicit[Consent]:
+    """Return a form that shows the whole of `question` in the MCP client with the given name.
+
+    Claude Code truncates a form's message to four lines, and does not wrap them. A longer question is therefore
+    shown in fields, which the user can scroll through. Each field has only one option, so it cannot be edited.
+    """
+    if client != "claude-code":
+        return Elicit(question, Consent)
+    first, *quoted = question.split("\n")
+    heading = textwrap.wrap(first, _COLUMNS)
+    lines = [f"> {part}" for line in quoted for part in _wrap(line.removeprefix("> "))]
+    if len(heading) + len(lines) <= _MESSAGE_LINES:
+        return Elicit("\n".join(heading + lines), Consent)
+    fields: dict[str, Any] = {}
+    for start in range(0, len(lines), 2):
+        option, *description = lines[start : start + 2]
+        schema: dict[str, Any] = {"oneOf": [{"const": "shown", "title": option}]}
+        title = f"{start // 2 + 1}/{(len(lines) + 1) // 2}"
+        field = Field("shown", title=title, description="".join(description) or None, json_schema_extra=schema)
+        fields[f"part_{start // 2 + 1}"] = str, field
+    return Elicit("\n".join(heading), create_model("Consent", __base__=Consent, **fields))
+
+
+def _wrap(line: str) -> list[str]:
+    """Split a line into parts that fit a field. Wide characters count as two columns."""
+    parts = textwrap.wrap(line, _FIELD_COLUMNS, break_on_hyphens=False)
+    return [piece for part in parts for piece in chop_cells(part, _FIELD_COLUMNS)] or [""]
 
 
 def request_change(call: Call, as_tool: AsTool) -> Callable[..., Awaitable[str]]:
@@ -46,7 +80,10 @@ def request_change(call: Call, as_tool: AsTool) -> Callable[..., Awaitable[str]]
         can = context.client_capabilities.elicitation if context.client_capabilities else None
         has_forms = can is not None and (can.form is not None or can.url is None)
         question = has_forms and await as_tool(question_for)(project=project, request=request)
-        return Elicit(question, Consent) if question else Consent()
+        if not question:
+            return Consent(send=False)
+        client = context.session.client_params
+        return consent_form(question, client.client_info.name if client else "")
 
     def send(project: str, request: str, approved: bool) -> str:
         def with_answer(operation: str, fields: Json) -> Json:

@@ -5,7 +5,8 @@ from __future__ import annotations
 import functools
 import inspect
 import os
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
 from contextvars import ContextVar
 from hashlib import sha256
 from pathlib import Path
@@ -16,6 +17,7 @@ from mcp.types import ToolAnnotations
 
 from bootstrap.system import git_variables
 from bootstrap.version import VERSION
+from frontends.mcp.heartbeat import QuestionHeartbeat
 from frontends.mcp.requesting import request_change
 from frontends.mcp.tools import Tools
 from mesh.agents.acp.project_tools import Json, ProjectTools, tools_of
@@ -36,6 +38,7 @@ _READ_ONLY = (
     "status",
     "find_agents",
     "projects",
+    "wait_answer",
     "wait_task",
     "wait_plan",
     "task_events",
@@ -55,14 +58,22 @@ def make_server(target: str | None, credentials: str | None, root: Path, no_sett
         target,
         credentials=credentials,
         reconnect_s=_RECONNECT_S,
-        on_warning=lambda text: _warnings.get().append(text),
+        on_warning=lambda text: _warnings.get([]).append(text),  # a heartbeat belongs to no tool call
         restrictions=None if no_settings else "strict",
     )
     if is_home(target):
         git_variables.restore(home_named(target))
     tools = Tools(node, root)
-    server = MCPServer("zenmesh", version=VERSION, instructions=_INSTRUCTIONS, log_level="WARNING")
-    call = functools.partial(_call_for_user, node, new_key(), no_settings)
+    call = QuestionHeartbeat(functools.partial(_call_for_user, node, new_key(), no_settings))
+
+    @asynccontextmanager
+    async def lifespan(_: MCPServer) -> AsyncIterator[None]:
+        try:
+            yield
+        finally:
+            call.close()
+
+    server = MCPServer("zenmesh", version=VERSION, instructions=_INSTRUCTIONS, log_level="WARNING", lifespan=lifespan)
     place = sha256(os.fsencode(root.resolve())).hexdigest()  # a request outlives this server
     of_requests = functools.partial(_call_for_user, node, place, no_settings)
     for name, method in (tools_of(tools) | tools_of(ProjectTools(call))).items():
@@ -79,7 +90,7 @@ def _call_for_user(node: Client, conversation: str, no_settings: bool, operation
     """
     if operation == "project/request":
         fields = fields | {"allowed": changeable(ignored=no_settings)}
-    elif (only := askable(ignored=no_settings)) is not None:
+    elif "question" not in fields and (only := askable(ignored=no_settings)) is not None:
         fields = fields | {"only": only}
     if "project" in fields:
         caps = {name: most for name, most in restrictions(ignored=no_settings).items() if name in CAPS}

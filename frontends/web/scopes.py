@@ -76,6 +76,8 @@ SCOPES: Mapping[str, Scope] = {
     "conversation/rewind": Scope.TASKS,
     "project/askable": Scope.TASKS,
     "project/ask": Scope.TASKS,
+    "project/wait": Scope.TASKS,
+    "project/cancel": Scope.TASKS,
     "project/request": Scope.TASKS,
     "conversation/dismiss": Scope.TASKS,
     "conversation/rm": Scope.TASKS,

@@ -7,13 +7,15 @@ import threading
 import time
 from collections.abc import Awaitable, Callable
 from contextvars import ContextVar
-from typing import Any
+from typing import Any, TypeVar
 
 from zenmesh.errors import WaitTimeout
 
 abandoned: ContextVar[threading.Event] = ContextVar("abandoned")
 run_in_loop: ContextVar[Callable[[Awaitable[Any]], Any]] = ContextVar("run_in_loop")
 _NEVER = threading.Event()
+
+T = TypeVar("T")
 
 
 class Abandoned(BaseException):
@@ -24,6 +26,15 @@ def pause(seconds: float = 0) -> None:
     """Sleep. Raises Abandoned as soon as this thread's asynchronous caller is cancelled."""
     if abandoned.get(_NEVER).wait(seconds):
         raise Abandoned
+
+
+def shielded(work: Callable[[], T]) -> T:
+    """Run `work` to completion, even if this thread's asynchronous caller is cancelled in the meantime."""
+    token = abandoned.set(_NEVER)
+    try:
+        return work()
+    finally:
+        abandoned.reset(token)
 
 
 def resolve(value: Any) -> Any:

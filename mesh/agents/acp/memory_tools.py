@@ -13,6 +13,7 @@ from typing import Any
 from zenmesh.client.session import Session, without_none
 from zenmesh.client.target import open_transport
 from zenmesh.common.quoting import quoted
+from zenmesh.errors import Busy
 
 PAGE = 100  # keys
 ANSWER_S = 50.0  # the borrower's node may be offline, and some agents time out a tool after 60 s
@@ -86,7 +87,12 @@ def _write(key: str, value: str) -> str:
 
 def call_node(operation: str, fields: Json) -> Json:
     """Send an operation to the borrower's node, through the task socket."""
-    return Session(open_transport(None, None, ANSWER_S), 0, lambda _: None, None).call(operation, fields)
+    try:
+        return Session(open_transport(None, None, ANSWER_S), 0, lambda _: None, None).call(operation, fields)
+    except Busy as error:
+        if isinstance(error.__cause__, TimeoutError):  # the transport's message describes the lender's node
+            raise Busy(f"the user's node did not respond within {ANSWER_S:.0f} s, and may be offline") from None
+        raise
 
 
 def _text(description: str) -> Json:

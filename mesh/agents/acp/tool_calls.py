@@ -28,10 +28,17 @@ Update = schema.ToolCallStart | schema.ToolCallProgress | schema.ToolCallUpdate
 
 _FENCED = re.compile(r"(`{3,})\w*\n(.*)\n\1\s*", re.DOTALL)
 _OF_MEMORY = re.compile(r"(?:mcp__)?zenmesh[_: ]+memory_(list|read|write)")  # each agent spells it differently
-_PROJECT_TITLES = {"projects": "List projects", "ask": "Ask a project", "request_change": "Request a change"}
+_PROJECT_TITLES = {
+    "projects": "List projects",
+    "ask": "Ask a project",
+    "wait_answer": "Wait for an answer",
+    "cancel_question": "Cancel a question",
+    "request_change": "Request a change",
+}
 _OF_PROJECTS = re.compile(
-    r"(?:mcp__)?zenmesh[_: ]+(projects|ask|request_change)"
-    r"|(projects) \(zenmesh MCP Server\)|(ask|request_change)\((?:.*, )?project: .*",  # the last two are Gemini CLI's
+    rf"(?:mcp__)?zenmesh[_: ]+({'|'.join(_PROJECT_TITLES)})"
+    r"|(projects) \(zenmesh MCP Server\)"  # this form and the next are Gemini CLI's
+    r"|(ask|wait_answer|cancel_question|request_change)\((?:.*, )?(?:project|question_id): .*",
     re.DOTALL,
 )
 _ERROR_TAG = re.compile(r"</?tool_use_error>")

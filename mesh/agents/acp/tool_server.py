@@ -1,7 +1,7 @@
 """Serves tools to the vendor's agent, using the Model Context Protocol (MCP) over HTTP on the sandbox's loopback.
 
 The server runs in threads of the adapter, so it needs neither a separate process nor an executable in the sandbox. It
-is stateless and never initiates a message: each request is one POST, and each response is one JSON object.
+never initiates a message: each request is one POST, and each response is one JSON object.
 
 An agent in an open pool shares the machine's loopback interface, which other users and web pages can also reach. Each
 request must therefore carry a random token that only the agent is given. On Linux, the connection must also belong to
@@ -16,6 +16,7 @@ import json
 import os
 import secrets
 import sys
+import threading
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
 from http import HTTPStatus
@@ -28,6 +29,7 @@ from acp import schema
 
 from mesh.agents.acp.memory_tools import Json, Tool, call_node
 from mesh.agents.acp.project_tools import READ_ONLY, ProjectTools, tools_of
+from zenmesh.common.waiting import Abandoned, abandoned
 from zenmesh.errors import UsageError, ZenmeshError
 
 NAME = "zenmesh"
@@ -76,6 +78,24 @@ class _Server(ThreadingTCPServer):
         super().__init__(("127.0.0.1", 0), _Handler)
         self.tools, self.meta = tools, meta
         self.authorization = f"Bearer {secrets.token_hex(16)}"
+        self._running: dict[str, threading.Event] = {}  # by request ID: the event that cancels the request
+
+    def answer(self, request: Json) -> Json | None:
+        """Return the result of a request, or None if its method is unknown. `notify` can interrupt the request."""
+        id_ = repr(request["id"])
+        self._running[id_] = cancelled = threading.Event()
+        abandoned.set(cancelled)  # each request has its own thread, and therefore its own context
+        try:
+            return _result(self.tools, self.meta, request)
+        finally:
+            self._running.pop(id_, None)
+
+    def notify(self, notification: Json) -> None:
+        """Handle a notification. Only cancellations have an effect."""
+        match notification:
+            case {"method": "notifications/cancelled", "params": {"requestId": id_}}:
+                if cancelled := self._running.get(repr(id_)):
+                    cancelled.set()
 
     def verify_request(self, request: object, client_address: Any) -> bool:
         return sys.platform != "linux" or is_own_connection(client_address[1], self.server_address[1])
@@ -118,10 +138,11 @@ class _Handler(BaseHTTPRequestHandler):
             self._send(HTTPStatus.FORBIDDEN)  # after 401, a client would begin OAuth
         elif not isinstance(request, dict):
             self._send(HTTPStatus.BAD_REQUEST)
-        elif "id" not in request:  # a notification
+        elif "id" not in request:
+            self.server.notify(request)
             self._send(HTTPStatus.ACCEPTED)
         else:
-            result = _result(self.server.tools, self.server.meta, request)
+            result = self.server.answer(request)
             outcome = {"error": _NO_SUCH_METHOD} if result is None else {"result": result}
             self._send(HTTPStatus.OK, json.dumps({"jsonrpc": "2.0", "id": request["id"], **outcome}).encode())
 
@@ -150,6 +171,8 @@ def _result(tools: Mapping[str, Tool], meta: Json, request: Json) -> Json | None
                 text, failed = tools[name].run(**_checked(tools[name], call.get("arguments") or {})), False
             except ZenmeshError as error:
                 text, failed = str(error), True
+            except Abandoned:
+                text, failed = "the tool call was cancelled", True
             return {"content": [{"type": "text", "text": text}], "isError": failed}
     return None
 

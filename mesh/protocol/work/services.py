@@ -44,7 +44,7 @@ from mesh.protocol.work.copies.deletions import Deletions
 from mesh.protocol.work.copies.quota import DiskQuota
 from mesh.protocol.work.copies.removals import Removals
 from mesh.protocol.work.copies.requests import DeletionRequests
-from mesh.protocol.work.directory.asking import Asking, AskProject, ListAskable
+from mesh.protocol.work.directory.asking import Asking, AskProject, CancelQuestion, ListAskable, WaitForAnswer
 from mesh.protocol.work.directory.known_pools import KnownPools
 from mesh.protocol.work.directory.own_agents import OwnAgents
 from mesh.protocol.work.directory.projects import Projects
@@ -156,6 +156,8 @@ def borrower_services(
     of_projects: dict[type, OnCall] = {
         ListAskable: asking.list_projects,
         AskProject: asking.ask,
+        WaitForAnswer: asking.wait,
+        CancelQuestion: asking.cancel,
         RequestChange: requesting.request,
     }
     calls = Calls(context, direct, store, submission, operations, deadlocks, memory, offers.why_blocked, of_projects)

@@ -51,7 +51,7 @@ def test_request_needs_approval_and_a_later_session_gets_the_decision(tmp_path: 
             assert failed
             assert "did not approve" in text
         assert not list(node.tasks())
-        _, told = anyio.run(request, ElicitResult(action="accept", content={"send": True}))
+        _, told = anyio.run(request, ElicitResult(action="accept", content={}))
         assert [question.endswith(f"\n> {WORDS}") for question in asked] == [True] * 3
         (task,) = node.tasks()
         assert all(part in told for part in ("Do not wait", "call wait_task", f'"task": "{task["id"]}"'))

@@ -65,6 +65,7 @@ def test_a_command_is_shown_when_it_starts_and_says_why_it_failed(start, end):
         *(f"mcp__zenmesh__{tool}" for tool in tools_of(ProjectTools(None))),
         "projects (zenmesh MCP Server)",
         "ask(project: alice/api, question: How?)",
+        "wait_answer(question_id: 3f9c)",
         "request_change(request: Add\nit., project: api)",
     ],
 )

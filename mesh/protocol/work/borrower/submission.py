@@ -149,6 +149,7 @@ class Submission(Service):
         if asker is not None:
             charge_to(task, asker, Limits(asker.budget.free.tokens, asker.budget.free.micro_usd))
             task.parent = asker.id
+        self._tasks.count_turns(task)  # a question that follows a failed one continues no turn, but shares its limit
         self._admit(options, [task], now)
         self._count_subtasks(task, 1, now)
         self._tasks.add(task, now, out)
@@ -484,12 +485,13 @@ class Submission(Service):
     def _note_offers(self, tasks: Sequence[Task], want: Requirements) -> None:
         """Update new tasks according to the offers that match their requirements.
 
-        This adds warnings about features and permissions that the matching agents do not support. If a matching agent
-        works on its lender's own project, the task may also start a conversation.
+        This adds warnings about features and permissions that the matching agents do not support. A task that asks
+        about or works on a lender's project also starts a conversation.
         """
         first = tasks[0]
         matching = self._offers.matching(want)
-        if any(offer.works_on for _, offer in matching) and not (first.batch or first.parent):
+        is_for_project = first.read_only or any(offer.works_on for _, offer in matching)
+        if is_for_project and not (first.batch or first.parent):
             first.turn.open_conversation()  # so that a chat can follow the queued task
         warning = self._offers.warning(first, (peer for peer, _ in matching))
         unused = self._offers.unused_rights(first, (peer for peer, _ in matching))

@@ -376,7 +376,7 @@ class Tasks(Service):
 
     def count_turns(self, task: Task) -> None:
         """Update how much of a conversation's limit the earlier turns have used. Raises StoreError."""
-        if task.conversation_limit is not None and task.continues:
+        if task.conversation_limit is not None and (task.continues or task.asked):
             turns = self._store.search(Search(conversation=task.conversation), COUNTED_TURNS)
             task.budget.count_turns([turn for turn in turns if turn.id != task.id])
 

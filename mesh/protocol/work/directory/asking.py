@@ -1,4 +1,4 @@
-"""Questions to other projects: `project/askable` and `project/ask`, from a task's socket or the user's client.
+"""Questions to other projects, from a task's socket or the user's client.
 
     project/ask ──permission, or user approval──► a read-only task at the project ──► its answer, with the commit
 
@@ -6,9 +6,8 @@ A question is a text-only subtask. It has no permissions, so its agent cannot as
 from one conversation to one project are turns of a single conversation at that project. Its ID is derived from the
 asking conversation and the project.
 
-Each call first searches those turns for a question with the same text, and creates a task only if there is none. A
-caller can therefore repeat a call to keep waiting, and a turn can be retried, moved or rewound, without paying for
-the question twice.
+A question's ID is the ID of its task. `project/wait` and `project/cancel` refer to a question by that ID. A retried
+caller does not know the ID, so `project/ask` uses `Repeats` to recognize a question that has already been paid for.
 """
 
 from __future__ import annotations
@@ -16,9 +15,9 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import Literal
+from typing import Annotated, Literal
 
-from msgspec import Struct
+from msgspec import Meta, Struct
 
 from mesh.protocol.archive_io import Search
 from mesh.protocol.commands import FailureKind, ServiceOperation, operation
@@ -36,9 +35,10 @@ from mesh.protocol.work.borrower.submission import Submission
 from mesh.protocol.work.borrower.task import Task
 from mesh.protocol.work.borrower.task_socket.deadlocks import Deadlocks
 from mesh.protocol.work.borrower.tasks import Tasks
-from mesh.protocol.work.commands import ProjectNames, TaskState
+from mesh.protocol.work.commands import Id, ProjectNames, TaskState, Wait
 from mesh.protocol.work.directory.project_calls import ProjectCall, ResolvedProjectCall
 from mesh.protocol.work.directory.projects import OfferedProject, Projects
+from mesh.protocol.work.directory.repeats import WITHDRAWN, Repeats
 from mesh.protocol.work.messages import CONVERSATION_S
 from wire.time import SECOND, Instant, seconds
 from zenmesh import results
@@ -48,8 +48,6 @@ MAX_ANSWER = 100_000  # the maximum number of characters returned to a caller
 MAX_QUESTIONS = 20  # per turn
 RECENT = 200  # how many earlier questions to a project are searched for a duplicate
 ANSWER_WITHIN_S = 1800
-# How long an answer about uncommitted files is reused, so that a caller can finish reading it.
-INEXACT_HOLDS_MS = 300_000
 # How long a question may stay queued continuously, because the project's agents are busy or its node disconnected
 # during the answer.
 QUEUED_AT_MOST = seconds(120)
@@ -74,13 +72,39 @@ class ListAskable(ServiceOperation):
 class AskProject(ProjectCall):
     """Ask a project's agent a question, and wait up to `wait_s` for the answer. The project is not modified.
 
-    Repeating the same text waits for the same question, and returns its answer as long as the project's commit is
-    unchanged. A task asks in its own conversation, with its own permissions and limits, so it needs only the first
-    three fields.
+    Use `project/wait` to continue waiting. Repeating the call is also safe: a retry returns the same question, unless
+    its context has changed. A task asks in its own conversation, with its own permissions and limits, so it needs
+    only the first three fields.
     """
 
     only: ProjectNames | None = None
     """The projects that may be asked, as in `project/askable`. If null, all."""
+
+
+@operation("project/wait")
+@dataclass(frozen=True, slots=True, kw_only=True)
+class WaitForAnswer(ServiceOperation):
+    """Wait for the answer to a question, or read it again. A task can only access its conversation's questions."""
+
+    question: Id
+    """The question's ID, which `project/ask` returns as `task`."""
+    wait_s: Wait = 30
+    """How long to wait for the answer, in seconds."""
+
+    def patience_s(self) -> float:
+        return float(self.wait_s)
+
+
+@operation("project/cancel")
+@dataclass(frozen=True, slots=True, kw_only=True)
+class CancelQuestion(ServiceOperation):
+    """Cancel a question, and return its status. A question that has already ended is not affected."""
+
+    question: Id
+    """The question's ID, which `project/ask` returns as `task`."""
+    after_s: Annotated[int, Meta(ge=0, le=ANSWER_WITHIN_S)] = 0
+    """Cancel only after this many seconds. Each call replaces the previous delay, so a client can repeat the call as
+    a heartbeat: if the client dies, its question is cancelled. The delay does not survive a restart of the node."""
 
 
 class Asking(Service):
@@ -107,9 +131,15 @@ class Asking(Service):
         self._projects = projects
         self._deadlocks = deadlocks
         self._consents = consents
+        self._repeats = Repeats(context, store, tasks)
 
     def commands(self) -> Mapping[type, OnCommand]:
-        return {ListAskable: refusable(self.list_projects), AskProject: refusable(self.ask)}
+        return {
+            ListAskable: refusable(self.list_projects),
+            AskProject: refusable(self.ask),
+            WaitForAnswer: refusable(self.wait),
+            CancelQuestion: refusable(self.cancel),
+        }
 
     def notices(self) -> Mapping[type[Struct], OnNotice]:
         return {TaskEnded: self._on_ended}
@@ -168,7 +198,7 @@ class Asking(Service):
     ) -> None:
         """Answer a `project/ask` call. Raises Refused.
 
-        If the user's approval or the project's answer is still pending, wait for it and then call this method again.
+        If the user's approval or an earlier question is still pending, wait for it and then call this method again.
         """
         project = self._projects.find(call.project, for_task=requester is not None)
         words = ResolvedProjectCall(call, requester, project)
@@ -181,42 +211,58 @@ class Asking(Service):
                 self._answers.reply(request_id, _waiting(project, "waiting for the user's permission"), now, out)
             return
         earlier = self._store.search(Search(conversation=words.key), RECENT)
-        question = self._known(earlier, words, now)
+        question = self._repeats.find(earlier, words, now)
         if question is None and (not earlier or earlier[0].ended):
             question = self._submit(words, next(iter(earlier), None), now, out)
-        if question is not None and question.ended:
-            self._answers.reply(request_id, self._outcome(question, now), now, out)
+        if question is not None:
+            self._repeats.remember(question, requester)
+            self._reply_when_ended(request_id, question, requester, until, now, out)
         elif now >= until:
-            why = (
-                self._answers.reason(question)
-                if question
-                else "the project is still answering your previous question"
-            )
-            self._answers.reply(
-                request_id, _waiting(project, str(why or "the project's agent is working on the answer")), now, out
-            )
+            why = f"the project is still answering your previous question, whose ID is {earlier[0].id}"
+            self._answers.reply(request_id, _waiting(project, why), now, out)
         else:
 
             def soon(then: Instant, out: Outbox) -> None:  # a waiter is called before the agent's lease is free
                 self._context.timers.set(("ask", request_id), then, again)
 
-            self._tasks.waiters.add(request_id, [question or earlier[0]], until, soon, now, out)
+            self._tasks.waiters.add(request_id, [earlier[0]], until, soon, now, out)
             if requester is not None:
                 self._deadlocks.watch(request_id, requester, now)
 
-    def _known(self, earlier: Sequence[Task], words: ResolvedProjectCall, now: Instant) -> Task | None:
-        """Return the existing question with this text, unless it should be asked again."""
-        known = next((task for task in earlier if task.turn.whole_prompt == words.text), None)
-        if known is None or not known.ended:
-            return known
-        if known.state is TaskState.DONE and known.commit == words.project.commit:
-            is_exact = known.commit.isalnum()  # it is neither unknown nor "-dirty"
-            if is_exact or self._context.wall_ms(now) - known.ended_ms < INEXACT_HOLDS_MS:
-                return known
-        if words.asker is None:
-            return None if known.read else known
-        is_paid = bool(known.attempts)  # a failure that cost nothing is reported once, and can then be retried
-        return known if known.parent == words.asker.id and (is_paid or not known.read) else None
+    def wait(
+        self, request_id: int, operation: WaitForAnswer, now: Instant, out: Outbox, asker: Task | None = None
+    ) -> None:
+        question = self._find(operation.question, asker)
+        self._reply_when_ended(request_id, question, asker, now + operation.wait_s * SECOND, now, out)
+
+    def cancel(
+        self, request_id: int, operation: CancelQuestion, now: Instant, out: Outbox, asker: Task | None = None
+    ) -> None:
+        question = self._find(operation.question, asker)
+        withdraw = partial(self._tasks.terminate, question, TaskState.CANCELLED, WITHDRAWN)
+        if not operation.after_s:
+            withdraw(now, out)
+        elif not question.ended:
+            self._context.timers.set(("withdraw", question.id), now + operation.after_s * SECOND, withdraw)
+        self._answers.reply(request_id, self._status(self._answers.whole(question)), now, out)
+
+    def _find(self, id_: str, requester: Task | None) -> Task:
+        """Return the question with this ID. Raises Refused, also for a question of another task's conversation."""
+        question = self._store.get(id_)
+        if question is not None and question.asked:
+            turn = self._store.get(question.parent)
+            if requester is None or (turn is not None and _conversation_of(turn) == _conversation_of(requester)):
+                return question
+        why = f"question {id_} not found: specify the full ID of one of your questions"
+        raise Refused(FailureKind.USAGE, Coded(Code.UNKNOWN_TASK, why))
+
+    def _reply_when_ended(
+        self, request_id: int, question: Task, requester: Task | None, until: Instant, now: Instant, out: Outbox
+    ) -> None:
+        reply = self._answers.later(request_id, partial(self._deliver, question))
+        self._tasks.waiters.add(request_id, [question], until, reply, now, out)
+        if requester is not None:
+            self._deadlocks.watch(request_id, requester, now)
 
     def _submit(self, words: ResolvedProjectCall, last: Task | None, now: Instant, out: Outbox) -> Task:
         requester, project = words.asker, words.project
@@ -242,18 +288,27 @@ class Asking(Service):
     def _count(self, requester: Task) -> int:
         return sum(bool(task.asked) for task in self._store.search(Search(parent=requester.id), requester.subtasks))
 
-    def _outcome(self, question: Task, now: Instant) -> results.ProjectAnswer:
+    def _deliver(self, question: Task, now: Instant) -> results.ProjectAnswer:
+        """Return a question's status. If the question has ended, record that its caller has received the outcome."""
         question = self._answers.fetch(question, now)
-        if not question.read:
+        if question.ended and not question.read:
             question.read = True
             self._store.save(question, now)
+        return self._status(question)
+
+    def _status(self, question: Task) -> results.ProjectAnswer:
+        if question.ended:
+            text, is_truncated = _text(question)
+        else:
+            text, is_truncated = self._answers.reason(question) or "the project's agent is working on it", False
         return {
             "project": question.asked,
             "task": question.id,
-            "state": _state(question),
-            "text": _text(question)[:MAX_ANSWER],
+            "state": _state(question) if question.ended else "waiting",
+            "text": str(text),
             "commit": question.commit or None,
             "cost": question.usage.cost_shown() if question.usage.total else None,
+            "truncated": is_truncated,
         }
 
     # question lifecycle
@@ -278,14 +333,16 @@ class Asking(Service):
             self._context.timers.set(("asked", question.id), now + LOOK_EVERY, partial(self._watch, question, since))
 
     def _on_ended(self, notice: TaskEnded, now: Instant, out: Outbox) -> None:
+        self._repeats.forget(notice.task)
         if not (question := notice.task).asked:
             return
         self._context.timers.cancel(("asked", question.id))
+        self._context.timers.cancel(("withdraw", question.id))
         event = Asked(
             id=question.id,
             project=question.asked,
             state=_state(question),
-            text=_text(question),
+            text=_text(question)[0],
             commit=question.commit,
             usd=question.usage.cost_shown()["usd"] if question.usage.total else None,
             **question.usage.tokens_shown(),
@@ -301,6 +358,10 @@ def _subject(project: OfferedProject) -> str:
     return f"ask {project.identity}"
 
 
+def _conversation_of(turn: Task) -> str:
+    return turn.conversation or turn.id
+
+
 def _waiting(project: OfferedProject, why: str) -> results.ProjectAnswer:
     return {"project": project.name, "task": None, "state": "waiting", "text": why, "commit": None, "cost": None}
 
@@ -309,7 +370,15 @@ def _state(question: Task) -> Literal["answered", "failed"]:
     return "answered" if question.state is TaskState.DONE else "failed"
 
 
-def _text(question: Task) -> str:
-    if question.state is TaskState.DONE:
-        return output_of(question).decode(errors="replace").strip()
-    return str(question.error) or "the user cancelled the question"
+def _text(question: Task) -> tuple[str, bool]:
+    """Return an ended question's answer or error, and whether the answer is truncated.
+
+    A truncated answer also says so in its last line, for callers that only read the text.
+    """
+    if question.state is not TaskState.DONE:
+        return str(question.error) or "the user cancelled the question", False
+    text = output_of(question).decode(errors="replace").strip()
+    if len(text) <= MAX_ANSWER and question.output_files is None:
+        return text, False
+    note = f"[The answer is truncated. The user can read all of it with `zenmesh task wait {question.id[:8]} --raw`.]"
+    return f"{text[:MAX_ANSWER]}\n{note}".lstrip(), True

@@ -1,6 +1,7 @@
 """Requests from an agent to its borrower's node: once-only effects, and calls on its task socket.
 
 The lender only relays them, and resends each until it is answered. While the borrower is offline, the agent waits.
+Calls about other projects are the exception: they fail after a few seconds, so that the agent can continue its turn.
 """
 
 from __future__ import annotations
@@ -25,9 +26,15 @@ from mesh.protocol.work.messages import MAX_GRANT_AGE, CallAnswer, EffectAnswer,
 from wire.ids import PeerId
 from wire.time import MILLISECOND, Instant, seconds
 from wire.types import KIB, MessageType
+from zenmesh.codes import Code
 
 AGAIN = seconds(2)  # the delay before a request is resent, plus the same again for each 64 KiB of its size
 MAX_OPEN_CALLS = 64  # per run
+RECONNECT = seconds(3)  # how long a call about a project waits for an unreachable borrower
+_OFFLINE = (
+    "the user's node is offline or unreachable, and other projects can only be reached through it. Continue without"
+    " this call and tell the user, or repeat it later"
+)
 
 
 class _Question(NamedTuple):
@@ -146,6 +153,13 @@ class Questions:
             size = len(body.body) if isinstance(body, TaskCall) else 0
             at = now + AGAIN * (1 + size // (64 * KIB))
             self._context.timers.set(("question", body.number), at, partial(self._send, peer, question))
+        elif isinstance(body, TaskCall) and body.operation.startswith("project/"):
+            failure = FailureKind.BUSY.name.lower()
+            answer = CallAnswer(
+                body.run, body.number, failure=failure, message=_OFFLINE, error_code=Code.BORROWER_OFFLINE.value
+            )
+            give_up = partial(self.on_call_answer, peer, answer)
+            self._context.timers.set(("question", body.number), now + RECONNECT, give_up)
 
     def _settle(self, name: str, number: int) -> None:
         self._context.timers.cancel(("question", number))

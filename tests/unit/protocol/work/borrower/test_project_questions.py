@@ -115,17 +115,6 @@ def test_a_question_is_paid_once_when_a_node_is_killed(fault):
     assert len({run.order.task for run in turn.questions}) == 1
 
 
-def test_a_later_turn_gets_the_same_answer_until_the_project_changes():
-    turn = Turn(ask=("api",))
-    tell(turn.sim, "gamma", ProjectSeen(type="api", commit="c" * 40))
-    first = turn.ask()["task"]
-    turn.next()
-    assert turn.ask()["task"] == first
-    tell(turn.sim, "gamma", ProjectSeen(type="api", commit="d" * 40))
-    turn.sim.world.run(SECOND)
-    assert turn.ask()["task"] != first
-
-
 @pytest.mark.long
 def test_an_answer_names_the_commit_that_its_agent_has_read_although_the_project_has_moved_on():
     turn = Turn(ask=("api",))
@@ -203,7 +192,7 @@ def test_change_permission_adds_to_the_ask_permission_of_earlier_turns():
 
 
 def test_the_users_own_agent_reads_more_of_an_answer_on_uncommitted_files_for_free(monkeypatch):
-    monkeypatch.setattr("mesh.protocol.work.directory.asking.INEXACT_HOLDS_MS", 5000)
+    monkeypatch.setattr("mesh.protocol.work.directory.repeats.REUSED_MS", 5000)
     sim, agents = sim_of({"gamma": (project(),)})
     tell(sim, "gamma", ProjectSeen(type="api", commit="c" * 40 + "-dirty"))
     for wait_s, runs in (1, 1), (2, 1), (5, 2):

@@ -1,0 +1,50 @@
+"""Cancels the questions of an MCP session when its client closes, so that nobody pays for an unread answer."""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections.abc import Callable
+from contextlib import suppress
+
+from mesh.agents.acp.project_tools import Json
+from zenmesh import Busy, NotRunning, ZenmeshError
+
+BEAT_S = 3.0
+CANCEL_AFTER_S = 15  # the node cancels a question this long after its last heartbeat
+
+
+class QuestionHeartbeat:
+    """Wraps the API calls of the project tools, and sends heartbeats for each question that is still running.
+
+    MCP clients often kill their servers, so cancelling at exit is not enough. Each heartbeat therefore asks the node
+    to cancel the question after a delay, which the next heartbeat postpones.
+    """
+
+    def __init__(self, call: Callable[[str, Json], Json]) -> None:
+        self._call = call
+        self._running: set[str] = set()
+
+    def __call__(self, operation: str, fields: Json) -> Json:
+        result = self._call(operation, fields)
+        question = result["task"] if operation == "project/ask" and result["state"] == "waiting" else None
+        if question is not None and question not in self._running:
+            self._running.add(question)
+            threading.Thread(target=self._beat, args=(question,), daemon=True).start()
+        return result
+
+    def close(self) -> None:
+        """Cancel the questions that are still running."""
+        for question in list(self._running):
+            with suppress(ZenmeshError):
+                self._call("project/cancel", {"question": question})
+
+    def _beat(self, question: str) -> None:
+        fields = {"question": question, "after_s": CANCEL_AFTER_S}
+        with suppress(ZenmeshError):  # the question was removed
+            while True:
+                with suppress(NotRunning, Busy):  # the node may be restarting
+                    if self._call("project/cancel", fields)["state"] != "waiting":
+                        break
+                time.sleep(BEAT_S)
+        self._running.discard(question)
