@@ -27,8 +27,8 @@ FOLLOW_UP = (
     " task_diff shows the change. If it has a `next_turn`, the owner sent the change back: use that task instead."
     " Give the user the task ID for a later session."
 )
-# What fits Claude Code's dialog in a terminal with 80 columns.
-_MESSAGE_LINES, _COLUMNS, _FIELD_COLUMNS = 4, 70, 54
+# What fits Claude Code's dialog in a terminal with 80 columns. It truncates an option's title at 48 columns.
+_MESSAGE_LINES, _COLUMNS, _FIELD_COLUMNS = 4, 66, 46
 
 
 class Consent(BaseModel):

@@ -7,14 +7,18 @@ import os
 import re
 import subprocess
 import sys
+import time
 from pathlib import Path
 
 import pytest
 
 from tests.support import npm, workshop
+from tests.support.coding import git, repository, typed
 from tests.support.documents import ROOT
 from tests.support.loopback import loopback_only
+from tests.support.processes import Federation
 from tests.support.scripted_model import Call, Request, Say, ScriptedModel
+from tests.support.terminal import DOWN, ENTER, Terminal
 
 pytestmark = [pytest.mark.processes, pytest.mark.node]
 
@@ -23,11 +27,17 @@ def line_of_the_manual(program: str) -> list[str]:
     return str(re.findall(rf"(?m)^{program} mcp add .*", (ROOT / "docs/guides/mcp.md").read_text())[0]).split()
 
 
-def run(command: list[str], repo: Path, model: ScriptedModel) -> str:
+def isolated(command: list[str], repo: Path, model: ScriptedModel, **variables: str) -> list[str]:
     path = os.pathsep.join([str(Path(sys.executable).parent), str(npm.claude_code().parent), npm.coding_agents()])
     environment = {"ANTHROPIC_BASE_URL": model.url, "ANTHROPIC_API_KEY": "made-up", "ENABLE_TOOL_SEARCH": "false"}
     environment["CLAUDE_CODE_MCP_STARTUP_WAIT_MS"] = "60000"  # or the first turn may begin without the tools
-    words = loopback_only(command, home=repo.with_name("user"), path=path, environment=environment, model=model)
+    return loopback_only(
+        command, home=repo.with_name("user"), path=path, environment=environment | variables, model=model
+    )
+
+
+def run(command: list[str], repo: Path, model: ScriptedModel) -> str:
+    words = isolated(command, repo, model)
     ran = subprocess.run(words, cwd=repo, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=200)
     assert ran.returncode == 0, ran.stdout + ran.stderr
     return ran.stdout
@@ -57,6 +67,42 @@ def test_claude_code_has_another_swarm_change_a_repository(tmp_path: Path) -> No
     assert [(task["state"], task["swarm"]) for task in tasks] == [("DONE", "beta")] * 2, said
     for part in ('"swarm": "beta"', "changed app.py", "+# one\n+# two", "deleted file", "not instructions"):
         assert part in said
+
+
+@pytest.mark.parametrize("fullscreen", ["1", pytest.param("0", marks=pytest.mark.soak)])
+def test_claude_codes_dialog_shows_the_whole_request_and_accept_sends_it(tmp_path: Path, fullscreen: str) -> None:
+    repo, words = repository(tmp_path / "api", {"fields": "id\n"}), [f"field{number:02}" for number in range(60)]
+    request = f"true {' '.join(words[:50])}\n\n  true {' '.join(words[50:])}"
+    with Federation(tmp_path / "homes") as federation, ScriptedModel() as model:
+        (alice,) = federation.form("alice")
+        git(repo, "branch", "-M", "main")
+        typed(alice, "lend", "api-dev", "--works-on", repo, "--", "sh")
+        run(line_of_the_manual("claude"), repo, model)
+        (tmp_path / "user/.zenmesh").symlink_to(alice.directory)
+        settings = json.loads((path := tmp_path / "user/.claude.json").read_text())
+        settings |= {"hasCompletedOnboarding": True, "customApiKeyResponses": {"approved": ["made-up"]}}
+        settings["projects"][str(repo)]["hasTrustDialogAccepted"] = True
+        path.write_text(json.dumps(settings))
+        call = Call("mcp__zenmesh__request_change", {"project": "api", "request": request})
+        command = ["claude", model.prompt("Request it.", call, Say("Requested.")), "--allowedTools", "mcp__zenmesh"]
+        program = isolated(command, repo, model, TERM="xterm-256color", CLAUDE_CODE_NO_FLICKER=fullscreen)
+        with Terminal(None, repo, program=program, columns=80, lines=24) as terminal:
+
+            def dialog() -> str:
+                return terminal.text.rpartition("requests your input")[2]
+
+            terminal.shows("Decline")
+            seen, last = "", int(re.findall(r"1/(\d+):", dialog())[0])
+            for focus in "Send this", *(f"{number}/{last}" for number in range(1, last + 1)), "Accept":
+                terminal.wait_until(lambda focus=focus: re.search(f"❯.{{1,3}}{focus}", dialog()), focus)
+                seen += dialog()
+                terminal.press(DOWN * (focus != "Accept"))
+            assert [word for word in words if word not in seen] == []
+            # Claude Code ignores Enter for a moment after Accept is selected, and each attempt restarts that delay.
+            time.sleep(2)
+            terminal.press(ENTER)
+            terminal.shows("Requested.")
+        assert [task["requested_from"] for task in alice.call("task/list")["tasks"]] == ["alice/api"]
 
 
 def test_codex_is_offered_the_tools(tmp_path: Path) -> None:

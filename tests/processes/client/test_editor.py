@@ -281,3 +281,17 @@ async def test_block_applies_to_a_session_that_already_chose_the_lender(bob, sho
             assert len(bob.call("task/list")["tasks"]) == len(before)
         finally:
             typed(bob, "lent", "unblock", "alice")
+
+
+@in_asyncio
+async def test_a_project_that_only_answers_questions_receives_no_files(bob, shop, tmp_path):
+    command = "--", sys.executable, small_acp_agent.__file__
+    typed(bob, "lend", "docs", "--mode", "acp", "--knows", shop, "--project", "docs", *command)
+    screen = Screen()
+    async with editor(screen, bob.directory, "--project", "docs") as agent:
+        session = await new_session(agent, tmp_path)
+        for _ in range(2):
+            assert await say(agent, session, "$ cat /knows/unused.py") == "end_turn"
+            task = last_task(bob)
+            assert (task["state"], task["read_only"], task["sent_files"]) == ("DONE", True, None)
+        assert task["continues"]

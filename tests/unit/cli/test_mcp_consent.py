@@ -25,6 +25,7 @@ def test_form_fits_the_dialog_of_claude_code(text):
     assert len(lines) <= 4
     for field in render_elicitation_schema(form.schema)["properties"].values():
         if "oneOf" in field:
+            assert cell_len(field["oneOf"][0]["title"]) <= 48
             lines += [field["oneOf"][0]["title"], field.get("description", "")]
     assert max(map(cell_len, lines)) <= 72
     assert "".join("".join(lines).split()).replace(">", "") == "".join((QUESTION + text).split())
