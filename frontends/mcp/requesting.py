@@ -48,7 +48,7 @@ def consent_form(question: str, client: str) -> Elicit[Consent]:
         return Elicit(question, Consent)
     first, *quoted = question.split("\n")
     heading = textwrap.wrap(first, _COLUMNS)
-    lines = [f"> {part}" for line in quoted for part in _wrap(line.removeprefix("> "))]
+    lines = [f"> {part}".rstrip() for line in quoted for part in _wrap(line.removeprefix("> "))]
     if len(heading) + len(lines) <= _MESSAGE_LINES:
         return Elicit("\n".join(heading + lines), Consent)
     fields: dict[str, Any] = {}
