@@ -33,3 +33,4 @@ class RunOptions:
     expect: int | None = None
     federation: str | None = None
     seed_hosts: tuple[str, ...] | None = None
+    autopilot: bool | None = None

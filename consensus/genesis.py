@@ -23,7 +23,7 @@ from wire.ids import FederationId, SwarmId, sha256
 from wire.types import KIB, ContentType
 
 VERSION = 2  # the default rules version of a new federation; old nodes can join it
-NEWEST = 6  # the highest rules version that a genesis can specify
+NEWEST = 8  # the highest rules version that a genesis can specify
 MAX_GENESIS = 32 * KIB
 
 

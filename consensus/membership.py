@@ -50,6 +50,14 @@ class MemberState(IntEnum):
     EXPIRED = 7  # its certificate has expired; it returns with a new one from the root key
 
 
+class FleetState(IntEnum):
+    """Whether a swarm joined with a fleet secret, which allows it to expire (`consensus.governance.autopilot`)."""
+
+    NONE = 0
+    MACHINE = 1
+    EXPIRED = 2  # its state is LEFT, but it did not choose to leave, and may return
+
+
 _GONE = (MemberState.LEFT, MemberState.EXPELLED)
 _RETURNS = (MemberState.LEARNER, MemberState.SUSPENDED, MemberState.TAKING_OVER)  # these only need to prove liveness
 VOTING = (MemberState.ACTIVE, MemberState.TAKING_OVER)
@@ -86,6 +94,7 @@ class Member:
     not_after_ms: int
     backups: tuple[Backup, ...] = ()  # the nodes that may take over if the queen fails
     no_vote: bool = False  # deliberately non-voting: only an approved proposal can grant a vote
+    fleet: FleetState = FleetState.NONE
 
     @property
     def queen_key(self) -> PublicKey:
@@ -128,6 +137,11 @@ class Membership:
 
     def by_backup(self, peer: PeerId) -> Member | None:
         return self._by_backup.get(peer)
+
+    def has_expired(self, swarm: SwarmId) -> bool:
+        """Whether `swarm` is a fleet's worker that was removed because it was unreachable."""
+        found = self.everyone.get(swarm)
+        return found is not None and found.fleet is FleetState.EXPIRED
 
     def rule(self) -> QuorumRule:
         return QuorumRule(self.setting, max(self.peak, self.electorate))
@@ -284,6 +298,9 @@ class Membership:
     def put(self, swarm: SwarmId, state: MemberState) -> Membership:
         return self._with(replace(self._require(swarm), state=state))
 
+    def in_fleet(self, swarm: SwarmId, fleet: FleetState) -> Membership:
+        return self._with(replace(self._require(swarm), fleet=fleet))
+
     def leave(self, swarm: SwarmId) -> Membership:
         """Remove a member at its own request.
 
@@ -295,7 +312,7 @@ class Membership:
         return self.put(swarm, MemberState.LEFT)
 
     def readmit(self, swarm: SwarmId) -> Membership:
-        """Make a suspended, quarantined or expelled swarm a learner again.
+        """Make a suspended, quarantined, expelled or expired swarm a learner again.
 
         Raises ProtocolViolation if another member has taken its name or one of its nodes.
         """
@@ -317,7 +334,7 @@ class Membership:
         state = member.state if weight or member.state is MemberState.QUARANTINED else MemberState.LEARNER
         changed = self._with(replace(member, state=state, certified_weight=weight, no_vote=not weight))
         for other in self.members() if member.certified_weight and not weight else ():
-            if not other.certified_weight:
+            if not other.certified_weight and not other.no_vote:
                 changed = changed._with(replace(other, no_vote=True))
         return changed
 
@@ -386,8 +403,8 @@ def _next_term(member: Member, number: int, term: Term, close: tuple[int, bytes]
 def hash_of(membership: Membership) -> Digest:
     """Hash all fields of `membership`.
 
-    Values that most chains never have (a peak above the electorate, backups, `no_vote`) are hashed only if present.
-    This keeps the hashes of older chains, which lack these fields, unchanged.
+    Values that most chains never have (a peak above the electorate, backups, `no_vote`, `fleet`) are hashed only if
+    present. This keeps the hashes of older chains, which lack these fields, unchanged.
     """
     everyone = [member for _, member in sorted(membership.everyone.items())]
     grown: list[object] = [membership.peak] if membership.peak > membership.electorate else []
@@ -413,4 +430,5 @@ def _row(member: Member) -> list[object]:
         member.not_after_ms,
         terms,
         *([True] if member.no_vote else []),
+        *([int(member.fleet)] if member.fleet else []),
     ]

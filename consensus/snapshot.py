@@ -45,7 +45,7 @@ from consensus.governance.state import (
     priority_table,
 )
 from consensus.governance.tally import Status, Tally
-from consensus.membership import Member, Membership, MemberState, Term
+from consensus.membership import FleetState, Member, Membership, MemberState, Term
 from consensus.quorum import QuorumSetting
 from consensus.state import State
 from wire import cbor
@@ -87,6 +87,7 @@ class MemberSnapshot(Struct, frozen=True, array_like=True, forbid_unknown_fields
     not_after_ms: Natural
     backups: Annotated[tuple[Backup, ...], Meta(max_length=64)]
     no_vote: bool = False
+    fleet: FleetState = FleetState.NONE
 
 
 class BallotSnapshot(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
@@ -190,8 +191,9 @@ def encode(state: State, *, whole: bool) -> bytes:
         ),
     )
     fields = list(msgspec.to_builtins(snapshot, builtin_types=(bytes,)))
-    for at in map(ChainSnapshot.__struct_fields__.index, ("members", "policies")):
-        fields[at] = [row if row[-1] else row[:-1] for row in fields[at]]  # older rules versions omit the last field
+    # Older rules versions lack the last two fields of a member and the last field of a policy. Omit them if unset.
+    for at in map(ChainSnapshot.__struct_fields__.index, ("members", "members", "policies")):
+        fields[at] = [row if row[-1] else row[:-1] for row in fields[at]]
     return cbor.encode(fields)
 
 
@@ -258,6 +260,7 @@ def _member_snapshot(member: Member) -> MemberSnapshot:
         not_after_ms=member.not_after_ms,
         backups=member.backups,
         no_vote=member.no_vote,
+        fleet=member.fleet,
     )
 
 
@@ -279,6 +282,7 @@ def _member(row: MemberSnapshot) -> Member:
         not_after_ms=row.not_after_ms,
         backups=row.backups,
         no_vote=row.no_vote,
+        fleet=row.fleet,
     )
 
 

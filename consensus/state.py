@@ -8,7 +8,8 @@ voters of the block's epoch tally every open proposal, and approved ones take ef
 membership or transfers governance to the queens starts an epoch.
 
 While the queens govern, a block may change only one voter or a sixth of the weight, so that two consecutive epochs
-share a quorum. An approved action that would change more waits for the next block.
+share a quorum. An approved action that would change more waits for the next block. Moving one vote to
+another member counts as one change, like replacing a voter's key.
 """
 
 from __future__ import annotations
@@ -27,6 +28,7 @@ from consensus.governance.actions import (
     read_details,
     take_effect,
 )
+from consensus.governance.autopilot import ReplaceVoter
 from consensus.governance.state import GovernanceState, OpenProposal, Outcome
 from consensus.governance.tally import Status, Tally, count, judge
 from consensus.membership import VOTING, Membership, MemberState
@@ -184,7 +186,10 @@ class BlockApplication:
         try:
             membership, standing = take_effect(context, body.action, details)
             self._check_quorum_remains(membership)
-            if not self._fits_one_block(membership):
+            moves_one = isinstance(details, ReplaceVoter) and _voters(self.membership) == _voters(
+                self.before.membership
+            )
+            if not moves_one and not self._fits_one_block(membership):
                 return  # it stays open, and the next block tallies it again
             self.membership, self.standing = membership, standing
             if continues_next_block(replace(context, membership=membership), details):

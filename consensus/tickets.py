@@ -20,7 +20,7 @@ from msgspec import Meta, Struct, to_builtins
 from consensus.fields import Address, Bytes16, Bytes32, Natural, Sealed
 from wire import cbor, cose, keys
 from wire.errors import DecodeError, RemoteError, UsageError
-from wire.ids import FederationId, PublicKey, SwarmId, sha256
+from wire.ids import FederationId, PublicKey, SwarmId, sha256, tagged_hash
 from wire.types import KIB, ContentType
 
 PREFIX = "zm1"
@@ -145,6 +145,16 @@ def parse_ticket(text: str) -> Ticket:
         text=text,
         relays=ticket.relays,
     )
+
+
+def fleet_ticket_id(ticket_key: bytes) -> bytes:
+    """Return the ID that marks a ticket as issued to a machine with the fleet secret. Other IDs are random."""
+    return tagged_hash("zenmesh/fleet-ticket", ticket_key)[:16]
+
+
+def is_fleet_ticket(grant: bytes | None) -> bool:
+    """Whether a ticket was issued to a machine with the fleet secret. The grant is not verified."""
+    return grant is not None and (claimed := peek_grant(grant)).ticket_id == fleet_ticket_id(claimed.ticket_key)
 
 
 def seal_join(ticket: Ticket, certificate: bytes) -> bytes:

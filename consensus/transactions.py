@@ -32,6 +32,7 @@ from consensus.genesis import Genesis
 from consensus.governance.actions import check_rules, read_details
 from consensus.governance.proposals import open_ballot, open_proposal
 from consensus.governance.state import (
+    AUTOPILOT,
     MAX_OPEN,
     MAX_OPEN_OF_ONE,
     NON_VOTERS,
@@ -41,7 +42,7 @@ from consensus.governance.state import (
     OpenProposal,
     check_version,
 )
-from consensus.membership import Member, Membership, MemberState
+from consensus.membership import FleetState, Member, Membership, MemberState
 from consensus.statements import open_statement
 from consensus.validators import Validator, ValidatorSet
 from consensus.view import MAX_STATEMENT, View
@@ -112,6 +113,10 @@ def _join(view: View, tx: JoinTx) -> Membership:
     decided = tx.approved and not view.standing.governed
     weight = int(decided) if view.standing.bounds_invitations else None
     joined = view.membership.join(cert, MemberState.LEARNER, inviter, ticket_id, weight)
+    if inviter is not None and view.standing.protocol_version >= AUTOPILOT and tickets.is_fleet_ticket(tx.grant):
+        joined = joined.in_fleet(cert.swarm, FleetState.MACHINE)
+        if inviter == view.genesis.creator:  # the founder never joins, but this ticket shows that it has the secret
+            joined = joined.in_fleet(inviter, FleetState.MACHINE)
     return joined.reweigh(cert.swarm, 0) if ticket_id and withholds_vote(view.membership, tx.grant) else joined
 
 

@@ -108,6 +108,7 @@ class Code(StrEnum):
     OLD_RULES = auto()
     MEMBER_ABSENT = auto()
     VOTERS_MISSING = auto()
+    WORKER_EXPIRED = auto()
     JOINS_WAIT = auto()
     OTHER_FEDERATION = auto()
     REVOKED_TICKET_USED = auto()

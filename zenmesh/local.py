@@ -146,6 +146,7 @@ def start_node(
     federation: str | None = None,
     listen: str | Sequence[str] = (),
     mdns: bool | None = None,
+    autopilot: bool | None = None,
 ) -> Client:
     """Start a node in the background unless it is already running, and return a client for it.
 
@@ -167,6 +168,8 @@ def start_node(
         arguments += [f"--{name}={value}" for value in ([values] if isinstance(values, str) else values)]
     if mdns is not None:
         arguments.append("--mdns" if mdns else "--no-mdns")
+    if autopilot is not None:
+        arguments.append("--autopilot" if autopilot else "--no-autopilot")
     return Client(_run_command("up", "--background", *arguments, input=ticket or "")["home"])
 
 

@@ -2056,6 +2056,17 @@ class Fleet(TypedDict):
     """Whether this node is a voter, and so admits machines that have the secret."""
 
 
+class Readiness(TypedDict):
+    """Whether a rolling update can continue after starting this node, as reported by `/readyz`."""
+
+    ready: bool
+    """Whether this node has its intended role, and the next machine can safely be stopped."""
+    reason: str | None
+    """What the node is waiting for; null if it is ready."""
+    awaits_vote: bool
+    """Whether this node was started with `--autopilot` while a voter was missing, and is waiting to replace it."""
+
+
 class Joining(TypedDict):
     """The status of this node's request to join a federation."""
 
@@ -2528,6 +2539,8 @@ class Status(Swarm):
     """The leader, view and pending transactions, if the node reports them."""
     fleet: NotRequired[Fleet]
     """This node's role in its fleet. Only present on a member that has a fleet secret."""
+    readiness: NotRequired[Readiness]
+    """The result of the readiness check. Only present on a member that runs 0.8 or later."""
     pending_join: Joining | None
     """This node's own request to join; null once it is a member."""
     pending_joins: list[Applicant]

@@ -95,6 +95,7 @@ from mesh.storage.task_archive import SqliteArchive
 from wire.errors import Rejected, UsageError, ZenmeshError
 from wire.ids import PeerId
 from wire.rng import Rng
+from wire.time import seconds
 from wire.types import MIB
 from zenmesh import results
 from zenmesh.codes import Code, Coded
@@ -131,6 +132,7 @@ def run_daemon(home: Home, options: RunOptions, show: Show | None = None, *, bet
     config = replace(config, bootstrap=(*config.bootstrap, *override(config, bootstrap=options.bootstrap).bootstrap))
     config = override(config, map_port=options.map_port, secret_file=options.secret_file, expect=options.expect)
     config = override(config, federation=options.federation, seed_hosts=options.seed_hosts)
+    config = override(config, autopilot=options.autopilot)
     allow_open_files(config)
     with ExitStack() as stack:
         stack.enter_context(home.lock())
@@ -437,6 +439,9 @@ class Daemon:
             home=str(self._home.path.absolute()),
             home_option=home_option(self._home.path),
             expect=config.expect,
+            autopilot=config.autopilot,
+            replace_voter_after=seconds(config.replace_voter_after_s),
+            expire_worker_after=seconds(config.expire_worker_after_s),
         )
 
     # discovery

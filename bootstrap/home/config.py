@@ -75,6 +75,7 @@ _PROJECT_RULE = f"expected letters, digits and . _ -, starting with a letter or 
 _NEWER = (
     *("gossip_writes", "relays", "map_port", "notify", "blocked", "price_table", "limits.chunk_cache_mib"),
     *("secret_file", "expect", "seed_hosts", "federation"),
+    *("autopilot", "replace_voter_after_s", "expire_worker_after_s"),
 )
 _SHOWN = 80  # characters of an invalid line to include in the error
 _VARIABLE = re.compile(r"(?!ZENMESH_)[A-Za-z_][A-Za-z0-9_]*")
@@ -146,6 +147,9 @@ class Config:
     price_table: str = ""
     secret_file: str = ""
     expect: int = 0
+    autopilot: bool = False
+    replace_voter_after_s: int = 60
+    expire_worker_after_s: int = 3600
     seed_hosts: tuple[str, ...] = ()  # as multiaddrs
     federation: str = ""
     gossip_writes: bool = False
@@ -787,6 +791,15 @@ FIELDS: dict[str, _Field] = {
         _number(0, MAX_EXPECT),
         0,
         "With secret_file: how many machines create the federation and vote. With 0, this node only joins.",
+    ),
+    "autopilot": _Field(_switch, False, "With secret_file: replace lost voters, and remove dead workers."),
+    "replace_voter_after_s": _Field(
+        _number(1, 366 * 24 * 3600), 60, "With autopilot: replace a voter that is unreachable for this many seconds."
+    ),
+    "expire_worker_after_s": _Field(
+        _number(1, 366 * 24 * 3600),
+        3600,
+        "With autopilot: remove a worker that is unreachable for this many seconds.",
     ),
     "seed_hosts": _Field(_seed_hosts, [], "With secret_file: other machines to contact, as HOST or HOST:PORT."),
     "federation": _Field(

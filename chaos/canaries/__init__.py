@@ -11,6 +11,7 @@ from dataclasses import dataclass
 
 from msgspec.structs import replace
 
+from chaos.canaries.autopilot import ReplacesOnHearsay
 from chaos.canaries.booking import BookedAgentLent, BookedTwice
 from chaos.canaries.departures import ReviewOutlivesMembership
 from chaos.canaries.durability import SendBeforePersist, TornTailAccepted, UnwrittenRecords
@@ -54,6 +55,7 @@ from chaos.canaries.voting import (
     VoteBeforeFsync,
 )
 from chaos.scenarios import founding as fleet
+from chaos.scenarios import rollout
 from chaos.scenarios.actions import (
     AnyAction,
     Book,
@@ -205,6 +207,7 @@ class Canary:
     plain: bool = False  # all swarms are members from the start, none has a backup, and every queen approves
     relay: bool = False  # the scenario includes a relay
     fleet: bool = False  # use the `founding` scenario instead of random faults
+    autopilot: bool = False  # use the `rollout` scenario instead of random faults
 
     def scenario(self, seed: int) -> Scenario | None:
         """Return the scenario that tests this bug with the given seed.
@@ -212,6 +215,8 @@ class Canary:
         Returns None if the seed is unusable because it makes a host hostile that the scenario requires to converge
         (see `core`).
         """
+        if self.autopilot:
+            return replace(rollout.rollout(seed, self.swarms), canary=self.name)
         if self.fleet:
             return replace(fleet.founding(seed, self.swarms), canary=self.name)
         backups = () if self.plain else ("s1",) if self.plot else None
@@ -616,6 +621,13 @@ CANARIES: dict[str, Canary] = {
             rules=PledgeEndsWithTheLink,
             swarms=5,
             fleet=True,
+        ),
+        Canary(
+            name="replaced-on-hearsay",
+            what="a voter approves the replacement of another voter without observing its failure",
+            rules=ReplacesOnHearsay,
+            swarms=6,
+            autopilot=True,
         ),
         Canary(
             name="one-staging-area",

@@ -18,8 +18,7 @@ from mesh.protocol.lifecycle import Lifecycle
 class OneFederation(Checker):
     """Checks that a fleet creates exactly one federation.
 
-    This is the only checker used for a fleet, because the other checkers require a federation to exist from the
-    start.
+    The general checkers are not used for a fleet, because they require a federation to exist from the start.
     """
 
     name = "one-federation"
@@ -41,7 +40,8 @@ class FleetPanel(Panel):
     """Runs the checkers for a fleet scenario, whose processes may not have a chain yet."""
 
     def stepped(self, world: World, process: Running, event: InEvent) -> None:
-        return
+        if self._grew and member_node(process.host) is not None:
+            super().stepped(world, process, event)
 
 
 def unfinished_founding(world: FleetWorld) -> Iterator[str]:

@@ -14,6 +14,7 @@ from chaos.faults.forged_work import cheat
 from chaos.faults.network import MILLISECOND, cut
 from chaos.scenarios.actions import Action, Cheat, Cut, Deceive, Lie, Silence, Twin
 from chaos.simulator.disk import SimulatedDisk
+from chaos.simulator.fleet_world import FleetWorld, member_node
 from chaos.simulator.host import Host
 from chaos.simulator.world import World
 from consensus.chain import Chain
@@ -52,7 +53,7 @@ def _lie(world: World, action: Lie) -> None:
 
 def _deceive(world: World, action: Deceive) -> None:
     host = world.hosts.get(action.host)
-    if host is None:
+    if host is None or (isinstance(world, FleetWorld) and member_node(host) is None):
         return
     host.byzantine = True
     liar = world.rules.deceivers.get(host.name)
@@ -74,7 +75,9 @@ def _byzantine_queen(world: World, host: Host) -> ByzantineQueen:
     def wall_ms() -> int:
         return host.clocks.wall_ms(world.now)
 
-    return ByzantineQueen(host.home.swarm, host.home.queen, world.colony.federation, chain, wall_ms)
+    node = member_node(host)
+    federation = world.colony.federation if node is None else node.context.federation
+    return ByzantineQueen(host.home.swarm, host.home.queen, federation, chain, wall_ms)
 
 
 HOSTILITY: dict[type[Action], Callable[[World, Any], None]] = {

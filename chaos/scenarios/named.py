@@ -17,7 +17,7 @@ from dataclasses import dataclass
 
 import msgspec
 
-from chaos.scenarios import custom_decisions, messaging, month
+from chaos.scenarios import custom_decisions, messaging, month, rollout
 from chaos.scenarios import founding as fleet
 from chaos.scenarios.actions import AnyAction, Crash, Cut, Left, Lie, Link, Silence, Start, Task, Twin
 from chaos.scenarios.generator import GOVERNED_SETTLE_S, NAME, SETTLE_S, generate, tasks, users, with_questions
@@ -77,6 +77,8 @@ def named(
         raise UsageError(f"{name} requires between {entry.least} and {MAX_SWARMS} swarms, got {count}")
     if name == fleet.NAME:
         drawn = fleet.founding(seed, count, faults_s)
+    elif name == rollout.NAME:
+        drawn = rollout.rollout(seed, count, faults_s)
     elif name == PROJECTS:
         drawn = msgspec.structs.replace(
             with_questions(generate(seed, count, faults_s=faults_s, agents=True)), name=name
@@ -256,6 +258,12 @@ NAMED: dict[str, Named] = {
         what="machines with a shared secret found a federation despite crashes, partitions and lost disks",
         swarms=5,
         faults_s=fleet.FAULTS_S,
+    ),
+    rollout.NAME: Named(
+        what="a fleet with autopilot has every voter replaced twice, under random faults and with a lying voter",
+        swarms=6,
+        least=rollout.LEAST_SWARMS,
+        faults_s=rollout.FAULTS_S,
     ),
     PROJECTS: Named(what="coding agents query other projects, under random faults", swarms=4),
     custom_decisions.NAME: Named(what="queens vote on custom actions, under random faults", swarms=4),

@@ -24,7 +24,10 @@ COST = 50  # per hour, for a costly agent
 SPARES = "bc"  # the suffixes of backup hosts' names
 LIVE_ONLY = ("pools", "check", "config", "lans")  # the fields that need real processes
 # These fields are saved only if they are set, because older versions reject them.
-_NEWER = ("projects", "agents_each", "writes_per_minute", "tasks_per_minute", "gossip_writes", *LIVE_ONLY)
+_NEWER = (
+    *("projects", "agents_each", "writes_per_minute", "tasks_per_minute", "gossip_writes", *LIVE_ONLY),
+    *("autopilot", "rollout", "liar"),
+)
 
 
 class Policy(StrEnum):
@@ -34,6 +37,13 @@ class Policy(StrEnum):
     REJECT = "reject"
     OPERATORS = "operators"  # only operators vote
     DRAWN = "drawn"  # the seed draws a policy for each queen
+
+
+class RolloutOrder(StrEnum):
+    """The order in which a deployment tool replaces a machine."""
+
+    STOP_FIRST = "stop-first"
+    START_FIRST = "start-first"
 
 
 class Scenario(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -82,6 +92,9 @@ class Scenario(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     lans: tuple[tuple[str, ...], ...] = ()  # the hosts of each LAN, if there are several
     projects: tuple[str, ...] = ()  # hosts whose projects answer questions
     gossip_writes: bool = False  # in the simulator: send all batches by gossip instead of on direct links
+    autopilot: bool = False  # with `expect`: the hosts are started with `--autopilot`
+    rollout: tuple[RolloutOrder, ...] = ()  # with `autopilot`: each entry replaces all voters once, in that order
+    liar: str | None = None  # with `rollout`: the host that proposes to remove healthy members
 
     def __post_init__(self) -> None:
         if not 1 <= self.swarms <= MAX_SWARMS:
@@ -89,6 +102,7 @@ class Scenario(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
         if self.faults_s < 0 or self.settle_s < 0:
             raise ValueError("faults_s and settle_s must not be negative")
         self._check_governance()
+        self._check_fleet()
         self._check_work()
         self._check_roles()
         known = {name for number in range(1, self.swarms + 1) for name in (f"s{number}", f"s{number}'")}
@@ -103,6 +117,7 @@ class Scenario(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
             *self.owners,
             *self.projects,
             *self.closed,
+            *([self.liar] if self.liar else []),
             *(host for host, _ in self.expire_s),
             *(host for action in self.actions for host in hosts_of(action) if host not in ROLES),
             *(host for pool in self.pools for host in pool.get("hosts", ())),
@@ -119,6 +134,14 @@ class Scenario(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
 
     def cost_of(self, host: str) -> int:
         return COST if host in self.costly else 0
+
+    def _check_fleet(self) -> None:
+        if self.autopilot and not self.expect:
+            raise ValueError("autopilot requires expect")
+        if self.rollout and not (self.autopilot and self.expect + 1 == self.founders <= self.swarms):
+            raise ValueError("rollout requires autopilot, and founders must be one more than expect")
+        if self.liar and not self.rollout:
+            raise ValueError("liar requires rollout")
 
     def _check_work(self) -> None:
         if self.tasks_per_minute and not self.agents:

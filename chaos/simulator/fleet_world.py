@@ -21,14 +21,14 @@ from chaos.simulator.world import SECOND, World
 from chaos.workloads.workers import Workers
 from consensus.certificates import YEAR_MS, make_member_cert, peek_cert
 from consensus.genesis import Params, make_genesis
-from consensus.governance.state import NON_VOTERS
+from consensus.governance.state import AUTOPILOT, NON_VOTERS
 from consensus.secret import Secret
 from consensus.tickets import Anchor
 from crdt.owner_log import Limits
-from mesh.protocol.config import PROFILES, NodeConfig
+from mesh.protocol.config import PROFILES, NodeConfig, VotingPolicy
 from mesh.protocol.core.context import WallReading
 from mesh.protocol.effects import Effect, Joined
-from mesh.protocol.events import AddressesChanged, InEvent, PeerFound, PeerUp
+from mesh.protocol.events import AddressesChanged, InEvent, PeerFound, PeerUp, WallClock
 from mesh.protocol.members.applicant import Applicant
 from mesh.protocol.members.fleet.election import last_choice
 from mesh.protocol.members.fleet.messages import ADVERTISED
@@ -41,6 +41,7 @@ from wire.ids import FederationId, sha256
 
 _GENESIS, _CERTIFICATE, _ANCHOR = "genesis", "certificate", "anchor"
 _REMIND_S = 30  # mDNS reports an unchanged advertisement again after this time
+REPLACE_AFTER, EXPIRE_AFTER, _STABILIZATION = 12 * SECOND, 30 * SECOND, 4 * SECOND  # shortened, to keep runs fast
 
 
 class FleetProcess(Process):
@@ -72,7 +73,16 @@ class FleetProcess(Process):
         process = host.process = cls(world, host, *Store.open(STATE, host.disk, expected=True))
         process.carry_out(process.node.begin(process._now()))
         process.feed(AddressesChanged(addresses=(host.address,)))
+        if world.scenario.autopilot:
+            process._tell_wall()
         return process
+
+    def _tell_wall(self) -> None:
+        if self.newcomer is None:
+            super()._tell_wall()
+        elif self.alive:
+            self.feed(WallClock(ms=self.host.clocks.wall_ms(self.world.now)))
+            self.world.later(SECOND, self._tell_wall)
 
     def _make_workers(self) -> Workers:
         return Workers(self._site(), (), self._behaviour())
@@ -88,6 +98,7 @@ class FleetProcess(Process):
             self.store.save_file(name, data)
         self.world.trace.note(self.world.now, host.name, Kind.STATE, "joined" if anchor else "founded", None)
         self.node, self.newcomer = self._member(effect.genesis, certificate, anchor), None
+        self.world.rules.booted(self)
         effects = self.node.begin(self._now())
         links = [(peer, link.beyond[host.name].address) for peer, link in self.world.links.of(host).items()]
         known: list[InEvent] = [PeerUp(peer=peer, address=address, inbound=False) for peer, address in links]
@@ -147,12 +158,22 @@ class FleetProcess(Process):
     def _genesis(self) -> bytes:
         host, params = self.host, Params(admission="ticket", profile=self.world.scenario.profile.value)
         now_ms = host.clocks.wall_ms(self.world.now)
-        return make_genesis("chaos", params, self._certificate(host.name, None), now_ms, host.home.root, NON_VOTERS)
+        rules = AUTOPILOT if self.world.scenario.autopilot else NON_VOTERS
+        return make_genesis("chaos", params, self._certificate(host.name, None), now_ms, host.home.root, rules)
 
     def _config(self) -> NodeConfig:
         world = self.world
         expect = world.scenario.expect if world.founds(self.host) else 0
-        return NodeConfig(profile=PROFILES[world.scenario.profile], secret=world.secret, expect=expect)
+        return NodeConfig(
+            profile=PROFILES[world.scenario.profile],
+            secret=world.secret,
+            expect=expect,
+            voting=VotingPolicy(routine=True),
+            autopilot=world.scenario.autopilot,
+            replace_voter_after=REPLACE_AFTER,
+            expire_worker_after=EXPIRE_AFTER,
+            stabilization=_STABILIZATION,
+        )
 
     def _now(self) -> int:
         return self.host.clocks.monotonic(self.world.now)

@@ -27,6 +27,7 @@ from chaos.checkers.moves import moving
 from chaos.checkers.one_federation import FleetPanel, OneFederation, unfinished_founding
 from chaos.checkers.progress import calm
 from chaos.checkers.reviews import undecided
+from chaos.checkers.rollout import SafeRollout, unfinished_rollout
 from chaos.checkers.statements import promised
 from chaos.checkers.succession import awaited
 from chaos.checkers.takeovers import unsettled
@@ -37,6 +38,7 @@ from chaos.scenarios.summary import TOO_LATE, Summary
 from chaos.simulator.fleet_world import FleetWorld
 from chaos.simulator.host import Host
 from chaos.simulator.observation import leader, refusals
+from chaos.simulator.rollout_world import RolloutWorld
 from chaos.simulator.rules import Rules
 from chaos.simulator.trace import Kind, Trace
 from chaos.simulator.world import SECOND, World
@@ -79,8 +81,8 @@ def run(
     """
     if real := [name for name in given(scenario) if name in LIVE_ONLY]:
         raise UsageError(f"the field {real[0]} requires real processes: run this scenario with `zenmesh chaos live`")
-    panel = FleetPanel([OneFederation()]) if scenario.expect else Panel([checker() for checker in checkers])
-    world = (FleetWorld if scenario.expect else World)(scenario, (panel,), rules or rules_of(scenario.canary), keep)
+    kind, panel = _world_and_panel(scenario, checkers)
+    world = kind(scenario, (panel,), rules or rules_of(scenario.canary), keep)
     violation, settled = None, None
     core: list[Host] = []
     with rare_collections():
@@ -106,6 +108,14 @@ def run(
         summary=world.summary,
         performed=tuple(world.performed),
     )
+
+
+def _world_and_panel(scenario: Scenario, checkers: Sequence[type[Checker]]) -> tuple[type[World], Panel]:
+    if scenario.rollout:
+        return RolloutWorld, FleetPanel([SafeRollout()])
+    if scenario.expect:
+        return FleetWorld, FleetPanel([OneFederation()])
+    return World, Panel([checker() for checker in checkers])
 
 
 def rules_of(canary: str | None) -> Callable[[Rng], Rules]:
@@ -223,6 +233,8 @@ def _settle(world: World, panel: Panel, core: list[Host], progress: Callable[[in
 
 
 def _is_settled(world: World, core: list[Host]) -> bool:
+    if isinstance(world, RolloutWorld):
+        return not world.progress and not any(unfinished_rollout(world))
     if isinstance(world, FleetWorld):
         return not any(unfinished_founding(world))
     return (

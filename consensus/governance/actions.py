@@ -24,10 +24,12 @@ from msgspec import Meta
 from consensus.certificates import parse_member_cert
 from consensus.fields import NAME_RULE, Natural, is_name
 from consensus.genesis import Params
-from consensus.governance import custom
+from consensus.governance import autopilot, custom
+from consensus.governance.autopilot import ExpireWorkers, ReadmitWorkers, ReplaceVoter
 from consensus.governance.custom import Custom
 from consensus.governance.proposals import MAX_DETAILS, ProposalBody, Subject
 from consensus.governance.state import (
+    AUTOPILOT,
     BOUND_INVITATIONS,
     CUSTOM_ACTIONS,
     NON_VOTERS,
@@ -38,7 +40,7 @@ from consensus.governance.state import (
     check_version,
 )
 from consensus.invitations import with_invitees
-from consensus.membership import VOTING, Member, Membership, MemberState
+from consensus.membership import VOTING, FleetState, Member, Membership, MemberState
 from consensus.quorum import QuorumSetting
 from wire import cbor, keys
 from wire.errors import DecodeError, ProtocolViolation, UsageError
@@ -47,7 +49,7 @@ from wire.ids import SwarmId
 MAX_POSITIONS = 200  # because proposal details are limited to 1024 CBOR items
 _DAY_MS = 24 * 3600 * 1000
 # fields, and the rules versions that add them
-_LATER = {"with_invited": BOUND_INVITATIONS, "positions": WRITE_POLICY, "no_vote": NON_VOTERS}
+_LATER = {"with_invited": BOUND_INVITATIONS, "positions": WRITE_POLICY, "no_vote": NON_VOTERS, "fleet": AUTOPILOT}
 
 SwarmHex = Annotated[str, Meta(pattern=r"^[0-9a-f]{32}\Z")]
 Hex = Annotated[str, Meta(pattern=r"^([0-9a-f][0-9a-f])+\Z", max_length=40_000)]
@@ -96,11 +98,15 @@ class SetPriority:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Admit:
-    """Admit the swarm of a member certificate as a learner. `inviter` vouches for it."""
+    """Admit the swarm of a member certificate as a learner. `inviter` vouches for it.
+
+    `fleet` is true if the swarm has proven the fleet secret, which allows it to expire.
+    """
 
     certificate: Hex
     inviter: SwarmHex | None = None
     no_vote: bool = False
+    fleet: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -169,6 +175,9 @@ Details = (
     | SetParameter
     | SetPolicy
     | SetProtocolVersion
+    | ReplaceVoter
+    | ExpireWorkers
+    | ReadmitWorkers
     | Custom
 )
 
@@ -217,6 +226,8 @@ def _admit(context: ActionContext, details: Admit) -> Changed:
     inviter = None if details.inviter is None else SwarmId(bytes.fromhex(details.inviter))
     weight = int(not details.no_vote) if context.standing.bounds_invitations else None
     joined = context.membership.join(cert, MemberState.LEARNER, inviter, None, weight)
+    if details.fleet:
+        joined = joined.in_fleet(cert.swarm, FleetState.MACHINE)
     return joined.reweigh(cert.swarm, 0) if details.no_vote else joined, context.standing
 
 
@@ -289,6 +300,18 @@ def _version(context: ActionContext, details: SetProtocolVersion) -> Changed:
     return context.membership, context.standing.upgraded(details.version)
 
 
+def _replace_voter(context: ActionContext, details: ReplaceVoter) -> Changed:
+    return autopilot.replace_voter(context.membership, details, context.time_ms), context.standing
+
+
+def _expire_workers(context: ActionContext, details: ExpireWorkers) -> Changed:
+    return autopilot.expire_workers(context.membership, details), context.standing
+
+
+def _readmit_workers(context: ActionContext, details: ReadmitWorkers) -> Changed:
+    return autopilot.readmit_workers(context.membership, details), context.standing
+
+
 # Custom actions may use any other name, and existing chains contain such proposals. A new built-in action therefore
 # needs a name that `is_name` rejects, such as `zenmesh:rotate`, or those blocks would become invalid.
 ACTIONS: Mapping[str, Action] = {
@@ -302,6 +325,9 @@ ACTIONS: Mapping[str, Action] = {
     "set_parameter": Action(Subject.FEDERATION_POLICY, SetParameter, _parameter),
     "set_policy": Action(Subject.FEDERATION_POLICY, SetPolicy, _policy),
     "set_protocol_version": Action(Subject.FEDERATION_POLICY, SetProtocolVersion, _version),
+    autopilot.REPLACE_VOTER: Action(Subject.FEDERATION_POLICY, ReplaceVoter, _replace_voter),
+    autopilot.EXPIRE_WORKERS: Action(Subject.FEDERATION_POLICY, ExpireWorkers, _expire_workers),
+    autopilot.READMIT_WORKERS: Action(Subject.FEDERATION_POLICY, ReadmitWorkers, _readmit_workers),
 }
 
 
@@ -437,6 +463,8 @@ def check_rules(body: ProposalBody, version: int) -> None:
     if body.subject is Subject.CUSTOM:
         check_version("a custom action", CUSTOM_ACTIONS, version)
         return
+    if body.action in autopilot.AUTOPILOT_ACTIONS:
+        check_version(body.action, AUTOPILOT, version)
     given = plain_details(body.subject, body.details)
     for name, since in _LATER.items():
         if name in given:

@@ -29,9 +29,10 @@ RESTORED_ALONE = 4  # the rules version after the only voter's root key restored
 WRITE_POLICY = 5  # from this rules version on, `write: false` in a policy takes effect
 NON_VOTERS = 6  # from this rules version on, a ticket can be without a vote, and a member can lose its vote
 CUSTOM_ACTIONS = 7  # from this rules version on, a proposal can have the subject CUSTOM
-RULES = CUSTOM_ACTIONS  # the newest federation rules version that this code supports
+AUTOPILOT = 8  # from this rules version on, a fleet can replace voters and expire workers
+RULES = AUTOPILOT  # the newest federation rules version that this code supports
 # the first release that supports each version
-RULES_SINCE = {1: "0.1", 2: "0.2", 3: "0.2", 4: "0.2", 5: "0.3", 6: "0.6", 7: "0.7"}
+RULES_SINCE = {1: "0.1", 2: "0.2", 3: "0.2", 4: "0.2", 5: "0.3", 6: "0.6", 7: "0.7", 8: "0.8"}
 _VOID = "void"
 MAX_OPEN = 1024
 MAX_OPEN_OF_ONE = 16

@@ -5,7 +5,7 @@
 
 Each connection is served by its own task, and all limits are fields of `Limits`. A client that sends invalid data,
 stalls or disconnects midway affects only its own connection. Only the node's user or root may connect to the Unix
-socket. The TCP port serves only `/metrics` and `/healthz`, so that a web page cannot call an operation.
+socket. The TCP port serves only `/metrics`, `/healthz` and `/readyz`, so that a web page cannot call an operation.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ from zenmesh.codes import plain
 from zenmesh.common.version import VERSION
 
 READY = "OPERATIONAL"
-_METRICS, _HEALTH = "/metrics", "/healthz"
+_METRICS, _HEALTH, _READINESS = "/metrics", "/healthz", "/readyz"
 _TO_READ = ("GET", "HEAD")
 _JSON = "application/json"
 _BYTES = "application/octet-stream"
@@ -222,14 +222,14 @@ class Api:
 
     async def answer(self, method: str, target: str, body: bytes) -> Answer:
         path = target.partition("?")[0]
-        if path in (_METRICS, _HEALTH):
+        if path in (_METRICS, _HEALTH, _READINESS):
             if method not in _TO_READ:
                 return _wrong_method(method, path, _TO_READ)
-            return await self._health() if path == _HEALTH else self._metrics()
+            return self._metrics() if path == _METRICS else await self._health(path)
         if self._operations and path.startswith(routes.PREFIX):
             return await self._operation(method, path.removeprefix(routes.PREFIX), body)
         served = [f"{routes.PREFIX}status"] if self._operations else []
-        return refusal(404, f"{path} not found: try {', '.join([*served, _METRICS, _HEALTH])}")
+        return refusal(404, f"{path} not found: try {', '.join([*served, _METRICS, _HEALTH, _READINESS])}")
 
     async def _operation(self, method: str, name: str, body: bytes) -> Answer:
         if name in files.LOCAL_OPERATIONS and self._chunks is not None:
@@ -271,13 +271,18 @@ class Api:
     def _metrics(self) -> Answer:
         return Answer(200, metrics.render(self._control.metrics()).encode(), metrics.CONTENT_TYPE)
 
-    async def _health(self) -> Answer:
+    async def _health(self, path: str) -> Answer:
+        """Answer `/healthz` or `/readyz`."""
         match await self._execute(GetStatus()):
             case Success(result=result):
                 state = result.get("lifecycle")
+                reason, readiness = result.get("lifecycle_reason"), result.get("readiness")
                 if state == READY:
-                    return _encoded(200, {"ok": True, "lifecycle": state})
-                why = {"reason": result.get("lifecycle_reason"), "waiting_for": result.get("waiting_for", [])}
+                    applies = isinstance(readiness, dict) and (path == _READINESS or readiness["awaits_vote"])
+                    reason = readiness["reason"] if isinstance(readiness, dict) and applies else None
+                    if reason is None:
+                        return _encoded(200, {"ok": True, "lifecycle": state})
+                why = {"reason": reason, "waiting_for": result.get("waiting_for", [])}
                 return _encoded(503, {"ok": False, "lifecycle": state, **why})
             case Failure() as failure:
                 return _encoded(*routes.answer(failure))

@@ -221,3 +221,7 @@ class NodeConfig:
     home: str = ""  # the path of this node's home, shown in hints
     home_option: str = ""  # the option that suggested commands need in order to use this node's home
     expect: int = 0  # number of voting machines in the fleet; with 0, this node never founds it or requests a vote
+    autopilot: bool = False  # whether this node helps the fleet to replace lost voters and expire dead workers
+    replace_voter_after: int = seconds(60)  # longer than most reboots; a replaced voter only loses its vote
+    expire_worker_after: int = seconds(3600)  # long, because the members delete what they store for the worker
+    stabilization: int = seconds(10)  # a machine must be healthy for this long before it takes a vote

@@ -32,8 +32,8 @@ def test_laptops_work_without_a_vote_and_no_decision_waits_for_them(tmp_path: Pa
     with Federation(tmp_path) as federation:
         (server,) = federation.govern("server")
         conforms(server.cli("federation", "upgrade").json, "federation-upgrade")
-        server.wait_until(lambda seen: seen["consensus"]["protocol_version"] == 7, "the new rules")
-        assert server.cli("federation", "upgrade").json == {"protocol_version": 7}, "a late voter has not failed"
+        server.wait_until(lambda seen: seen["consensus"]["protocol_version"] == 8, "the new rules")
+        assert server.cli("federation", "upgrade").json == {"protocol_version": 8}, "a late voter has not failed"
         ann = federation.home("ann").init().lend(type="echo", command=["cat"])
         ann.join(server.cli("invite", "--no-vote").json["ticket"])
         ann.run()

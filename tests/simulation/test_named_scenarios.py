@@ -24,6 +24,7 @@ SIZES: dict[str, dict[int, int]] = {
     "recovery": {1: 20, 5: 30},
     "month": {6: 400},
     "founding": {1: 20, 3: 20, 7: 20},
+    "rollout": {5: 20},
     "projects": {3: 20},
     "decisions": {1: 10},
     "messages": {3: 15},

@@ -23,7 +23,7 @@ from frontends.cli.first_steps.background import show_running, up_in_background
 from frontends.cli.maintenance import service
 from frontends.cli.node import nodes, pairing
 from frontends.cli.node.federations import member_address
-from frontends.cli.node.fleet import ExpectOption, SecretOption, parse_fleet_options
+from frontends.cli.node.fleet import AutopilotOption, ExpectOption, SecretOption, parse_fleet_options
 from frontends.cli.node.relay import keep_relays, typed_relays
 from frontends.cli.node.status_text import other_version
 from frontends.cli.options import HomeOption, JsonOption, MapPortOption
@@ -39,8 +39,9 @@ if TYPE_CHECKING:
 
 Tell = Callable[[str], None]
 _KEEPS_OPTIONS = (
-    "--bootstrap, --listen, --mdns, --map-port, --secret-file and --expect have no effect on a running node. To"
-    " change them, stop the node and run this command again. If it runs as a service, add --service instead"
+    "--bootstrap, --listen, --mdns, --map-port, --secret-file, --expect and --autopilot have no effect on a"
+    " running node. To change them, stop the node and run this command again. If it runs as a service, add --service"
+    " instead"
 )
 _MAX_NAME = 40
 
@@ -109,6 +110,7 @@ def up(
     ] = False,
     secret_file: SecretOption = None,
     expect: ExpectOption = None,
+    autopilot: AutopilotOption = None,
 ) -> None:
     """Start the node, setting it up first if necessary. The first run creates a home and creates or joins a
     federation.
@@ -124,7 +126,7 @@ def up(
     line = (
         None
         if join is not None
-        else parse_fleet_options(locate(home), secret_file, expect, federation, bootstrap or ())
+        else parse_fleet_options(locate(home), secret_file, expect, federation, bootstrap or (), autopilot)
     )
     if line is None and (join is not None or bootstrap) and federation is not None:
         option = "--bootstrap" if join is None else "--join"

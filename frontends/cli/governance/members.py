@@ -7,7 +7,7 @@ from typing import Annotated
 
 import typer
 
-from frontends.cli.asking import Result, ask, node_of, print_result
+from frontends.cli.asking import Result, ask, node_of, print_result, warn
 from frontends.cli.console import can_ask, confirm, facts, on_terminal, say, table
 from frontends.cli.governance.deciding import (
     POLICY,
@@ -273,7 +273,20 @@ def demote(
         whom = swarm_id(ask(home, "members")["members"], swarm, *BELONGS)
         return approve(home, None, "set_weight", {"swarm": whom, "weight": 0}, as_json)
     print_result(ask(home, "resign"), as_json, _show_resigned)
+    _warn_if_no_voter_may_fail(status, home)
     return 0
+
+
+def _warn_if_no_voter_may_fail(before: Result, home: str | None) -> None:
+    """Warn if the federation could tolerate a failure before this swarm gave up its vote, and no longer can."""
+    if not (before["quorum"] or {}).get("crash_faults_tolerated"):
+        return
+    quorum = ask(home, "status")["quorum"]
+    if not quorum["crash_faults_tolerated"]:
+        warn(
+            f"the remaining voters must all stay online: a decision now requires {quorum['needed']} of"
+            f" {quorum['total']} voting weight. Run `zenmesh status` on a voter to see how to restore fault tolerance"
+        )
 
 
 def _show_resigned(result: Result) -> None:
@@ -295,6 +308,7 @@ def leave(
     if can_ask() and not yes and not as_json and status["lifecycle"] != "INIT":
         _confirm_leaving(status)
     print_result(ask(home, "leave"), as_json, _show_leave)
+    _warn_if_no_voter_may_fail(status, home)
     if not as_json and (count := status.get("reviews")):
         say(f"You can still accept or reject {counted(count, 'change')} in your projects: `zenmesh review`")
 

@@ -39,6 +39,14 @@ ExpectOption = Annotated[
         help="With --secret-file, the number of machines that create the federation together and become its voters.",
     ),
 ]
+AutopilotOption = Annotated[
+    bool | None,
+    typer.Option(
+        "--autopilot/--no-autopilot",
+        help="With --secret-file, give the vote of a lost voter to another machine, and remove dead workers.",
+        show_default=False,
+    ),
+]
 
 
 def secret(
@@ -74,7 +82,7 @@ def _show_first(result: Result) -> None:
         f"Wrote a secret to {result['file']}. Anyone who has it can join. Copy it to your machines, and run this on"
         " each:"
     )
-    say(f"  zenmesh up --secret-file {shlex.quote(result['file'])} --expect 3")
+    say(f"  zenmesh up --secret-file {shlex.quote(result['file'])} --expect 3 --autopilot")
     say("--expect is the number of machines that create the federation and vote. For a single server, use 1.")
 
 
@@ -92,9 +100,11 @@ class Line:
     federation: str | None
     seed_hosts: tuple[str, ...] | None
     bootstrap: tuple[str, ...]
+    autopilot: bool | None = None
 
     def settings(self) -> dict[str, Any]:
-        return {name: getattr(self, name) for name in ("secret_file", "expect", "federation", "seed_hosts")}
+        names = "secret_file", "expect", "federation", "seed_hosts", "autopilot"
+        return {name: getattr(self, name) for name in names}
 
     def differs_from(self, config: Config) -> bool:
         return any(value not in (None, getattr(config, name)) for name, value in self.settings().items())
@@ -104,7 +114,12 @@ class Line:
 
 
 def parse_fleet_options(
-    home: Path, secret_file: Path | None, expect: int | None, federation: str | None, bootstrap: Sequence[str]
+    home: Path,
+    secret_file: Path | None,
+    expect: int | None,
+    federation: str | None,
+    bootstrap: Sequence[str],
+    autopilot: bool | None = None,
 ) -> Line | None:
     """Validate the fleet options of `up` before it creates a home. Return None if no secret is configured."""
     from bootstrap.home.config import check_field, seed_host
@@ -113,9 +128,10 @@ def parse_fleet_options(
 
     file = secret_file or Home(home).given_settings().get("secret_file")
     if not file:
-        if expect is not None:
+        if expect is not None or autopilot:
+            option = "--autopilot" if expect is None else "--expect"
             raise UsageError(
-                "--expect requires --secret-file FILE. Create the file with `zenmesh federation secret FILE`"
+                f"{option} requires --secret-file FILE. Create the file with `zenmesh federation secret FILE`"
             )
         return None
     if not Home(home).genesis_file.exists():  # an existing member can start without its secret, with a warning
@@ -129,6 +145,7 @@ def parse_fleet_options(
         # Do not resolve symlinks, which may be replaced later.
         secret_file=None if secret_file is None else str(secret_file.absolute()),
         expect=expect,
+        autopilot=autopilot,
         federation=None if federation is None else check_field("federation", federation),
         seed_hosts=check_field("seed_hosts", hosts) or None,
         bootstrap=check_field("bootstrap", peers),

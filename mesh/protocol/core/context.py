@@ -273,11 +273,15 @@ class Context:
         return self._member and self.chain.anchored
 
     def has_left(self) -> bool:
-        return self.chain.member_state(self.me.swarm) is MemberState.LEFT
+        return self.chain.member_state(self.me.swarm) is MemberState.LEFT and not self.has_expired()
+
+    def has_expired(self) -> bool:
+        """Return True if the fleet has removed this swarm as a dead worker. It keeps its data, and asks to return."""
+        return self.chain.state.membership.has_expired(self.me.swarm)
 
     def is_out(self) -> bool:
         """Return True if this swarm has left or was expelled."""
-        return self.chain.member_state(self.me.swarm) in (MemberState.LEFT, MemberState.EXPELLED)
+        return self.has_left() or self.chain.member_state(self.me.swarm) is MemberState.EXPELLED
 
     def _refresh(self) -> None:
         """Recompute the cached fields if the epoch has changed. They are cached because every event reads them."""
@@ -286,7 +290,9 @@ class Context:
             voters = {member.swarm for member in self.chain.members() if member.certified_weight}
             others = self.others()
             near = set(neighbours(self.me.swarm, others, self.config, self._offline))
-            if self.me.swarm in voters and len(voters) <= self.config.neighbours:
+            is_standby = self.config.autopilot and self.config.expect > 0
+            needs_voters = self.me.swarm in voters or is_standby or self.has_expired()
+            if needs_voters and len(voters) <= self.config.neighbours:
                 near |= voters  # a few voters among many workers must not depend on chance to be connected
             self._neighbours = [swarm for swarm in others if swarm in near]
             self._voters_near = [swarm for swarm in self._neighbours if swarm in voters]

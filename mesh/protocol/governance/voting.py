@@ -32,6 +32,7 @@ from consensus.governance.actions import (
     full_name,
     read_details,
 )
+from consensus.governance.autopilot import AUTOPILOT_ACTIONS
 from consensus.governance.proposals import (
     MAX_REASONING,
     BallotBody,
@@ -641,6 +642,8 @@ class Voting(Service):
         standing = self._context.chain.standing
         if not self._driver.voting or not (proposal.id in standing.open or proposal.id in self._heard):
             return
+        if proposal.body.action in AUTOPILOT_ACTIONS and self._own_choice(proposal.id) is None:
+            return  # only this voter's observations can justify it, so neither the policy nor the hook applies
         shown = deferred.deferred_by(self._context, proposal) or proposal
         choice, reason = self._policy_on(shown.body), "by policy"
         if choice is Choice.APPROVE and decisions.adopted_rules(self._context, proposal):

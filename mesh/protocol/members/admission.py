@@ -12,8 +12,8 @@ from collections.abc import Iterator, Mapping
 from consensus import invitations
 from consensus.admission import JoinRequest, JoinStatus
 from consensus.certificates import parse_member_cert
-from consensus.governance.state import NON_VOTERS, RULES_SINCE, unknown_rules
-from consensus.tickets import Anchor, make_ticket
+from consensus.governance.state import AUTOPILOT, NON_VOTERS, RULES_SINCE, unknown_rules
+from consensus.tickets import Anchor, fleet_ticket_id, make_ticket
 from mesh.protocol.commands import Admit, Failure, FailureKind, Invite, Join, Outcome, Success, not_now
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.reachability import reach
@@ -29,6 +29,7 @@ from mesh.protocol.peers.reach import Reach, ticket_note, widest
 from mesh.protocol.peers.relaying import carrier_of
 from mesh.protocol.replication.signing import Signing
 from wire.ids import PeerId
+from wire.keys import SigningKey
 from wire.time import Instant
 from wire.types import MessageType
 from zenmesh import results
@@ -103,7 +104,8 @@ class Admission(Service):
 
     # tickets
 
-    def invite(self, command: Invite, now: Instant, out: Outbox) -> Outcome:
+    def invite(self, command: Invite, now: Instant, out: Outbox, *, fleet: bool = False) -> Outcome:
+        """Issue a ticket. `fleet` is true if the ticket is for a machine that has proven the fleet secret."""
         if reason := self._signing.read_only_reason(now):
             return not_now("cannot create a ticket", reason)
         context = self._context
@@ -122,7 +124,7 @@ class Admission(Service):
         chain, name = context.chain, context.chain.genesis.name
         relays, addresses = self._relays.for_ticket(expires_ms // 1000 + 1), self._direct_members() + addresses
         seed = self._secrets(32)
-        ticket_id = self._secrets(16)
+        ticket_id = fleet_ticket_id(SigningKey(seed).public) if fleet and rules >= AUTOPILOT else self._secrets(16)
         ticket = make_ticket(
             federation=context.federation,
             federation_name=name,

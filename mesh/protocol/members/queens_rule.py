@@ -16,7 +16,7 @@ from consensus.blocks import join_tx
 from consensus.certificates import MemberCert, parse_member_cert
 from consensus.governance.proposals import Choice, Proposal, ProposalId, Subject
 from consensus.governance.tally import Status
-from consensus.tickets import peek_grant
+from consensus.tickets import is_fleet_ticket, peek_grant
 from consensus.transactions import NeedsVote, withholds_vote
 from mesh.protocol.commands import Failure, FailureKind, Outcome, Success, Vote
 from mesh.protocol.core.context import Context
@@ -239,6 +239,7 @@ class QueensRule(Service):
             details = {"certificate": cert.raw.hex(), "no_vote": no_vote}
             deadline_s = self._context.config.admission_deadline_s
             mark = self._fleet.mark_for(ticket)
+            details["fleet"] = mark is not None and is_fleet_ticket(request.grant)
             opened = self._voting.open(Subject.FEDERATION_POLICY, "admit", details, deadline_s, now, out, mark)
             self._proposed[cert.swarm] = _Asked(opened, ticket, now + deadline_s * SECOND)
         self._await(peer, cert, now, out)

@@ -5,6 +5,7 @@ To add a service to every node, add it to the list in `make_services`.
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TypeVar
 
 from consensus.bft.replica import Replica
@@ -37,9 +38,11 @@ from mesh.protocol.members.absences import Absences
 from mesh.protocol.members.admission import Admission
 from mesh.protocol.members.earlier_members import EarlierMembers
 from mesh.protocol.members.fleet.admitting import FleetAdmission
+from mesh.protocol.members.fleet.autopilot import Autopilot
 from mesh.protocol.members.fleet.holder import Holder
 from mesh.protocol.members.fleet.meetings import FleetMeetings
 from mesh.protocol.members.fleet.mismatches import FleetMismatches
+from mesh.protocol.members.fleet.standby import Standby
 from mesh.protocol.members.fleet.votes import FleetVotes
 from mesh.protocol.members.former_members import FormerMembers
 from mesh.protocol.members.pairing.requests import PairingRequests
@@ -52,6 +55,7 @@ from mesh.protocol.node.directory import Directory
 from mesh.protocol.node.federation_status import FederationStatus
 from mesh.protocol.node.lifecycle_tracker import LifecycleTracker
 from mesh.protocol.node.penalties import Penalties
+from mesh.protocol.node.readiness import Readiness
 from mesh.protocol.node.reporting import Reporting
 from mesh.protocol.node.status import Status
 from mesh.protocol.replication.anti_entropy import AntiEntropy
@@ -111,9 +115,11 @@ def make_services(
         admission,
         tickets,
         PairingRequests(context, signing, admission.invite, secrets),
-        FleetAdmission(context, fleet, admission.invite),
+        FleetAdmission(context, fleet, partial(admission.invite, fleet=True)),
         FleetVotes(context, fleet, voting),
         FleetMismatches(context, fleet),
+        Autopilot(context, fleet, voting),
+        Standby(context, fleet, sync),
         RelayDrops(relays, signing, writer),
         queens,
         authority,
@@ -143,6 +149,7 @@ def make_services(
         Watches(context, polls, shared),
         writer,  # after all services that write
         LifecycleTracker(context, signing, sync),
+        Readiness(context, signing, sync),
         OwnEntries(context, writer, sync),  # after the lifecycle, which it waits for
         polls,  # after all services that change a log
     ]

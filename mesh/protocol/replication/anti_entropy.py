@@ -356,6 +356,10 @@ class AntiEntropy(Service):
         compared = any(map(context.links.is_established, self._finished)) or context.population() == 1
         return compared and self._own_log.confirmed and context.admitted()
 
+    def has_synced_with(self, peer: PeerId) -> bool:
+        """Whether this node has caught up with `peer` since their current link was established."""
+        return peer in self._finished
+
     def progress(self) -> tuple[int, int]:
         """Return the batches received and expected since this node was last in sync with a peer."""
         received, expected = self._shares.progress(self._context.replica)

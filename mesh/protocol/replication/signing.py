@@ -123,7 +123,7 @@ class Signing(Service):
     def gone(self) -> str:
         """Return why this swarm is no longer a member and what to do, or "" while it is one."""
         gone = _GONE.get(self._context.chain.member_state(self._context.me.swarm))
-        return f"{gone.why}: {gone.then}" if gone is not None else ""
+        return f"{gone.why}: {gone.then}" if gone is not None and self._context.is_out() else ""
 
     def _backup_reason(self, now: Instant) -> str:
         """Return why this node cannot sign if it is a backup or has just taken over, otherwise ""."""
@@ -149,6 +149,8 @@ class Signing(Service):
         """Return why this node is not its swarm's current queen; empty if it is."""
         me = self._context.me
         member = self._context.chain.member(me.swarm)
+        if self._context.has_expired():
+            return "read-only: this swarm expired while it was unreachable, and is waiting to be readmitted"
         if member is None:
             return "read-only: this node's copy of the chain does not include this swarm yet"
         if not self._context.chain.anchored:

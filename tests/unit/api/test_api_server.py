@@ -166,6 +166,23 @@ async def test_health_follows_the_lifecycle(control: FakeControl, path: Path) ->
         assert (await request(path, "GET", "/healthz"))[0] == 200
 
 
+@pytest.mark.parametrize(
+    ("lifecycle", "readiness", "expected"),
+    [
+        ("CONNECTING", None, (503, 503)),
+        ("OPERATIONAL", {"ready": True, "reason": None, "awaits_vote": False}, (200, 200)),
+        ("OPERATIONAL", {"ready": False, "reason": "why", "awaits_vote": False}, (200, 503)),
+        ("OPERATIONAL", {"ready": False, "reason": "why", "awaits_vote": True}, (503, 503)),
+    ],
+)
+async def test_readiness_is_stricter_than_health(
+    control: FakeControl, path: Path, lifecycle: str, readiness: object, expected: tuple[int, int]
+) -> None:
+    control.outcomes[GetStatus] = Success(result={"lifecycle": lifecycle, "readiness": readiness})
+    async with serving(control, path):
+        assert ((await request(path, "GET", "/healthz"))[0], (await request(path, "GET", "/readyz"))[0]) == expected
+
+
 GARBAGE = [
     (b"\x00\xff\x16\x03\x01 hello\r\n\r\n", b" 400 "),
     (b"GET / HTTP/1.1\r\nHost: x\r\n" + b"X-Long: " + b"x" * 40_000 + b"\r\n\r\n", b" 431 "),

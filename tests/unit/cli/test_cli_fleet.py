@@ -45,6 +45,7 @@ def test_printed_secret_works_when_saved_by_shell_redirection(tmp_path: Path, ca
     ("content", "options", "said"),
     [
         (None, ["--expect", "3"], "--expect requires --secret-file"),
+        (None, ["--autopilot"], "--autopilot requires --secret-file"),
         (None, ["--secret-file", "FILE"], "no such file"),
         (b"hunter2\n", ["--secret-file", "FILE"], "may be guessable"),
         (b"\xff\x00\xfe", ["--secret-file", "FILE"], "cannot use the secret file"),

@@ -63,7 +63,7 @@ def weigh(sim: SimFederation, alpha: Machine) -> str:
 
 
 def test_every_action_is_listed_wherever_one_is_required() -> None:
-    assert ACTIONS.split(", ") == list(actions.ACTIONS)
+    assert ACTIONS.split(", ") == [name for name in actions.ACTIONS if not name.startswith("zenmesh:")]
 
 
 def test_propose_waits_for_the_decision_and_prints_its_proof(alpha: Machine) -> None:
@@ -275,6 +275,14 @@ def test_an_upgrade_names_the_members_that_it_would_stop(
         ran = alpha("federation", "upgrade")
         assert ran.err.count(f"Not known to be upgraded: beta ({version})\n") == warns
         assert (ran.code == 0, len(alpha.json("proposals")["proposals"])) == (votes, votes)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("voters", "warns"), [(4, True), (5, False)])
+def test_leave_warns_if_no_remaining_voter_may_fail(tmp_path: Path, voters: int, warns: bool) -> None:
+    with serving_sim(sim_of(voters), tmp_path, "alpha") as (alpha,):
+        ran = alpha("leave", "--yes")
+        assert (ran.code, "3 of 3" in ran.err) == (0, warns)
 
 
 def test_old_node_does_not_propose_rules_that_it_lacks(alpha: Machine, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -25,6 +25,9 @@ GOOD: dict[str, dict[str, object]] = {
     "set_parameter": {"name": "admission", "value": "open"},
     "set_policy": {},
     "set_protocol_version": {"version": 2},
+    "zenmesh:replace_voter": {"new": BETA, "voters": "ab"},
+    "zenmesh:expire_workers": {"swarms": [BETA]},
+    "zenmesh:readmit_workers": {"swarms": [BETA]},
 }
 
 # (action, field, valid values, invalid values)
@@ -79,13 +82,16 @@ TOLD = {
     "allocate_agents": "lender, borrower, agent_type, count, duration_ms, [priority (low, normal, high, critical)]",
     "preempt_lease": "lease, [reason]",
     "set_priority": "kind (task, lease, swarm), target, priority (low, normal, high, critical)",
-    "admit": "certificate, [inviter], [no_vote]",
+    "admit": "certificate, [inviter], [no_vote], [fleet]",
     "expel": "swarm, reason, [with_invited]",
     "reinstate": "swarm, reason",
     "set_weight": "swarm, weight",
     "set_parameter": "name, value",
     "set_policy": "[swarm], [max_agents], [max_duration_ms], [allowed_types], [read], [write], [positions]",
     "set_protocol_version": "version",
+    "zenmesh:replace_voter": "new, voters, [old]",
+    "zenmesh:expire_workers": "swarms",
+    "zenmesh:readmit_workers": "swarms",
 }
 
 

@@ -210,8 +210,8 @@ def test_rules_version_can_only_increase(fed: Queens) -> None:
 
 
 def test_actions_are_not_evaluated_under_an_unknown_rules_version(fed: Queens) -> None:
-    fed.decide("set_protocol_version", version=8)
-    with pytest.raises(ProtocolViolation, match="rules version 8, but this zenmesh only supports up to version 7"):
+    fed.decide("set_protocol_version", version=9)
+    with pytest.raises(ProtocolViolation, match="rules version 9, but this zenmesh only supports up to version 8"):
         fed.decide("set_priority", kind="task", target="t1", priority="low")
 
 

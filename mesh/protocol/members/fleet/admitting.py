@@ -78,7 +78,7 @@ class FleetAdmission(Service):
 
         Only a few members are reported, voters first, because an autoscaler may reuse one name for many workers.
         """
-        if self._holder.secret is None:
+        if self._holder.secret is None or self._holder.has_autopilot:
             return
         members = self._context.chain.members()
         online = {_own_name(member): member.name for member in members if self._is_online(member)}
@@ -128,7 +128,11 @@ class FleetAdmission(Service):
         chain = self._context.chain
         if (admitted := chain.member_by_peer(peer)) is not None:  # it crashed before learning that it was admitted
             return admitted.name
-        return name if chain.member_by_name(name) is None else with_suffix(name, peer)
+        membership = chain.state.membership
+        is_reserved = any(
+            membership.has_expired(past.swarm) for past in membership.ever_called(name)
+        )  # it may return
+        return with_suffix(name, peer) if is_reserved or chain.member_by_name(name) else name
 
     def _voters(self) -> tuple[Contact, ...]:
         context = self._context

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+from consensus.governance.state import AUTOPILOT
 from mesh.protocol.core.context import Context
 from mesh.protocol.governance.voting import Mark
 from mesh.protocol.members.fleet.messages import FleetAnswer
@@ -35,6 +36,12 @@ class Holder:
     def votes(self) -> bool:
         context = self._context
         return context.queen and context.chain.validators().validator(context.me.swarm) is not None
+
+    @property
+    def has_autopilot(self) -> bool:
+        """Whether this node runs with `--autopilot`, and has the secret and the rules that the option requires."""
+        is_possible = self.secret is not None and self._context.chain.standing.protocol_version >= AUTOPILOT
+        return is_possible and self._context.config.autopilot
 
     def is_proven(self, link: Link, proof: bytes) -> bool:
         return self.secret is not None and self.secret.proves(proof, link.peer, self._context.me.peer)

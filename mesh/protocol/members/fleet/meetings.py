@@ -1,6 +1,6 @@
 """Exchanges fleet information between members.
 
-This lets a member announce that it wants a vote, and lets members compare their settings with each other
+This lets a member announce that it wants a vote, an expired worker ask to return, and members compare their settings
 (`mesh.protocol.members.fleet.mismatches`). It also detects two federations that were founded with the same secret.
 
 When a member dials a non-member, it sends FLEET_ANSWER before HELLO, on the same channel. The order matters if the
@@ -14,6 +14,7 @@ import shlex
 from collections.abc import Iterator, Mapping
 from typing import NamedTuple
 
+from consensus.governance.autopilot import can_return
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.reachability import reach
 from mesh.protocol.core.service import Inbound, OnNotice, Service
@@ -21,7 +22,13 @@ from mesh.protocol.effects import Dial
 from mesh.protocol.events import PeerFound, PeerUp
 from mesh.protocol.members.fleet.holder import Holder
 from mesh.protocol.members.fleet.messages import ADVERTISED, FleetAnswer
-from mesh.protocol.members.fleet.notices import MemberAnswered, SecretChanged, WouldVote
+from mesh.protocol.members.fleet.notices import (
+    MemberAnswered,
+    SecretChanged,
+    StandbyOffered,
+    WorkerReturned,
+    WouldVote,
+)
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
 from wire.ids import PeerId
@@ -51,6 +58,7 @@ class FleetMeetings(Service):
         self._holder = holder
         self._dialled: dict[PeerId, Instant] = {}
         self._met: dict[PeerId, _Met] = {}
+        self._had_expired = False
 
     def messages(self) -> Mapping[MessageType, Inbound]:
         return {MessageType.FLEET_ANSWER: Inbound(FleetAnswer, self._on_answer)}
@@ -60,7 +68,12 @@ class FleetMeetings(Service):
 
     def linked(self, link: Link, now: Instant, out: Outbox) -> None:
         self._met.pop(link.peer, None)
-        if self._context.config.expect or self._holder.votes:
+        if self._context.config.expect or self._holder.votes or self._context.has_expired():
+            self._tell(link.peer, out)
+
+    def chain_grew(self, now: Instant, out: Outbox) -> None:
+        had_expired, self._had_expired = self._had_expired, self._context.has_expired()
+        for link in self._context.links.members() if self._had_expired and not had_expired else ():
             self._tell(link.peer, out)
 
     def warnings(self, now: Instant) -> Iterator[str]:
@@ -69,6 +82,8 @@ class FleetMeetings(Service):
         Both sides recommend keeping the federation that has more members online.
         """
         context = self._context
+        if context.has_expired():
+            yield Coded(Code.WORKER_EXPIRED, f"this swarm expired while it was unreachable: {self._way_back()}")
         recent = sorted((met for met in self._met.values() if now < met.at + REMEMBERED), key=_usefulness)
         for met in {met.said.federation: met for met in recent}.values():
             said = met.said
@@ -89,6 +104,13 @@ class FleetMeetings(Service):
                     f"{twice}. To merge them, the other federation's machines must join this one: run `zenmesh"
                     " status` on them to get the command",
                 )
+
+    def _way_back(self) -> str:
+        if not can_return(self._context.chain.state.membership, self._context.me.swarm):
+            return "another member has taken its name, so it can only join again with a new home"
+        if self._holder.secret is None:
+            return "restart it with --secret-file to rejoin"
+        return "it rejoins once a quorum of voters with --autopilot and the same secret is reachable"
 
     def _secret_changed(self, changed: SecretChanged, now: Instant, out: Outbox) -> None:
         self._met.clear()
@@ -113,7 +135,8 @@ class FleetMeetings(Service):
             out.add(Dial(peer=found.peer, addresses=found.addresses))
 
     def _peer_up(self, up: PeerUp, now: Instant, out: Outbox) -> None:
-        if not up.inbound and self._context.swarm_of(up.peer) is None:
+        is_member = self._context.swarm_of(up.peer) is not None
+        if not up.inbound and (not is_member or self._context.has_expired()):  # a member refuses an expired HELLO
             self._tell(up.peer, out)
 
     def _tell(self, peer: PeerId, out: Outbox) -> None:
@@ -127,7 +150,12 @@ class FleetMeetings(Service):
             return
         if said.federation == self._context.federation:
             if link.swarm is not None and link.queen and said.expect and not said.votes:
-                out.notify(WouldVote(link.swarm))
+                out.notify(StandbyOffered(link.swarm) if said.standby else WouldVote(link.swarm))
+            elif link.swarm is None and self._holder.has_autopilot and self._holder.votes:
+                membership = self._context.chain.state.membership
+                for member in membership.everyone.values():
+                    if member.peer == link.peer and membership.has_expired(member.swarm):
+                        out.notify(WorkerReturned(member.swarm))
             return
         if link.inbound:
             self._tell(link.peer, out)

@@ -77,3 +77,4 @@ class FleetAnswer(Struct, frozen=True, array_like=True):
     ticket: Annotated[str, Meta(max_length=MAX_TEXT)] = ""
     your_name: Name | None = None
     reason: Annotated[str, Meta(max_length=512)] = ""  # why no ticket can be issued now
+    standby: bool = False  # the sender has caught up with the receiver, and offers to replace a voter

@@ -37,3 +37,15 @@ class WouldVote(Struct, frozen=True):
     """Reports that a member is willing to vote: it knows the fleet secret, and was started with `--expect`."""
 
     swarm: SwarmId
+
+
+class StandbyOffered(Struct, frozen=True):
+    """Reports that a member with the fleet secret, `--expect` and `--autopilot` has caught up and offers to vote."""
+
+    swarm: SwarmId
+
+
+class WorkerReturned(Struct, frozen=True):
+    """Reports that an expired worker is running again, and has proven the fleet secret."""
+
+    swarm: SwarmId

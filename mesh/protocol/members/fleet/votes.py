@@ -10,6 +10,8 @@ with a ticket from `zenmesh invite` is never marked, so the limit still applies 
 voters. These proposals are decided one at a time. A vote that is removed later is not granted again automatically. So
 the secret cannot undo a decision, and someone who steals the secret cannot wait for a vacancy. A member with clock
 skew gets its vote only once the clocks agree, because as the second voter it would block all decisions.
+
+With `--autopilot`, `mesh.protocol.members.fleet.autopilot` fills the vacancies that arise later.
 """
 
 from __future__ import annotations
@@ -84,6 +86,8 @@ class FleetVotes(Service):
             if names:  # sorted, so that every voter names the same member
                 command = f"zenmesh federation admit {names[0]}{self._context.config.home_option}"
                 remedy = f"To grant {names[0]} a vote, run this on the voters: `{command}`"
+            if self._holder.has_autopilot:
+                remedy = f"A machine that runs with --expect {expect} --autopilot will receive the next vote"
             yield Coded(
                 Code.VOTERS_MISSING, f"--expect specifies {expect} voters, but only {voters} remain. {remedy}"
             )
@@ -157,7 +161,9 @@ class FleetVotes(Service):
         return link is not None and link.clock_offset_ms is not None and abs(link.clock_offset_ms) <= WINDOW_MS
 
     def _has_room(self) -> bool:
-        return self._most_voters < self._context.config.expect
+        """Whether the fleet is still being founded. With autopilot, all voters must agree, so the chain decides."""
+        most = self._context.chain.state.membership.peak if self._holder.has_autopilot else self._most_voters
+        return most < self._context.config.expect
 
     def _has_vote(self, swarm: SwarmId) -> bool:
         member = self._context.chain.member(swarm)

@@ -13,9 +13,9 @@ from tests.support.small_swarms import SimFederation
 from wire.errors import ConfigError
 from wire.time import SECOND
 
-NEW = 8
+NEW = 9
 SAYS = (
-    "the federation uses rules version 8, but this zenmesh only supports up to version 7:"
+    "the federation uses rules version 9, but this zenmesh only supports up to version 8:"
     " install a newer version of zenmesh"
 )
 
@@ -51,7 +51,7 @@ def test_a_node_cannot_approve_a_protocol_version_that_it_does_not_know(sim: Sim
     assert proposals(sim, "beta") == [proposal]
     failure = refused(sim.world.ask(sim["beta"], Vote(proposal=proposal, choice="approve")))
     assert failure.kind is FailureKind.REJECTED
-    assert "this node only supports rules up to version 7, not 8" in failure.message
+    assert "this node only supports rules up to version 8, not 9" in failure.message
     result(sim.world.ask(sim["beta"], Vote(proposal=proposal, choice="reject")))
 
 
@@ -69,7 +69,7 @@ def test_a_new_version_is_decided_by_an_updated_quorum_and_outdated_nodes_stop(s
     assert sim["delta"].machine is None
     held = sim["delta"].records
     sim.config = replace(sim.config, rules=NEW - 1)
-    with pytest.raises(ConfigError, match=r"protocol_version = 8: .*install a newer version of zenmesh and restart"):
+    with pytest.raises(ConfigError, match=r"protocol_version = 9: .*install a newer version of zenmesh and restart"):
         sim.world.start(sim["delta"])
     assert sim["delta"].records == held
     sim.config = replace(sim.config, rules=NEW)

@@ -1,0 +1,82 @@
+"""Decides whether a rolling update may continue after starting this node. `/readyz` reports the result.
+
+Every node must be operational and able to write. That is all for a worker, so that the loss of a voter does not take
+the workers out of service. A node that has a vote or was started with `--expect` also requires that the fleet has all
+its voters, that one more of them can fail, and that it has a copy of each reachable voter's shared memory.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from consensus.membership import Member
+from consensus.quorum import SMALL_FEDERATION
+from mesh.protocol.core.context import Context
+from mesh.protocol.core.reachability import failure_tolerance, reach
+from mesh.protocol.core.service import Service
+from mesh.protocol.lifecycle import Lifecycle
+from mesh.protocol.outbox import Outbox
+from mesh.protocol.peers.links import Link
+from mesh.protocol.replication.anti_entropy import AntiEntropy
+from mesh.protocol.replication.signing import Signing
+from wire.time import Instant
+from zenmesh import results
+
+
+class Readiness(Service):
+    """Adds `readiness` to `status`."""
+
+    def __init__(self, context: Context, signing: Signing, sync: AntiEntropy) -> None:
+        self._context = context
+        self._signing = signing
+        self._sync = sync
+        # True until the node has a vote, or has found that no voter needs replacing.
+        self._awaits_vote = context.config.autopilot and context.config.expect > 0
+
+    def linked(self, link: Link, now: Instant, out: Outbox) -> None:
+        self.chain_grew(now, out)
+
+    def chain_grew(self, now: Instant, out: Outbox) -> None:
+        context = self._context
+        if self._awaits_vote and context.admitted():
+            voters = [member.swarm for member in context.chain.members() if member.certified_weight]
+            self._awaits_vote = context.me.swarm not in voters and not all(map(context.links.of_swarm, voters))
+
+    def status(self, now: Instant) -> Mapping[str, object]:
+        reason = self.obstacle(now)
+        return {
+            "readiness": results.Readiness(ready=not reason, reason=reason or None, awaits_vote=self._awaits_vote)
+        }
+
+    def obstacle(self, now: Instant) -> str:
+        """Return why this node is not ready, or "" if it is."""
+        context = self._context
+        me = context.chain.member(context.me.swarm)
+        if me is None or context.lifecycle is not Lifecycle.OPERATIONAL:
+            return f"this node is {context.lifecycle.value}"
+        if context.backup() is not None:
+            return ""
+        if reason := self._signing.read_only_reason(now):
+            return reason
+        is_worker = context.chain.against_vote(me.swarm) and not context.config.expect
+        return "" if is_worker or not context.chain.governed else self._voters_obstacle(me, now)
+
+    def _voters_obstacle(self, me: Member, now: Instant) -> str:
+        context, seen = self._context, reach(self._context, now)
+        electorate, expect = context.chain.state.membership.electorate, context.config.expect
+        if seen.has_vote and not me.weight:
+            return "this node is waiting for its vote"
+        if electorate < expect:
+            return f"the fleet has only {electorate} of {expect} voters"
+        away = [m.name for m in context.chain.members() if m.certified_weight and m.swarm not in seen.able]
+        if away and not me.weight:
+            return f"this node has no vote, and these voters are unavailable: {', '.join(away)}"
+        # One or two voters never tolerate a failure, so waiting would not help.
+        if seen.refusal or not (failure_tolerance(context, now) or (me.weight and electorate < SMALL_FEDERATION)):
+            cause = f", and these voters are unavailable: {', '.join(away)}" if away else ""
+            return f"no voter can be stopped: a decision requires {seen.needed} of {seen.total} voting weight{cause}"
+        links = ((swarm, context.links.of_swarm(swarm)) for swarm in seen.able)
+        behind = [
+            context.name_of(swarm) for swarm, link in links if link and not self._sync.has_synced_with(link.peer)
+        ]
+        return f"this node is still syncing with {', '.join(behind)}" if behind else ""
