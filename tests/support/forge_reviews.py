@@ -16,6 +16,11 @@ WRITTEN = "2020-01-01T00:00:00Z"
 _GITHUB_ROLES = {"carol": "write", "eve": "read"}
 _GITLAB_ROLES = {"1": 30, "2": 20}
 _USERS = ("nobody", "carol", "eve", "dave")
+_JOBS = [
+    {"id": 7, "name": "tests", "conclusion": "failure"},
+    {"id": 8, "name": "lint", "conclusion": "success"},
+    {"id": 9, "name": "deploy", "conclusion": "skipped"},
+]
 _MISSING: Answer = 404, {"message": "Not Found"}
 
 
@@ -43,14 +48,19 @@ class Reviews:
         if found := re.fullmatch(r"commits/(\w+)/check-runs", path):
             run = {"app": {"slug": "github-actions"}, "output": {"title": None}, "html_url": "https://github.com/j"}
             run["check_suite"] = {"id": 1}
-            ends = ("tests", "failure"), ("lint", "success"), ("deploy", "skipped")
-            runs = [run | {"id": id_, "name": name, "conclusion": end} for id_, (name, end) in enumerate(ends, 7)]
+            runs = [run | job for job in _JOBS]
             return 200, {"check_runs": _page(runs if found[1] in self.logs else [], query, 30)}
         if re.fullmatch(r"commits/\w+/status", path):
             return 200, {"state": "pending", "statuses": []}
         if path == "actions/runs":
             run = {"id": 1, "check_suite_id": 1, "workflow_id": 1, "event": "pull_request", "conclusion": "failure"}
             return 200, {"workflow_runs": _page([run] if query["head_sha"] in self.logs else [], query, 30)}
+        if path == "actions/runs/1/jobs":
+            return 200, {"jobs": _page(_JOBS, query, 30)}
+        if path == "branches/main":
+            return 200, {"protection": {"required_status_checks": {"enforcement_level": "off", "contexts": []}}}
+        if path == "rules/branches/main":
+            return 403, {"message": "Upgrade to GitHub Pro or make this repository public to enable this feature."}
         if path == "actions/jobs/7/logs":
             return 302, f"https://blobs.example.org{BLOB}"
         if found := re.fullmatch(r"collaborators/(\w+)/permission", path):

@@ -155,6 +155,8 @@ class MockForge:
         if found := re.fullmatch(r"/api/v4/projects/([^/]+)(/merge_requests)?(?:/(\d+))?", url.path):
             if found[2]:
                 return self._gitlab(method, int(found[1]), found[3], query, fields)
+            if found[1].isdigit():
+                return 200, {"id": int(found[1])}
             if unquote(found[1]) in self.PROJECTS:
                 return 200, {"id": self.PROJECTS.index(unquote(found[1]))}
         if found := re.fullmatch(r"/repos/team/shop/(.+)", url.path):

@@ -51,18 +51,23 @@ def test_a_failure_on_github_counts_until_its_own_workflow_has_run_again(monkeyp
             for id_, workflow in workflows.items()
         ],
     }
-    monkeypatch.setattr(GitHub, "_api", lambda *_: answer)
+    monkeypatch.setattr(GitHub, "_api", lambda _self, _method, path: [] if "rules/" in path else answer)
     checks = GitHub(PROGRAMS, ["gh"], REMOTE, REMOTE, "topic").checks(FOUND, "head")
     states = sorted((one.name, one.state) for one in checks)
     assert states == [("test", "failed"), ("test", "passed"), ("title", "passed")]
+
+
+UNPROTECTED = {"rules/branches/main": [], "shop/branches/main": {}, "projects/1": {}}
 
 
 def forge_with(monkeypatch, kind, answers):
     """Return a forge whose endpoints answer by the end of their path. All others are forbidden."""
 
     def api(self, method, path, fields=None, remote=""):
-        for end, answer in answers.items():
+        for end, answer in (UNPROTECTED | answers).items():
             if path.partition("?")[0].endswith(end):
+                if isinstance(answer, Exception):
+                    raise answer
                 return answer
         raise OperationFailed("HTTP 403")
 
@@ -146,8 +151,87 @@ def test_approvals_and_hidden_comments_on_github_are_skipped(monkeypatch):
         }
         for id_, (user, state) in enumerate(reviews)
     ]
-    answers = {"reviews": rows, "graphql": {"data": {"nodes": [None, {"id": "1"}, {"id": "4", "isMinimized": True}]}}}
+    answers = {
+        "reviews": rows,
+        "graphql": {"data": {"nodes": [{"id": "1"}, {"id": "3"}, {"id": "4", "isMinimized": True}]}},
+    }
     assert [one.id for one in forge_with(monkeypatch, GitHub, answers).comments(FOUND)] == ["1", "3"]
+
+
+@pytest.mark.parametrize(
+    ("graphql", "expected"),
+    [(OperationFailed("HTTP 502"), []), ({"data": None}, []), ({"data": {"nodes": [None, {"id": "1"}]}}, ["1"])],
+)
+def test_comments_that_may_be_hidden_on_github_are_withheld(monkeypatch, graphql, expected):
+    row = {"user": None, "body": "text", "author_association": "OWNER", "created_at": None}
+    rows = [row | {"id": id_, "node_id": str(id_)} for id_ in range(2)]
+    answers = {"issues/1/comments": rows, "pulls/1/comments": [], "reviews": [], "graphql": graphql}
+    forge = forge_with(monkeypatch, GitHub, answers)
+    assert [one.id for one in forge.comments(FOUND)] == expected
+    assert f"{2 - len(expected)} comment" in forge.warnings[-1]
+
+
+@pytest.mark.parametrize("run", ["failure", None])
+def test_jobs_with_the_same_name_on_github_each_have_a_log(monkeypatch, run):
+    ends = {7: "failure", 8: "failure", 9: "success"}
+    jobs = [JOB | {"id": id_, "conclusion": end, "app": {"slug": "github-actions"}} for id_, end in ends.items()]
+    answers = {
+        "actions/runs": {"workflow_runs": [RUN | {"conclusion": run}]},
+        "check-runs": {"check_runs": jobs},
+        "runs/5/jobs": {"jobs": jobs},
+        "status": {"statuses": []},
+    }
+    checks = forge_with(monkeypatch, GitHub, answers).checks(FOUND, "head")
+    assert [(one.job, one.state) for one in checks] == [("7", "failed"), ("8", "failed"), ("9", "passed")]
+
+
+REQUIRED = {"type": "required_status_checks", "parameters": {"required_status_checks": [{"context": "audit"}]}}
+
+
+@pytest.mark.parametrize(
+    ("rules", "expected"),
+    [
+        ([{"type": "deletion"}, REQUIRED, REQUIRED], [("audit", "running")]),
+        (OperationFailed("gh: Upgrade to GitHub Pro or make this repository public (HTTP 403)"), []),
+        (OperationFailed("gh: Not Found (HTTP 404)"), []),
+    ],
+)
+def test_a_required_check_on_github_that_has_not_reported_is_running(monkeypatch, rules, expected):
+    required = {"enforcement_level": "everyone", "contexts": ["tests", "lint"]}
+    answers = {
+        "actions/runs": {"workflow_runs": []},
+        "check-runs": {"check_runs": [JOB | {"conclusion": "success"}]},
+        "status": {"statuses": []},
+        "shop/branches/main": {"protection": {"required_status_checks": required}},
+        "rules/branches/main": rules,
+    }
+    checks = forge_with(monkeypatch, GitHub, answers).checks(FOUND, "head")
+    assert [(one.name, one.state) for one in checks] == [("tests", "passed"), ("lint", "running"), *expected]
+    forbidden = forge_with(monkeypatch, GitHub, answers | {"rules/branches/main": OperationFailed("HTTP 403")})
+    assert [one.state for one in forbidden.checks(FOUND, "head")] == ["passed", "unknown"]
+
+
+@pytest.mark.parametrize("is_enabled", [True, False])
+def test_a_required_pattern_on_gitea_must_match_a_check(monkeypatch, is_enabled):
+    status = {"id": 1, "context": "ci / test [3] (push)", "status": "success", "description": "", "target_url": ""}
+    patterns = ["*", "ci / {lint,test} *", r"ci / test \[?\] (push)", "lint*"]
+    answers = {
+        "/commits/head/status": {"statuses": [status]},
+        "/branches/main": {"enable_status_check": is_enabled, "status_check_contexts": patterns},
+    }
+    checks = gitea_with(monkeypatch, answers).checks(FOUND, "head")
+    assert [(one.name, one.state) for one in checks[1:]] == [("lint*", "running")] * is_enabled
+
+
+@pytest.mark.parametrize("is_required", [True, False])
+def test_a_required_external_check_on_gitlab_counts(monkeypatch, is_required):
+    answers = {
+        "projects/1": {"only_allow_merge_if_all_status_checks_passed": is_required},
+        "merge_requests/1": {"head_pipeline": None},
+        "status_checks": [{"id": 1, "name": "audit", "status": "pending"}],
+    }
+    checks = forge_with(monkeypatch, GitLab, answers).checks(FOUND, "head")
+    assert [(one.name, one.state) for one in checks] == [("audit", "running")] * is_required
 
 
 @pytest.mark.parametrize(

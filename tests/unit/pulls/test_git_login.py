@@ -96,6 +96,13 @@ def test_another_kind_of_server_gets_no_login(server, tmp_path):
     assert server.logins == [""]
 
 
+def test_an_offline_server_is_not_reported_as_an_unknown_forge(server, tmp_path):
+    server.shutdown()
+    server.server_close()
+    with pytest.raises(OperationFailed, match=r"^cannot connect"):
+        find(server, tmp_path, user="bob:made-up@")
+
+
 def test_redirect_to_another_server_drops_credentials_and_headers(server, tmp_path):
     url = f"http://127.0.0.1:{server.server_port}/git"
     programs = Programs(repository(tmp_path / "shop", {"a": "a\n"}), prompts=False)
@@ -177,7 +184,7 @@ def test_private_ca_is_trusted_as_git_trusts_it(tmp_path, monkeypatch):
     with serving(tls) as server:
         url = f"https://127.0.0.1:{server.server_port}/git"
         remote, programs = Remote("origin", "127.0.0.1", "", "", f"{url}/team/shop.git"), Programs(top, prompts=False)
-        with pytest.raises(UsageError, match="certificate"):
+        with pytest.raises(OperationFailed, match="certificate"):
             setting_for(programs, remote)
         sh(top, f"git config http.{url}.sslCAInfo ../certificate")
         assert setting_for(programs, remote) == url

@@ -77,7 +77,8 @@ class PullRequestStatus:
                 log = self.to.forge.log(check) or log
             except OperationFailed as error:
                 self._warnings.append(f"Cannot read the log of {name}: {error}")
-        return Check(name, check.state, one_line(check.url, self._secrets), log_text(log, self._secrets))
+        url = one_line(check.url, self._secrets)
+        return Check(name, check.state, url, log_text(log, self._secrets), is_expected=check.is_expected)
 
     def _read_comments(self) -> None:
         committed = int(self._repository.run("log", "-1", "--format=%ct", self.head, "--"))

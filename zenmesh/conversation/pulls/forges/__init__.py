@@ -56,7 +56,7 @@ def setting_for(programs: Programs, remote: Remote) -> str:
     """Detect Gitea or Forgejo on a host that is not in the `forges` table, and return the server's URL.
 
     `gh` and `glab` are never tried, because they could send another host's token to an untrusted server. Raises
-    UsageError if the forge is not recognized.
+    UsageError if the forge is not recognized, or OperationFailed if the server of an HTTP remote is unreachable.
     """
     from zenmesh.conversation.pulls.forges.gitea import gitea_of
 
@@ -65,6 +65,8 @@ def setting_for(programs: Programs, remote: Remote) -> str:
         if server := gitea_of(programs, remote):
             return server
     except OperationFailed as error:
+        if remote.url.startswith(("https://", "http://")):  # for an SSH remote, the server's URL was only a guess
+            raise
         text += f" ({error})"
     values = '"gh", "glab", the URL of its Gitea or Forgejo, or a custom command'
     raise UsageError(f'{text}: add [{FORGES}] to {settings_file()}, with "{remote.host}" = {values}')

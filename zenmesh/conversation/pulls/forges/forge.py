@@ -57,6 +57,7 @@ class Check:
     url: str = ""
     log: str = ""  # or the forge's summary, if there is no log
     job: str = ""  # identifies the full log for `Forge.log`
+    is_expected: bool = False  # the base branch requires it, but it has not reported yet
 
 
 @dataclass(frozen=True, slots=True)
@@ -100,11 +101,16 @@ class Forge(ABC):
     def checks(self, found: PullRequestInfo, head: str) -> list[Check]:
         """Return the checks of the commit `head`.
 
-        If some cannot be read, a placeholder check with the state `unknown` is added.
+        A required check that has not reported is included as `running`. If some checks cannot be read, a placeholder
+        check with the state `unknown` is added.
         """
         checks, earlier = list[Check](), len(self.warnings)
         with self._optional("the checks"):
             checks.extend(self._checks(found, head))
+        if len(self.warnings) == earlier:  # otherwise a check that seems to be missing may only be unreadable
+            with self._optional("which checks are required"):
+                names = dict.fromkeys(self._unreported(found, {check.name for check in checks}))
+                checks += (Check(name, "running", is_expected=True) for name in names)
         return checks + [Check("unreadable checks", "unknown")] * (len(self.warnings) > earlier)
 
     def log(self, check: Check) -> str:
@@ -127,6 +133,10 @@ class Forge(ABC):
 
     def _checks(self, found: PullRequestInfo, head: str) -> Iterable[Check]:
         raise OperationFailed(f"{self._name} does not report checks")
+
+    def _unreported(self, found: PullRequestInfo, reported: set[str]) -> Iterable[str]:
+        """Return the names of the checks that the base branch requires, and that are not among `reported`."""
+        return ()
 
     def _log(self, job: str) -> str:
         raise OperationFailed(f"{self._name} does not provide logs")

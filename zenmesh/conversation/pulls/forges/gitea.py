@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import glob
 import os
 import re
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from dataclasses import replace
+from fnmatch import fnmatchcase
 from functools import cached_property
 from itertools import chain, islice
 from typing import Any
@@ -33,6 +35,7 @@ from zenmesh.files.git import git
 _SEARCHED = 200  # closed pull requests, or failed jobs: the API can filter neither by branch
 _VERSION = "/api/v1/version"
 _ATTEMPT = re.compile(r"/attempt/\d+$")
+_ALTERNATIVES = re.compile(r"(?<!\\)\{([^{}]*)\}")
 _STATES: dict[str, State] = {
     "pending": "running",
     "success": "passed",
@@ -132,6 +135,12 @@ class Gitea(Forge):
                 row["context"], state, url, row["description"], url.removeprefix(self._name) if is_job else ""
             )
 
+    def _unreported(self, found: PullRequestInfo, reported: set[str]) -> list[str]:
+        """Return the patterns in the base's branch protection that match no reported check."""
+        branch = self._call("GET", f"branches/{quote(found.base)}")
+        patterns = branch["status_check_contexts"] if branch["enable_status_check"] else None
+        return [pattern for pattern in patterns or () if not any(_matches(name, pattern) for name in reported)]
+
     def _log(self, job: str) -> str:
         """Return a job's log.
 
@@ -220,6 +229,14 @@ class Gitea(Forge):
 
     def _request(self, method: str, path: str, fields: Mapping[str, object] | None = None) -> httpx.Response:
         return self._login.request(method, f"/api/v1/repos/{self._repositories[1]['full_name']}/{path}", fields)
+
+
+def _matches(name: str, pattern: str) -> bool:
+    """Match a check's name against one of Gitea's globs, which add `{a,b}` and backslash escapes to `fnmatch`."""
+    if found := _ALTERNATIVES.search(pattern):
+        before, after = pattern[: found.start()], pattern[found.end() :]
+        return any(_matches(name, before + choice + after) for choice in found[1].split(","))
+    return fnmatchcase(name, re.sub(r"\\(.)", lambda escaped: glob.escape(escaped[1]), pattern))
 
 
 def _author_of(row: Mapping[str, Any]) -> str:

@@ -13,8 +13,9 @@ from functools import cached_property
 from typing import Any
 from urllib.parse import quote, urlencode
 
+from zenmesh.common.text import counted
 from zenmesh.conversation.pulls.forges.forge import (
-    FAILED,
+    HARMLESS,
     MAX_PAGES,
     Check,
     Comment,
@@ -43,6 +44,7 @@ _STATES: dict[str | None, State] = {  # by the conclusion of a check run, or the
 }
 _ESCAPES = "--allow-escape-sequences"  # without it, newer versions of gh refuse to print a log with colours
 _MAX_NODES = 100  # per query
+_NO_RULESETS = re.compile("Upgrade to GitHub|HTTP 404")  # a private repository on the free plan, or an older server
 # Only GraphQL reports which comments are hidden and which threads are resolved.
 _HIDDEN = "query($ids: [ID!]!) { nodes(ids: $ids) { id ... on Minimizable { isMinimized } } }"
 _THREADS = """query($owner: String!, $name: String!, $number: Int!, $after: String) {
@@ -101,7 +103,8 @@ class GitHub(Forge):
         """Yield the checks of the commit `head`.
 
         Only the newest run of each job is used, because GitHub also lists the old run after an event restarts a
-        workflow.
+        workflow. Check runs do not distinguish a repeated job from two jobs with the same name, so the jobs of a
+        workflow run that has not passed are listed directly.
         """
         runs, rows = list[Any](), list[Any]()
         with self._optional("the workflow runs"):
@@ -120,16 +123,41 @@ class GitHub(Forge):
         for run in newest:
             own = list(of_runs[run["check_suite_id"]].values())
             whole = _check_of(run)
-            if not own and whole.state in FAILED:  # a token that cannot read check runs may still read jobs
+            if whole.state not in HARMLESS:  # this also works with a token that cannot read check runs
                 with self._optional("the jobs of a workflow run"):
                     listed = self._pages(f"actions/runs/{int(run['id'])}/jobs", "jobs")
-                    own = [replace(_check_of(row), job=str(row["id"])) for row in listed]
+                    summaries = {check.job: check.log for check in own}
+                    by_id = {str(row["id"]): _check_of(row) for row in listed}
+                    own = [replace(one, job=id_, log=summaries.get(id_, "")) for id_, one in by_id.items()] or own
             yield from [*own, *unexplained(whole, own)] if own else [whole]
         yield from (check for others in jobs.values() for check in others.values())
         with self._optional("the commit statuses"):
             for row in self._pages(f"commits/{head}/status", "statuses"):
                 state = _STATES.get(row["state"], "unknown")
                 yield Check(row["context"], state, row["target_url"] or "", row["description"] or "")
+
+    def _unreported(self, found: PullRequestInfo, reported: set[str]) -> list[str]:
+        """Read the base's branch protection and its rulesets, from the endpoints that require only read access."""
+        branch = self._api("GET", f"repos/{self._names[1]}/branches/{quote(found.base)}")
+        protection = (branch.get("protection") or {}).get("required_status_checks") or {}
+        required = [] if protection.get("enforcement_level") == "off" else list(protection.get("contexts") or ())
+        for rule in self._rules(found.base):
+            if rule["type"] == "required_status_checks":
+                required += (check["context"] for check in rule["parameters"]["required_status_checks"])
+        return [name for name in required if name not in reported]
+
+    def _rules(self, branch: str) -> Iterator[Any]:
+        for number in range(1, MAX_PAGES + 1):
+            path = f"repos/{self._names[1]}/rules/branches/{quote(branch)}?per_page=100&page={number}"
+            try:
+                rules = self._api("GET", path)
+            except OperationFailed as error:
+                if not _NO_RULESETS.search(str(error)):
+                    raise
+                return
+            yield from rules
+            if len(rules) < 100:
+                return
 
     def _log(self, job: str) -> str:
         command = self._api_command("GET", f"repos/{self._names[1]}/actions/jobs/{job}/logs")
@@ -138,7 +166,7 @@ class GitHub(Forge):
         return self._programs.run(command)
 
     def _comments(self, found: PullRequestInfo) -> list[Comment]:
-        comments, hidden = list[Comment](), set[str]()
+        comments, is_hidden = list[Comment](), dict[str, bool]()
         with self._optional("the general comments"):
             comments += (
                 self._comment(row, row["created_at"]) for row in self._pages(f"issues/{found.number}/comments")
@@ -151,8 +179,10 @@ class GitHub(Forge):
             for start in range(0, len(comments), _MAX_NODES):
                 ids = [comment.id for comment in comments[start : start + _MAX_NODES]]
                 nodes = self._api("POST", "graphql", {"query": _HIDDEN, "variables": {"ids": ids}})["data"]["nodes"]
-                hidden.update(node["id"] for node in nodes if node and node.get("isMinimized"))
-        return [comment for comment in comments if comment.id not in hidden]
+                is_hidden |= {node["id"]: bool(node.get("isMinimized")) for node in nodes if node}
+        if unknown := sum(comment.id not in is_hidden for comment in comments):
+            self.warnings.append(f"Withheld: {counted(unknown, 'comment')} that a maintainer may have hidden")
+        return [comment for comment in comments if not is_hidden.get(comment.id, True)]
 
     def _reviews(self, number: int) -> Iterator[Comment]:
         rows = list(self._pages(f"pulls/{number}/reviews"))

@@ -34,6 +34,7 @@ _STATES: dict[str, State] = {
     "skipped": "skipped",
     **dict.fromkeys(_RUNNING, "running"),
 }
+_EXTERNAL_STATES: dict[str, State] = {"passed": "passed", "failed": "failed", "pending": "running"}
 _TIMEOUTS = (  # newer versions split the first two reasons into the others
     "job_execution_timeout",
     "stuck_or_timeout_failure",
@@ -104,8 +105,16 @@ class GitLab(Forge):
         base, head = row["target_branch"], row.get("sha") or ""
         return PullRequestInfo(row["iid"], row["web_url"], state, base, row["title"], row["description"] or "", head)
 
-    def _checks(self, found: PullRequestInfo, head: str) -> list[Check]:
-        request = self._get(f"projects/{self._projects[1]}/merge_requests/{found.number}")
+    def _checks(self, found: PullRequestInfo, head: str) -> Iterator[Check]:
+        project = f"projects/{self._projects[1]}"
+        path = f"{project}/merge_requests/{found.number}"
+        yield from self._pipeline_checks(self._get(path), head)
+        if self._get(project).get("only_allow_merge_if_all_status_checks_passed"):  # requires GitLab Ultimate
+            for row in self._pages(f"{path}/status_checks"):
+                state = _EXTERNAL_STATES.get(row["status"], "unknown")
+                yield Check(row["name"], state, is_expected=state == "running")
+
+    def _pipeline_checks(self, request: Mapping[str, Any], head: str) -> list[Check]:
         if not (pipeline := request["head_pipeline"]):
             return []
         tested = pipeline["sha"]
