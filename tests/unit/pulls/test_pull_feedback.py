@@ -259,6 +259,86 @@ def test_a_branch_that_the_user_has_rewritten_is_not_reset(repo):
         status(repo).checkout.check()
 
 
+def check_out(repo):
+    checkout = status(repo).checkout
+    checkout.check()
+    checkout.run()
+
+
+FETCH_FORK = "git fetch -q ../origin topic"
+OWN_COMMIT = "touch own; git add own; git commit -qm Own"
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("earlier", "later"),
+    [
+        ("", "git switch -q main; git fetch -q ../origin topic:topic; git switch -q topic"),
+        ("", f"{FETCH_FORK}; git merge -q --ff-only FETCH_HEAD"),
+        (OWN_COMMIT, "git pull -q --rebase"),
+    ],
+    ids=["fetch", "merge", "pull"],
+)
+def test_a_force_push_to_a_fork_without_a_tracking_ref_drops_only_the_old_commits(repo, earlier, later):
+    """The branch is configured as `gh pr checkout` leaves it."""
+    sh(repo, "git update-ref -d refs/remotes/origin/topic; git config branch.topic.remote $PWD/../origin")
+    carol = "git -c user.name=Carol -c user.email=carol"
+    sh(repo.parent, "git clone -q -b topic origin fork")
+    fork = repo.parent / "fork"
+    commit = f"env -u GIT_COMMITTER_EMAIL {carol} commit -q"
+    sh(fork, f"touch leaked; git add leaked; {commit} -m Old; git push -q")
+    sh(repo, "; ".join(filter(None, [earlier, later, "" if earlier else OWN_COMMIT])))
+    sh(fork, f"git mv leaked clean; {commit} --amend -m New; git push -qf")
+    check_out(repo)
+    assert sh(repo, "git log --format=%s main..").split() == ["Own", "New", "Mine"]
+
+
+@pytest.mark.long
+def test_own_commits_fetched_from_another_clone_stay_unpushed(repo):
+    sh(repo, "git update-ref -d refs/remotes/origin/topic; git clone -q . ../laptop")
+    sh(repo.parent / "laptop", f"git config user.name Bob; git config user.email bob; {OWN_COMMIT}")
+    sh(repo, "git fetch -q ../laptop topic; git merge -q --ff-only FETCH_HEAD")
+    assert status(repo).checkout.unpushed == 1
+
+
+@pytest.fixture
+def library(repo):
+    """The checked-out submodule `lib`. A teammate has moved it to a commit that changes `version` from 1 to 2."""
+    upstream = repository(repo.parent / "library", {"version": "1\n"})
+    sh(repo, f"git -c protocol.file.allow=always submodule -q add '{upstream}' lib; git commit -qm Lib; git push -q")
+    sh(upstream, "echo 2 > version; git commit -qam Two")
+    new = sh(upstream, "git rev-parse HEAD").strip()
+    push_as_teammate(repo, f"git update-index --cacheinfo 160000,{new},lib")
+    return repo / "lib"
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("mine", ["true", "git pull -q --no-recurse-submodules", OWN_COMMIT])
+def test_a_submodule_is_updated_to_the_pull_requests_head(repo, library, mine):
+    sh(repo, mine)
+    check_out(repo)
+    assert ((library / "version").read_text(), sh(repo, "git status --porcelain")) == ("2\n", "")
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("mine", "error"),
+    [
+        ("echo draft > version", "uncommitted changes in version"),
+        (f"git config user.name Bob; git config user.email bob; {OWN_COMMIT}", "unpushed commits"),
+        ("git remote set-url origin ../missing", "cannot fetch"),
+        ("git config filter.t.smudge 'sh version'", "may run outside the sandbox"),
+    ],
+    ids=["uncommitted", "unpushed", "unreachable", "filter"],
+)
+def test_an_unsafe_submodule_update_is_refused_and_changes_nothing(repo, library, mine, error):
+    state = "git rev-parse HEAD; git -C .. rev-parse HEAD; cat version"
+    before = sh(library, f"{mine}; {state}")
+    with pytest.raises(ZenmeshError, match=error):
+        check_out(repo)
+    assert sh(library, state) == before
+
+
 @pytest.mark.long
 def test_a_merge_does_not_overwrite_an_ignored_file(repo):
     sh(repo, "git switch -q main; echo theirs | tee -a a > c; git add -A; git commit -qm Base")

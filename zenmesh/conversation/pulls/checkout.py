@@ -7,12 +7,17 @@ request do not count as unpushed, so they are dropped if somebody has force-push
 from __future__ import annotations
 
 import os
+import re
 import shlex
+from collections.abc import Iterator
+from functools import cached_property
 
+from zenmesh.common.manifest import shown
 from zenmesh.common.text import clean, counted
 from zenmesh.conversation.pulls.destination import Destination
 from zenmesh.conversation.pulls.notes import PullRequestRecord
-from zenmesh.conversation.pulls.sharing import earlier_tips
+from zenmesh.conversation.pulls.sharing import REFLOG_ENTRIES, earlier_tips
+from zenmesh.conversation.pulls.submodules import SubmoduleUpdate, plan_updates, submodule_commits
 from zenmesh.errors import OperationFailed, UsageError
 from zenmesh.files.borrower.own_merge import merge_heads, merged_paths
 from zenmesh.files.borrower.survey import DirectoryScan
@@ -27,6 +32,9 @@ from zenmesh.files.trees.errors import DirectoryError, as_directory_error
 
 _SWITCH = "switch", "--quiet", "--no-recurse-submodules", "--no-overwrite-ignore"
 _REBASE = "-c", "rebase.updateRefs=false", "rebase", "--quiet", "--no-autostash", "--no-autosquash", "--rebase-merges"
+# Reflog messages of commands that set a branch to a fetched commit. `gh pr checkout` uses the first two.
+_FETCHED = re.compile(r"fetch .*|merge [0-9a-f]{40,}: Fast-forward|pull( -\S+)*: Fast-forward")
+_PULLED_ONTO = re.compile(r"pull(?: -\S+)* \(finish\): \S+ onto ([0-9a-f]{40,})")
 
 
 class Checkout:
@@ -72,6 +80,8 @@ class Checkout:
             steps.append(f"{branch} will be updated with {counted(self.unpulled, 'commit')} from the pull request")
         if not self.tip:
             steps.append(f"git will rebase your {counted(self.unpushed, 'unpushed commit')} onto the pull request")
+        for one in self._submodule_updates:
+            steps.append(f"The submodule {shown(one.path)} will be updated from {one.old[:12]} to {one.new[:12]}")
         return steps
 
     def check(self, merges: bool = False) -> None:
@@ -86,8 +96,13 @@ class Checkout:
         if merges and not is_resumed:
             merged = merged_paths(top, self.tip or self._head, to.base_commit)
             check_checkout(top, merged, f"{to.target.name}/{to.base}")
-        if not self.moves:
-            return
+        if self.moves:
+            self._check_move()
+        for update in self._submodule_updates:
+            update.check(top)
+
+    def _check_move(self) -> None:
+        to, top = self._to, self._to.top
         ref = f"refs/heads/{to.local_branch}"
         if self._current != to.local_branch and (place := self._ask("for-each-ref", "--format=%(worktreepath)", ref)):
             raise UsageError(f"{to.local_branch} is checked out in {clean(place)}: run the command there")
@@ -117,6 +132,7 @@ class Checkout:
         to = self._to
         if self._repository.commit_of(f"refs/heads/{to.local_branch}") not in ("", self._local):
             raise UsageError(f"{to.local_branch} has changed in the meantime: run the command again")
+        updates = self._submodule_updates
         if self.moves:
             with as_directory_error(to.top):
                 DirectoryScan(
@@ -126,9 +142,23 @@ class Checkout:
                 git.run(to.top, *_SWITCH, "--no-track", "--force-create", to.local_branch, self.tip)
             else:
                 self._rebase()
+        for update in updates:
+            git.run(to.top / os.fsdecode(update.path), *_SWITCH, "--detach", update.new)
         record = PullRequestRecord.read(self._url)
         record.heads = list(dict.fromkeys([*record.heads, self._head]))
         record.save()
+
+    @cached_property
+    def _submodule_updates(self) -> list[SubmoduleUpdate]:
+        top = self._to.top
+        if not (top / ".gitmodules").exists() or merge_heads(top):  # a merge in progress may have updated them
+            return []
+        after = submodule_commits(top, self.tip or self._head)
+        if not self.tip:  # the rebase keeps the user's own updates
+            after.update(
+                submodule_commits(top, self._local).items() - submodule_commits(top, self._published).items()
+            )
+        return list(plan_updates(self._to.programs, submodule_commits(top, "HEAD"), after))
 
     def _check_rebase(self) -> None:
         """Raise UsageError if the user's unpushed commits cannot simply be rebased onto the pull request's head.
@@ -175,9 +205,28 @@ class Checkout:
         to = self._to
         tracking = f"refs/remotes/{to.source.name}/{to.branch}"
         known = [self._head, to.pushed.last, *PullRequestRecord.read(self._url).heads, tracking]
-        known.append(self._ask("merge-base", "--fork-point", tracking, self._local))
+        if self._repository.commit_of(tracking):
+            known.append(self._ask("merge-base", "--fork-point", tracking, self._local))
+        else:  # `gh pr checkout` and `glab mr checkout` create no tracking ref for a fork
+            known += self._fetched_heads()
         commits = filter(None, map(self._repository.commit_of, filter(None, dict.fromkeys(known))))
         return self._ask("merge-base", self._local, *commits) or self._head
+
+    def _fetched_heads(self) -> Iterator[str]:
+        """Yield the earlier heads of the pull request that the local branch's reflog shows.
+
+        A fetched commit that the user committed may be unpushed work from another clone, so it counts only if it came
+        from the forge's own ref for the pull request.
+        """
+        assert self._to.open is not None
+        forge_ref = re.compile(rf" \+?refs/(pull|merge-requests)/{self._to.open.number}/head:")
+        options = "--walk-reflogs", f"--max-count={REFLOG_ENTRIES}", "--format=%H%x00%ce%x00%ge%x00%gs"
+        for row in filter(None, self._ask("log", *options, f"refs/heads/{self._to.local_branch}", "--").split("\n")):
+            commit, committer, user, message = row.split("\0")
+            if onto := _PULLED_ONTO.fullmatch(message):
+                yield onto[1]
+            elif _FETCHED.fullmatch(message) and (committer.lower() != user.lower() or forge_ref.search(message)):
+                yield commit
 
     def _count(self, tip: str, *others: str) -> int:
         return int(self._repository.run("rev-list", "--count", tip, "--not", *others, "--"))

@@ -79,14 +79,14 @@ class Programs:
         """Add environment variables for all later programs."""
         self._environment |= variables
 
-    def git(self, *arguments: str, hooks: bool = False, stdin: bytes = b"") -> str:
-        """Run a git command that contacts a remote, and return its output.
+    def git(self, *arguments: str, hooks: bool = False, stdin: bytes = b"", place: Path | None = None) -> str:
+        """Run a git command that contacts a remote, and return its output. `place` selects a submodule to run in.
 
         The user's git hooks run only if `hooks` is true. In that case, if prompts are allowed, the output goes to the
         terminal so that the hooks can prompt.
         """
         program = self.find(["git"])
-        command = program + git_command(self.top, arguments, self._environment, hooks=hooks)[1:]
+        command = program + git_command(place or self.top, arguments, self._environment, hooks=hooks)[1:]
         return self._run(f"git {arguments[0]}", command, self.top, stdin, GIT_S, is_shown=hooks and self._prompts)
 
     def _run(

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from zenmesh.files.git import git
 
-_REFLOG = 500  # how many reflog entries are read
+REFLOG_ENTRIES = 500  # how many reflog entries are read
 
 
 def is_shared(top: Path, branch: str, commit: str, base: str, *, is_open: bool) -> bool:
@@ -33,7 +33,9 @@ def is_shared(top: Path, branch: str, commit: str, base: str, *, is_open: bool) 
 
 def earlier_tips(top: Path, branch: str) -> list[str]:
     """Return the commits in a local branch's reflog."""
-    return _ask(top, "rev-list", "--walk-reflogs", f"--max-count={_REFLOG}", f"refs/heads/{branch}", "--").split()
+    return _ask(
+        top, "rev-list", "--walk-reflogs", f"--max-count={REFLOG_ENTRIES}", f"refs/heads/{branch}", "--"
+    ).split()
 
 
 def _authors(top: Path, *revisions: str) -> list[str]:
