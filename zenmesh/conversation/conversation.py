@@ -424,8 +424,8 @@ class Conversation:
         self.id = self.task = None
 
     def _check_ended(self, why: str) -> None:
-        if self.info()["last_turn"]["state"] not in ENDED:
-            raise UsageError(f"a turn is running, so {why}: wait for it to finish, or cancel it")
+        if (turn := self.info()["last_turn"])["state"] not in ENDED:
+            raise UsageError(f"a turn is running, so {why}: wait for task {turn['id'][:8]} to finish, or cancel it")
 
     def _place(self, sent: str) -> Path:
         """Return the local directory that currently corresponds to a turn's files. Raises DirectoryError."""

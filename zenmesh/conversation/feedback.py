@@ -154,7 +154,11 @@ def _why_not_continued(conversation: Conversation, status: PullRequestStatus) ->
     with suppress(ZenmeshError):  # its files may have expired
         if not conversation.changes():
             return ""
-    return f"conversation {conversation.id[:8]} has changes that are not on this branch. They remain available there"
+    why, work = (
+        f"conversation {conversation.id[:8]} has changes that are not on this branch",
+        conversation.last_work(),
+    )
+    return f"{why}. To use them, run `zenmesh task apply {work.id[:8]}`" if work else why
 
 
 def rows_of(feedback: Feedback) -> Iterator[Row]:
@@ -167,7 +171,8 @@ def rows_of(feedback: Feedback) -> Iterator[Row]:
     open_checks = (check for check in status.checks if check.state not in HARMLESS)
     for check in sorted(open_checks, key=lambda check: STATES.index(check.state))[:MAX_CHECKS]:
         end = "\n".join(shortened(line, MAX_LINE) for line in tail_of(check.log).splitlines()[-SHOWN_LINES:])
-        yield Row(f"{check.name}: {_OUTCOMES[check.state]} {check.url}".rstrip(), end, check.state != "running")
+        outcome = "required, but not reported yet" if check.is_expected else _OUTCOMES[check.state]
+        yield Row(f"{check.name}: {outcome} {check.url}".rstrip(), end, check.state != "running")
     for comment in feedback.comments:
         if comment.can_write:
             yield _row_of(comment)
@@ -226,7 +231,7 @@ async def show(user: User, conversation: Conversation) -> None:
 async def request_fix(user: User, conversation: Conversation, again: bool) -> FixMessage | None:
     """Show the pull request, and return the message for the agent if the user agrees. Raises ZenmeshError."""
     if conversation.id is not None:
-        await waiting(user, "Asking your node", lambda: conversation._check_ended("it cannot start a fix"))
+        await waiting(user, "Asking your node", lambda: conversation._check_ended("a fix cannot start"))
     feedback = await waiting(user, "Querying the forge", lambda: read_feedback(conversation, again=again))
     _show(user, feedback)
     status, fix = feedback.status, await _select(user, feedback)

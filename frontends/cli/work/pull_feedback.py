@@ -20,6 +20,7 @@ from frontends.cli.work.user_settings import NoSettingsOption
 from frontends.text.controls import replace_control_chars
 from zenmesh import Client, OperationFailed, Task, TaskOptions, UsageError
 from zenmesh.client.target import StrPath
+from zenmesh.codes import Coded
 
 if TYPE_CHECKING:
     from zenmesh import Conversation
@@ -171,6 +172,8 @@ def fix(
         warn("comments from users without write access are not sent: use --from USER to include them")
     if not internal and any(comment.internal for comment in feedback.comments):
         warn("internal notes are not sent: use --internal to include them")
+    if len(feedback.comments) < len(status.comments):
+        warn("comments that were already sent are not sent again: use --again to include them")
     if status.conflicts and not chosen.merges:
         warn("the conflict is not sent: use --apply or --pr to merge the base and have the agent resolve it")
     if not chosen.summary:
@@ -183,7 +186,7 @@ def fix(
     status.checkout.check(chosen.merges)
     conversation = _conversation_for(status, node, _options(type_, settings, no_settings), conversation, id_)
     if conversation.id is not None:
-        check_ended(conversation, "it cannot start a fix")
+        check_ended(conversation, "a fix cannot start")
     for text in filter(None, [fixes.postponed(feedback, chosen), *fixes.steps_of(chosen)]):
         warn(text)
     turn = fixes.prepare(conversation, chosen, warn, commits=pr).send(conversation)
@@ -234,9 +237,9 @@ def _check_push(status: PullRequestStatus, publisher: pulls.Publisher | None) ->
         "hook": has_hook(status.to.top) and "your pre-push hook may run the agent's changes",
     }
     if reasons := {kind: why for kind, why in foreseen.items() if why and kind not in publisher.allowed}:
+        advice = "Push them first with `git push`, or" if list(reasons) == ["unpushed"] else "To allow that,"
         raise OperationFailed(
-            f"nothing was sent, because {' and '.join(reasons.values())}. "
-            f"To allow that, add --pr-allow {','.join(reasons)}"
+            f"nothing was sent, because {' and '.join(reasons.values())}. {advice} add --pr-allow {','.join(reasons)}"
         )
 
 
@@ -257,6 +260,11 @@ def _conversation(node: Client, options: ConversationOptions, id_: str | None) -
     new one is created if there is none.
     """
     if id_ is not None:
+        try:
+            node.conversation(id_)
+        except UsageError as error:
+            hint = "ID names a conversation. To select a pull request, check out its branch and omit ID"
+            raise type(error)(Coded(error.error_code, f"{error}. {hint}")) from error
         return options.resumed(node, id_)
     if any(next(iter(node.conversations(directory=place)), None) for place in {Path.cwd(), options.directory}):
         return options.resumed(node, "last")

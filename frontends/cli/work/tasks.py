@@ -491,9 +491,10 @@ def _deliver(task: Task, delivery: _Delivery, bar: Bar, sent_from: str | None, *
     try:
         last_words = follow(task, delivery.quiet or delivery.as_json, SILENT_S, delivery.attached)
     except (KeyboardInterrupt, NotRunning):
+        option = " --pr" if delivery.publisher else " --apply" * delivery.apply
         warn(
-            f"the task is still running: follow it with `zenmesh task wait {short}`, or stop it with `zenmesh task"
-            f" cancel {short}`"
+            f"the task is still running: follow it with `zenmesh task wait {short}{option}`, or stop it with"
+            f" `zenmesh task cancel {short}`"
         )
         raise
     done = task.info["state"] == "DONE"

@@ -45,7 +45,8 @@ def find_pull_request(top: Path, owner: str, *, prefer_owner: bool = False, prom
                 break
     if ended:
         raise UsageError(f"{ended.url} is {ended.state}")
-    raise UsageError("no open pull request was found for your branch or this conversation: check out its branch")
+    where = f"for the branch {current}" if current else "for a detached HEAD"
+    raise UsageError(f"no open pull request was found {where}: check out the pull request's branch first")
 
 
 def _check_pushable(to: Destination, branch: str) -> None:
