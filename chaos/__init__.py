@@ -1,6 +1,7 @@
 """The chaos harness: runs the real node under injected faults, and checks its invariants.
 
     scenarios   what a run does: a seed, a configuration and a list of actions, as JSON
+    validation  checks a scenario file before it runs
     simulator   virtual time, hosts, disks and links under the same `Node` and `Store` that the daemon runs
     faults      crashes, network failures and Byzantine members in the simulator
     workloads   simulated users and agents

@@ -91,7 +91,9 @@ def _aim(world: World, action: AnyAction, until: int) -> None:
         else:
             world.summary.skip(action, str(vacant))
     else:
-        perform(world, msgspec.structs.replace(aimed, at_ms=world.now // MILLISECOND))
+        aimed = msgspec.structs.replace(aimed, at_ms=world.now // MILLISECOND)
+        world.summary.aimed(action, aimed)
+        perform(world, aimed)
 
 
 def heal(world: World, core: Sequence[Host]) -> None:

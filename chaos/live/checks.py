@@ -75,6 +75,7 @@ class Evidence:
     began_ms: int = 0  # the wall time of the scenario's time 0
     own_tasks: Sequence[Mapping[str, Any]] = ()  # for the scenario's own pools
     verdict: Sequence[Finding] | None = None  # of the scenario's own check, if it has one
+    isolated: list[tuple[str, int, int]] = field(default_factory=list)  # swarms that could reach no other, and when
 
     @property
     def honest(self) -> list[str]:
@@ -186,6 +187,26 @@ def one_chain(evidence: Evidence) -> Iterator[Finding]:
             return
 
 
+def alone(evidence: Evidence) -> Iterator[Finding]:
+    """Check that no proposal was both submitted and approved on a swarm while that swarm was isolated.
+
+    The check is skipped if a proposal could have changed the voting weights, because one swarm may then be a quorum.
+    """
+    proposals = {
+        swarm: [line for line in lines if line["kind"] == "proposal"] for swarm, lines in evidence.traced.items()
+    }
+    if len(evidence.swarms) == 1 or any(
+        line["action"] == "set_weight" for lines in proposals.values() for line in lines
+    ):
+        return
+    for swarm, begin_ms, end_ms in evidence.isolated:
+        during = [line for line in proposals.get(swarm, ()) if begin_ms < line["wall_ms"] < end_ms]
+        submitted = {line["proposal"] for line in during if line["step"] == "proposed"}
+        for line in during:
+            if line["step"] == "APPROVED" and line["proposal"] in submitted:
+                yield swarm, f"approved proposal {line['proposal'][:8]} while it was isolated"
+
+
 def unblamed(evidence: Evidence) -> Iterator[Finding]:
     """Check that no honest node's trace blames an honest node or reports disk damage."""
     liars = {*evidence.hostile, *_peers(evidence, evidence.hostile)}
@@ -219,6 +240,7 @@ CHECKS: dict[str, Callable[[Evidence], Iterator[Finding]]] = {
     "once": once,
     "forward": forward,
     "one-chain": one_chain,
+    "alone": alone,
     "honour": unblamed,
     "blame": exposed,
     "memory": lean,

@@ -15,7 +15,7 @@ from typing import Any
 from bootstrap.home.home import Home
 from bootstrap.identity.founding import found_federation, found_home
 from chaos.live.checks import Evidence, Finding, Sighting, Status, caught
-from chaos.live.conditions import LinkConditions
+from chaos.live.conditions import CUT, LinkConditions
 from chaos.live.networks import FaultyNetwork
 from chaos.live.settings import SHARED, built_in_pool
 from chaos.live.submitters import Submitter
@@ -53,6 +53,7 @@ class LiveCluster:
         self._began_writing: float | None = None
         self._began_working: float | None = None
         self.deeds: list[StoryStep] = []
+        self._isolated: dict[str, int] = {}  # the swarms that can reach no other swarm, and since which wall time
 
     def swarm(self, name: str) -> Swarm:
         return self.swarms[self.evidence.swarms.index(name)]
@@ -166,12 +167,21 @@ class LiveCluster:
 
     def set_links(self, links: Mapping[tuple[str, str], LinkConditions]) -> None:
         """Set the conditions of these (source, target) links, and remove the faults from all other links."""
-        number = self.evidence.swarms.index
+        names, number = self.evidence.swarms, self.evidence.swarms.index
+        isolated = {name for name in names if all(links.get((name, one)) == CUT for one in names if one != name)}
+        self._end_isolation(self._isolated.keys() - isolated)
         self._network.set_links({(number(one), number(other)): way for (one, other), way in links.items()})
+        self._isolated = dict.fromkeys(isolated, time.time_ns() // 1_000_000) | self._isolated
+
+    def _end_isolation(self, names: set[str]) -> None:
+        """Add the period for which these swarms could not reach any other swarm to the evidence."""
+        for name in names:
+            self.evidence.isolated.append((name, self._isolated.pop(name), time.time_ns() // 1_000_000))
 
     def heal(self) -> None:
         """Remove the faults from all links."""
         self.say("all links are repaired", healed=True)
+        self._end_isolation(set(self._isolated))
         self._network.heal()
 
     def lacks(self, way: LinkConditions) -> str:

@@ -69,11 +69,20 @@ def _partition(plan: Plan, length: int) -> list[AnyAction]:
 
 
 def _apart(plan: Plan, length: int) -> list[AnyAction]:
-    return all_apart(plan.names, 0, length)
+    """Isolate every swarm, and submit proposals on each. None may be decided until the links are repaired."""
+    return [*all_apart(plan.names, 0, length), *_decisions(plan.names, length)]
 
 
 def _byzantine(plan: Plan, length: int) -> list[AnyAction]:
-    return [Lie(at_ms=0, host=plan.names[plan.liar], rate=RATE, for_ms=length)]
+    """Make one swarm Byzantine, and submit proposals on all the others."""
+    liar = plan.names[plan.liar]
+    honest = [host for host in plan.names if host != liar]
+    return [Lie(at_ms=0, host=liar, rate=RATE, for_ms=length), *_decisions(honest, length)]
+
+
+def _decisions(hosts: Iterable[str], length: int) -> list[AnyAction]:
+    """Make each host submit proposals from a quarter into the fault phase, until one of them is decided."""
+    return [Decide(at_ms=length // 4, host=host, for_ms=length + 60_000) for host in hosts]
 
 
 def _recovery(plan: Plan, length: int) -> list[AnyAction]:
@@ -83,7 +92,7 @@ def _recovery(plan: Plan, length: int) -> list[AnyAction]:
 def _leader(plan: Plan, length: int) -> list[AnyAction]:
     """Isolate the leader, and submit proposals on two swarms, so that at least one proposer is in the majority."""
     cut = Cut(at_ms=0, sources=(LEADER,), targets=(OTHERS,), for_ms=length)
-    return [cut, *(Decide(at_ms=length // 4, host=host, for_ms=length + 60_000) for host in plan.names[:2])]
+    return [cut, *_decisions(plan.names[:2], length)]
 
 
 def _drawn(plan: Plan, length: int) -> list[AnyAction]:
@@ -119,9 +128,12 @@ def _action(kind: FaultKind, hosts: tuple[str, ...], plan: Plan, at_ms: int, for
 STORIES: dict[str, NamedRun] = {
     "happy-path": NamedRun(swarms=3, what="users write and borrow agents, with no faults", script=_happy_path),
     "partition": NamedRun(swarms=7, what="a minority is partitioned off; both sides keep working", script=_partition),
-    "apart": NamedRun(swarms=3, what="every swarm is isolated from all others and keeps working", script=_apart),
+    "apart": NamedRun(swarms=3, what="every swarm is isolated, and keeps working but cannot decide", script=_apart),
     "byzantine": NamedRun(
-        swarms=4, least=3, what="one swarm sends corrupted messages while the others work", script=_byzantine
+        swarms=4,
+        least=3,
+        what="one swarm sends corrupted messages while the others work and decide",
+        script=_byzantine,
     ),
     "recovery": NamedRun(
         swarms=5,

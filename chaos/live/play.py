@@ -20,10 +20,11 @@ from types import FrameType
 
 from chaos.live.checks import Broken, Evidence, judge
 from chaos.live.cluster import LiveCluster, Stuck, Tell
+from chaos.live.missed_faults import missed_faults
 from chaos.live.networks import make_network
 from chaos.live.player import Player
 from chaos.live.settings import settings_of
-from chaos.live.timeline import StoryStep
+from chaos.live.timeline import StoryStep, disturbed_tasks
 from chaos.live.user_check import run_check
 from chaos.live.watchdog import kept_clean
 from chaos.scenarios.scenario import Scenario
@@ -43,6 +44,7 @@ class Verdict:
     broken: list[Broken]
     directory: Path | None
     summary: Summary = field(default_factory=Summary)
+    disturbed: list[tuple[StoryStep, dict[str, bool]]] = field(default_factory=list)  # see `disturbed_tasks`
 
 
 def play_scenario(scenario: Scenario, folder: Path, *, root: bool | None, keep: bool, tell: Tell) -> Verdict:
@@ -73,6 +75,9 @@ def play_scenario(scenario: Scenario, folder: Path, *, root: bool | None, keep: 
         for swarm, lines in evidence.traced.items():
             for line in lines:
                 summary.note(swarm, line["kind"], line)
+        disturbed = disturbed_tasks(cluster.deeds, evidence.traced)
+        for action in missed_faults(scenario, disturbed, summary.causes):
+            summary.miss(action, "it disturbed no task")
         broken = judge(evidence)
         kept[0] = keep or bool(broken)
         return Verdict(
@@ -82,6 +87,7 @@ def play_scenario(scenario: Scenario, folder: Path, *, root: bool | None, keep: 
             broken=broken,
             directory=directory if kept[0] else None,
             summary=summary,
+            disturbed=disturbed,
         )
 
 
@@ -91,7 +97,7 @@ def play_on(cluster: LiveCluster, scenario: Scenario, folder: Path, summary: Sum
     if scenario.lans:
         cluster.find_neighbours(_lans(scenario))
     cluster.evidence.began_ms = time.time_ns() // 1_000_000
-    Player(cluster, scenario, summary).play()
+    Player(cluster, scenario, summary, folder).play()
     if scenario.check:
         cluster.evidence.verdict = run_check(scenario.check, folder, cluster)
 

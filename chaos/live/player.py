@@ -11,6 +11,7 @@ import signal
 import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import closing
+from pathlib import Path
 from typing import Any
 
 from msgspec import UNSET
@@ -18,7 +19,7 @@ from msgspec import UNSET
 from chaos.faults.network import sides
 from chaos.live import worker
 from chaos.live.cluster import POLL_S, LiveCluster
-from chaos.live.conditions import CUT, LinkConditions
+from chaos.live.conditions import CLEAR, CUT, LinkConditions
 from chaos.live.swarm import Swarm
 from chaos.live.users import REQUESTS, NoEffect, Users
 from chaos.scenarios.actions import (
@@ -27,6 +28,7 @@ from chaos.scenarios.actions import (
     Clog,
     Crash,
     Cut,
+    Left,
     Lie,
     Link,
     Pause,
@@ -45,13 +47,15 @@ Pairs = list[tuple[str, str]]  # the source and the target of each link
 
 
 class Player:
-    """Plays one scenario on a federation that is already running."""
+    """Plays one scenario on a federation that is already running. The scenario's files are in `folder`."""
 
-    def __init__(self, cluster: LiveCluster, scenario: Scenario, summary: Summary) -> None:
+    def __init__(
+        self, cluster: LiveCluster, scenario: Scenario, summary: Summary, folder: Path | None = None
+    ) -> None:
         self._cluster = cluster
         self._scenario = scenario
         self._summary = summary
-        self._users = Users(cluster, scenario, summary)
+        self._users = Users(cluster, scenario, summary, folder)
         self._began = time.monotonic()
         self._agenda = sched.scheduler(self._now, time.sleep)
         self._bad_links: list[tuple[Pairs, LinkConditions]] = []
@@ -93,6 +97,10 @@ class Player:
             return "only supported in simulated runs"
         if isinstance(action, Propose) and action.action in ("admit", "expel"):
             return "membership cannot change in a live run"
+        if isinstance(action, Cut | Clog | Link | Silence | Pause) and not action.for_ms:
+            return "its for_ms is 0"
+        if isinstance(action, Link) and _conditions(action) == CLEAR:
+            return "it sets no delay, jitter, bandwidth limit or loss"
         return self._cluster.lacks(_conditions(action)) if isinstance(action, Link) else ""
 
     def _load(self) -> None:
@@ -105,16 +113,27 @@ class Player:
     def _perform(self, action: AnyAction) -> None:
         try:
             aimed: Any = aim(action, self._scenario.hosts, self._holder)
+            self._summary.aimed(action, aimed)
             if type(aimed) in REQUESTS:
                 self._users.begin(aimed)
             else:
-                _FAULTS[type(aimed)](self, aimed)
+                self._inject(action, aimed)
         except Vacant as vacant:
             waits = self._now() * 1_000 < action.at_ms + PATIENCE_MS
             if not (waits and self._later(POLL_S, self._perform, action)):
                 self._summary.skip(action, str(vacant))
         except NoEffect as error:
             self._summary.skip(action, str(error))
+
+    def _inject(self, action: AnyAction, aimed: AnyAction) -> None:
+        """Inject a fault. `aimed` is the scenario's `action`, with its roles replaced by hosts."""
+        earlier = sum(step.is_fault for step in self._cluster.deeds)
+        _FAULTS[type(aimed)](self, aimed)
+        if not isinstance(action, Start):
+            self._summary.causes[earlier] = action
+        for name, default in _SIMULATED.get(type(action), {}).items():
+            if getattr(action, name) != default:
+                self._summary.miss(action, f"{name} is only supported in simulated runs")
 
     def _settle(self) -> None:
         cluster = self._cluster
@@ -258,6 +277,11 @@ def _conditions(action: Link) -> LinkConditions:
     )
 
 
+# The fields of faults that real processes ignore, with their default values.
+_SIMULATED: Mapping[type[Action], Mapping[str, object]] = {
+    Crash: {"leaves": Left.KILL, "steps": 0},
+    Link: {"corrupt": 0, "duplicate": 0, "reorder": 0},
+}
 _FAULTS: Mapping[type[Action], Callable[[Player, Any], None]] = {
     Crash: Player._crash,
     Start: Player._start,

@@ -12,6 +12,7 @@ from typing import Any
 
 from bootstrap.home.config import ASK, check_config
 from chaos.live import worker
+from chaos.scenarios.mistakes import at
 from chaos.scenarios.scenario import LIVE_ONLY, Policy, Scenario, given
 from wire.errors import ConfigError, UsageError
 
@@ -35,28 +36,34 @@ _VOTES = {
 def settings_of(scenario: Scenario, folder: Path) -> dict[str, dict[str, Any]]:
     """Return the fields of each host's config.toml. The scenario's programs are in `folder`. Raises UsageError."""
     if scenario.swarms > MAX_SWARMS:
-        raise UsageError(f"swarms: a live run supports at most {MAX_SWARMS} swarms")
+        raise UsageError(at(f"a live run supports at most {MAX_SWARMS} swarms", "swarms"))
     if simulated := [name for name in given(scenario) if name not in (*_USED, *_IGNORED)]:
-        raise UsageError(f"the field {simulated[0]} is only supported in simulated runs: use `zenmesh chaos replay`")
+        message = f"the field {simulated[0]} is only supported in simulated runs: use `zenmesh chaos replay`"
+        raise UsageError(at(message, simulated[0]))
     if reserved := [name for name in scenario.config or () if name in RESERVED]:
-        raise UsageError(f"config: {reserved[0]} cannot be set, because the live run manages it")
-    for pool in scenario.pools:
+        raise UsageError(at(f"{reserved[0]} cannot be set, because the live run manages it", "config", reserved[0]))
+    _check_config(scenario.config or {}, "config")
+    for place, pool in enumerate(scenario.pools):
         if not set(pool.get("hosts", scenario.hosts)) & set(scenario.hosts):
-            raise UsageError(
-                f"pools: pool {pool.get('type')!r} is not assigned to any host: list at least one in its hosts field"
-            )
+            message = f"pool {pool.get('type')!r} is not assigned to any host: list at least one in its hosts field"
+            raise UsageError(at(message, "pools", place, "hosts"))
+        _check_config({**(scenario.config or {}), "agents": [_own_pool(pool, folder)]}, "pools", place)
     if scenario.check and not _is_program(scenario.check[0], folder):
-        raise UsageError(
-            f"check: {scenario.check[0]!r} is not an executable program. To run a script, use for example"
-            ' ["python3", "check.py"]'
-        )
+        hint = 'To run a script, use for example ["python3", "check.py"]'
+        raise UsageError(at(f"{scenario.check[0]!r} is not an executable program. {hint}", "check"))
     settings = {host: _fields(scenario, host, folder) for host in scenario.hosts}
     for fields in settings.values():
-        try:
-            check_config({"swarm": "s1", "project": "chaos", **fields})
-        except ConfigError as error:
-            raise UsageError(f"invalid pools or config in the scenario: {error}") from None
+        _check_config(fields, "pools")
     return settings
+
+
+def _check_config(fields: Mapping[str, Any], *path: str | int) -> None:
+    """Validate fields of a config.toml, which the scenario specifies at `path`. Raises UsageError."""
+    try:
+        check_config({"swarm": "s1", "project": "chaos", **fields})
+    except ConfigError as error:
+        names = [name for name in error.field.split(".") if not name.startswith("agents[")]
+        raise UsageError(at(error, *path, *names)) from None
 
 
 def built_in_pool(count: int) -> dict[str, Any]:

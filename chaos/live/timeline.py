@@ -105,7 +105,7 @@ def disturbed_tasks(
             deed.wall_ms * MILLISECOND,
             _end_ms(deed, deeds, end_ms) * MILLISECOND,
             deed.text,
-            deed.cut[0] if deed.cut else deed.worse or deed.killed or deed.paused,
+            sum(deed.cut[:-1], ()) or deed.worse or deed.killed or deed.paused,
             sum(deed.cut[1:], ()) or deed.towards or (tuple(traced) if deed.worse else ()),
         )
         for deed in faults
@@ -149,7 +149,7 @@ def _faults(deeds: Sequence[StoryStep], swarms: tuple[str, ...], begin: int, end
         at = deed.wall_ms - begin
         for_ms = max(0, _end_ms(deed, deeds, begin + end // MILLISECOND) - deed.wall_ms)
         if len(deed.cut) > 1:
-            yield Cut(at_ms=at, sources=deed.cut[0], targets=sum(deed.cut[1:], ()), for_ms=for_ms)
+            yield Cut(at_ms=at, sources=sum(deed.cut[:-1], ()), targets=sum(deed.cut[1:], ()), for_ms=for_ms)
         elif deed.worse:
             yield Link(
                 at_ms=at,

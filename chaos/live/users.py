@@ -6,7 +6,6 @@ sent in order.
 
 from __future__ import annotations
 
-import base64
 import threading
 import time
 from collections.abc import Callable, Iterator
@@ -14,27 +13,33 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import asdict, dataclass
 from itertools import count
+from pathlib import Path
 from random import Random
-from typing import Any
+from typing import Any, TypeVar
 
-from msgspec import UNSET
-
+from bootstrap.home.socket_path import find_socket
 from chaos.live import checks, worker
 from chaos.live.cluster import POLL_S, LiveCluster
 from chaos.live.submitters import NAP_S, WAIT_S
+from chaos.live.swarm import ANSWER_S, Swarm
 from chaos.scenarios.actions import Action, Batch, Decide, Move, Propose, Remove, Task, Vote, Write
 from chaos.scenarios.roles import PATIENCE_MS
 from chaos.scenarios.scenario import Scenario
+from chaos.scenarios.submissions import arguments_of, request_of
 from chaos.scenarios.summary import NO_AGENT, Summary
 from chaos.workloads.governance import proposal_of, routine_proposal
+from mesh.protocol.work.commands import TaskItem
 from wire.errors import ZenmeshError
+from zenmesh.client.client import Client
 from zenmesh.client.task import ENDED
+from zenmesh.client.transport import SocketTransport
 from zenmesh.errors import Busy, NotRunning
 
 START_S = 30.0  # how long a request waits for a node that is starting or paused
 WAITING = 32  # the maximum number of actions that can be waiting concurrently
 
 Request = Write | Remove | Task | Move | Propose | Vote | Decide
+T = TypeVar("T")
 
 
 class NoEffect(ZenmeshError):
@@ -51,7 +56,10 @@ class _Submitted:
 class Users:
     """Sends the user requests of a scenario to all swarms, and collects the results."""
 
-    def __init__(self, cluster: LiveCluster, scenario: Scenario, summary: Summary) -> None:
+    def __init__(
+        self, cluster: LiveCluster, scenario: Scenario, summary: Summary, folder: Path | None = None
+    ) -> None:
+        self._folder = folder or Path.cwd()
         self._cluster = cluster
         self._scenario = scenario
         self._summary = summary
@@ -62,6 +70,8 @@ class Users:
         self._numbers = count(1)
         self._written: dict[tuple[str, str], checks.Write] = {}  # the last acknowledged value, by host and key
         self._submitted: list[_Submitted] = []
+        self._named: dict[str, dict[str, str]] = {host: {} for host in scenario.hosts}  # task IDs, by host and name
+        self._proposed: list[tuple[str, str]] = []  # the host and the proposal ID of each `propose` action
 
     def begin(self, action: Request) -> None:
         """Start performing an action."""
@@ -69,7 +79,7 @@ class Users:
         self._requests.append(threads.submit(self._perform, action))
 
     def finish(self) -> None:
-        """Wait for all requests to finish, and up to `settle_s` for the submitted tasks.
+        """Wait for all requests to finish, and up to `settle_s` for the submitted tasks and proposals.
 
         The writes and tasks are then added to the run's evidence.
         """
@@ -77,6 +87,10 @@ class Users:
             request.result()
         evidence, end = self._cluster.evidence, time.monotonic() + self._scenario.settle_s
         rows = [(task, self._outcome(task, end)) for task in self._submitted]
+        for host, proposal in self._proposed:
+            for _ in self._polls(end - time.monotonic()):
+                if self._decision(host, proposal):
+                    break
         evidence.written = list(self._written.values())
         evidence.own_tasks = [_result(task, row) for task, row in rows if task.action.type]
         evidence.tasks = [
@@ -98,13 +112,16 @@ class Users:
             self._summary.skip(action, str(error))
 
     def _call(self, host: str, operation: str, /, **fields: object) -> dict[str, Any]:
-        """Call an operation, waiting for the node if it is starting or paused. Raises ZenmeshError."""
+        return self._patiently(host, lambda swarm: swarm.call(operation, **fields))
+
+    def _patiently(self, host: str, request: Callable[[Swarm], T]) -> T:
+        """Send a request to a host, waiting for its node if it is starting or paused. Raises ZenmeshError."""
         swarm = self._cluster.swarm(host)
         for _ in self._polls(START_S):
             if swarm.process is None:
                 raise NoEffect(f"{host} is down")
             with suppress(NotRunning, Busy):
-                return swarm.call(operation, **fields)
+                return request(swarm)
         raise NoEffect(f"{host} is not responding")
 
     def _polls(self, seconds: float) -> Iterator[None]:
@@ -134,20 +151,13 @@ class Users:
             raise NoEffect(NO_AGENT)
         numbers = [next(self._numbers) for _ in range(action.count if isinstance(action, Batch) else 1)]
         inputs = [_input(action, number) for number in numbers]
-        items = [{"key": f"action-{n}", **_item(action, one)} for n, one in zip(numbers, inputs, strict=True)]
-        answer = self._call(
-            action.host,
-            "task/submit-many",
-            type=action.type or worker.TYPE,
-            items=items,
-            priority=action.priority,
-            swarms=action.targets,
-            budget=action.budget,
-            retries=action.retries or 0,
-        )
-        self._submitted += [
-            _Submitted(action, row["id"], one) for row, one in zip(answer["tasks"], inputs, strict=True)
-        ]
+        arguments = arguments_of(action, self._folder, self._named[action.host])
+        arguments["key"] = arguments.get("key") or f"action-{numbers[0]}"  # makes it safe to repeat the request
+        ids = self._patiently(action.host, lambda swarm: _submit(swarm, action, arguments, inputs))
+        if name := arguments.get("name"):
+            self._named[action.host][name] = ids[0]
+        self._summary.started(action, ids[0])
+        self._submitted += [_Submitted(action, id_, one) for id_, one in zip(ids, inputs, strict=True)]
 
     def _outcome(self, task: _Submitted, end: float) -> dict[str, Any]:
         """Wait for a task to finish and return its status. At the deadline `end`, return its current status."""
@@ -162,13 +172,23 @@ class Users:
         for _ in self._polls(PATIENCE_MS / 1_000):
             for row in self._call(action.host, "agents")["agents"]:
                 if row["state"] == "busy":
-                    self._call(action.host, "migrate", agent=row["agent"], swarm=action.other)
+                    move = self._call(action.host, "migrate", agent=row["agent"], swarm=action.other)
+                    self._summary.started(action, move["id"])
                     return
         raise NoEffect(f"no agent is working on {action.host}")
 
     # decisions
 
-    def _propose(self, action: Propose) -> str:
+    def _propose(self, action: Propose) -> None:
+        proposal = self._submit_proposal(action)
+        self._summary.started(action, proposal)
+        self._proposed.append((action.host, proposal))
+
+    def _decision(self, host: str, proposal: str) -> str:
+        """Wait briefly for a proposal's outcome. Return "" if it is still open, or if the node does not respond."""
+        return str(self._cluster.swarm(host).ask("decisions", proposal=proposal, wait_s=1).get("status", ""))
+
+    def _submit_proposal(self, action: Propose) -> str:
         ids = {row["swarm"]: row["swarm_id"] for row in self._call(action.host, "members")["members"]}
         return str(self._call(action.host, "propose", **asdict(proposal_of(action, ids.__getitem__)))["proposal"])
 
@@ -180,14 +200,18 @@ class Users:
         raise NoEffect(f"no proposal is waiting for {action.host}'s vote")
 
     def _decide(self, action: Decide) -> None:
-        proposal, why = None, "its proposal is still open"
+        proposal, why = None, ""
         for _ in self._polls(action.for_ms / 1_000):
             try:
-                proposal = proposal or self._propose(routine_proposal(action))
-                if all(row["proposal"] != proposal for row in self._call(action.host, "proposals")["proposals"]):
-                    return
+                proposal = proposal or self._submit_proposal(routine_proposal(action))
             except ZenmeshError as error:
                 why = str(error)
+                continue
+            status, why = self._decision(action.host, proposal), "its proposal is still open"
+            if status == "EXPIRED":
+                proposal, why = None, "its proposal expired"
+            elif status:
+                return
         raise NoEffect(why)
 
 
@@ -199,11 +223,23 @@ def _input(action: Task, number: int) -> Any:
     """
     if not action.type:
         return {"number": number, "nap_s": 0 if isinstance(action, Batch) else Random(number).uniform(*NAP_S)}
-    return next((given for given in (action.text, action.input) if given is not UNSET), None)
+    given = action.arguments or {}
+    return next((given[name] for name in ("text", "data", "input") if given.get(name) is not None), None)
 
 
-def _item(action: Task, given: Any) -> dict[str, Any]:
-    return {"input": given} if action.text is UNSET else {"data": base64.b64encode(given.encode()).decode()}
+def _submit(swarm: Swarm, action: Task, arguments: dict[str, Any], inputs: list[Any]) -> list[str]:
+    """Submit one task for each of `inputs` through the ordinary client, and return the task IDs.
+
+    A batch is a single atomic request, for which the client only builds the fields.
+    """
+    node, type_ = SocketTransport(lambda: find_socket(swarm.path), ANSWER_S), action.type or worker.TYPE
+    built_in = [{} if action.type else {"input": one} for one in inputs]
+    if not isinstance(action, Batch):
+        return [Client(node, reconnect_s=0).submit(type_, **arguments, **built_in[0]).id]
+    fields = request_of(type_, arguments, node)
+    item = {name: fields.pop(name) for name in TaskItem.__struct_fields__ if name in fields}
+    items = [{**item, **own, "key": f"{item['key']}-{place}"} for place, own in enumerate(built_in)]
+    return [row["id"] for row in swarm.call("task/submit-many", **fields, items=items)["tasks"]]
 
 
 def _result(task: _Submitted, row: dict[str, Any]) -> dict[str, Any]:

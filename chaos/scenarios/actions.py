@@ -21,7 +21,7 @@ Count = Annotated[int, Meta(ge=0)]
 Millis = Annotated[int, Meta(ge=0)]
 Probability = Annotated[float, Meta(ge=0, le=1)]
 Name = Annotated[str, Meta(min_length=1, max_length=64)]
-Detail = str | int | bool | None | list[str]
+Detail = Any  # a JSON value
 
 
 class Action(Struct, frozen=True, kw_only=True, tag_field="do", forbid_unknown_fields=True):
@@ -275,7 +275,8 @@ class Subscribe(Action, frozen=True, kw_only=True, tag="subscribe"):
 class Task(Action, frozen=True, kw_only=True, tag="task"):
     """A user submits a task. If set, `targets` restricts the task's lenders and `budget` limits its cost.
 
-    `type` selects one of the scenario's `pools`. The agent receives `input` (JSON) or `text`.
+    `type` selects one of the scenario's `pools`. Such a task also accepts the keyword arguments of `Client.submit`.
+    In a file they are fields of the action itself, and `load` collects them in `arguments`.
     """
 
     host: str
@@ -283,15 +284,11 @@ class Task(Action, frozen=True, kw_only=True, tag="task"):
     targets: tuple[str, ...] = ()
     budget: Annotated[int, Meta(ge=0, le=1_000_000)] | None = None
     type: Name | UnsetType = UNSET
-    input: Any = UNSET
-    text: str | UnsetType = UNSET
-    retries: Annotated[int, Meta(ge=0, le=100)] | UnsetType = UNSET
+    arguments: dict[str, Any] | UnsetType = UNSET
 
     def __post_init__(self) -> None:
-        if self.type is UNSET and (self.input, self.text, self.retries) != (UNSET, UNSET, UNSET):
-            raise ValueError("input, text and retries require a type that matches one of the scenario's pools")
-        if self.input is not UNSET and self.text is not UNSET:
-            raise ValueError("a task cannot have both input and text")
+        if self.type is UNSET and self.arguments:
+            raise ValueError(f"options such as {next(iter(self.arguments))} require a type from the scenario's pools")
 
 
 class Batch(Task, frozen=True, kw_only=True, tag="batch"):
@@ -412,14 +409,16 @@ class Move(Action, frozen=True, kw_only=True, tag="move"):
 class Propose(Action, frozen=True, kw_only=True, tag="propose"):
     """An operator proposes the governance action `action`.
 
-    `other` is the swarm that the proposal concerns, if any. `details` contains the proposal's remaining fields.
+    `other` is the swarm that the proposal concerns, if any. `details` contains the proposal's remaining fields. If
+    `subject` is omitted, it is derived from `action`, in which a custom action is written as `custom:NAME`.
     """
 
     host: str
     action: str
     other: str | None = None
     details: dict[str, Detail] = {}
-    deadline_s: Annotated[int, Meta(ge=1, le=604_800)] = 20
+    deadline_s: int = 20
+    subject: str | UnsetType = UNSET
 
     def __hash__(self) -> int:
         return hash((self.at_ms, self.host, self.action, self.other, self.deadline_s, repr(self.details)))

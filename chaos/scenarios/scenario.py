@@ -6,15 +6,18 @@ hosts (the core) is healed permanently and must converge within `settle_s`. The 
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import re
+from collections.abc import Iterator, Sequence
 from enum import StrEnum
-from typing import Annotated, Any, Literal
+from typing import Annotated, Any, Literal, get_args
 
 import msgspec
 from msgspec import Meta, Struct
 
-from chaos.scenarios.actions import AnyAction, Count, Propose, Start, Task
+from chaos.scenarios.actions import AnyAction, Batch, Count, Propose, Start, Task
+from chaos.scenarios.mistakes import JsonPath, at, expected, located, split, unknown
 from chaos.scenarios.roles import GROUPS, OTHERS, ROLES, SINGLE
+from chaos.scenarios.submissions import ARGUMENTS, listed
 from consensus.governance.actions import from_full_name
 from mesh.protocol.config import ProfileName
 from wire.errors import UsageError
@@ -28,6 +31,8 @@ _NEWER = (
     *("projects", "agents_each", "writes_per_minute", "tasks_per_minute", "gossip_writes", *LIVE_ONLY),
     *("autopilot", "rollout", "liar"),
 )
+_LISTED = 16  # an error message lists up to this many hosts
+_ACTIONS = {kind.__struct_config__.tag: kind for kind in get_args(AnyAction)}
 
 
 class Policy(StrEnum):
@@ -105,32 +110,42 @@ class Scenario(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
         self._check_fleet()
         self._check_work()
         self._check_roles()
-        known = {name for number in range(1, self.swarms + 1) for name in (f"s{number}", f"s{number}'")}
-        known |= {spare for spares in spares_of(self.backups).values() for spare in spares}
-        for host in (
-            *self.late,
-            *self.backups,
-            *self.agents,
-            *self.costly,
-            *self.coders,
-            *self.private,
-            *self.owners,
-            *self.projects,
-            *self.closed,
-            *([self.liar] if self.liar else []),
-            *(host for host, _ in self.expire_s),
-            *(host for action in self.actions for host in hosts_of(action) if host not in ROLES),
-            *(host for pool in self.pools for host in pool.get("hosts", ())),
-        ):
-            if host not in known:
-                raise ValueError(f"unknown host {host!r}: expected s1 to s{self.swarms}")
+        for path, host in self._named_hosts():
+            if not self.has_host(host) and not (path[0] == "actions" and host in ROLES):
+                raise ValueError(at(self.unknown_host(host, ROLES if path[0] == "actions" else ()), *path))
         if self.lans and sorted(host for lan in self.lans for host in lan) != sorted(self.hosts):
-            raise ValueError("lans: each host must be on exactly one LAN")
+            raise ValueError(at("each host must be on exactly one LAN", "lans"))
 
     @property
     def hosts(self) -> tuple[str, ...]:
         """The host name of each swarm's original queen: s1, s2, and so on."""
         return tuple(f"s{number}" for number in range(1, self.swarms + 1))
+
+    def has_host(self, name: str) -> bool:
+        """Return True if `name` is one of `hosts`, a twin of one, or a backup."""
+        if queen := re.fullmatch(r"s([1-9][0-9]{0,8})'?", name):
+            return int(queen[1]) <= self.swarms
+        return any(name in spares for spares in spares_of(self.backups).values())
+
+    def unknown_host(self, name: str, roles: Sequence[str] = ()) -> str:
+        """Return the error message for an unknown host name. `roles` are the roles that are valid in its place."""
+        queens = self.hosts if self.swarms <= _LISTED else (f"s1 to s{self.swarms}",)
+        spares = [spare for spares in spares_of(self.backups).values() for spare in spares]
+        return unknown("host", name, [*queens, *spares, *roles])
+
+    def _named_hosts(self) -> Iterator[tuple[JsonPath, str]]:
+        """Yield each host name or role in the scenario, with the path of the field that contains it."""
+        for name in ("late", "backups", "agents", "costly", "coders", "private", "owners", "projects", "closed"):
+            yield from (((name, place), host) for place, host in enumerate(getattr(self, name)))
+        if self.liar:
+            yield ("liar",), self.liar
+        yield from ((("expire_s", place), host) for place, (host, _) in enumerate(self.expire_s))
+        yield from ((("lans", place), host) for place, lan in enumerate(self.lans) for host in lan)
+        for place, pool in enumerate(self.pools):
+            yield from ((("pools", place, "hosts"), host) for host in pool.get("hosts", ()))
+        for place, action in enumerate(self.actions):
+            for name in (*SINGLE, *GROUPS):
+                yield from ((("actions", place, name), host) for host in listed(getattr(action, name, None)))
 
     def cost_of(self, host: str) -> int:
         return COST if host in self.costly else 0
@@ -145,24 +160,27 @@ class Scenario(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
 
     def _check_work(self) -> None:
         if self.tasks_per_minute and not self.agents:
-            raise ValueError("tasks_per_minute: requires at least one host in the agents field to run the tasks")
-        for pool in self.pools:
+            raise ValueError(
+                at("requires at least one host in the agents field to run the tasks", "tasks_per_minute")
+            )
+        for place, pool in enumerate(self.pools):
             hosts = pool.get("hosts", [])
             if not isinstance(hosts, list) or not all(isinstance(host, str) for host in hosts):
-                raise ValueError('pools: hosts must be a list, such as ["s2", "s3"]')
-        types = [pool.get("type") for pool in self.pools]
-        for action in self.actions:
+                raise ValueError(at('hosts must be a list, such as ["s2", "s3"]', "pools", place, "hosts"))
+        types = list(dict.fromkeys(str(pool["type"]) for pool in self.pools if "type" in pool))
+        for place, action in enumerate(self.actions):
             if isinstance(action, Task) and action.type and action.type not in types:
-                raise ValueError(f"no pool has the type {action.type!r}")
+                message = f"no pool has the type {action.type!r}: {expected(action.type, types)}"
+                raise ValueError(at(message, "actions", place, "type"))
 
     def _check_roles(self) -> None:
-        for action in self.actions:
+        for place, action in enumerate(self.actions):
             if any(getattr(action, name, None) == OTHERS for name in SINGLE):
-                raise ValueError(f"{OTHERS!r} refers to several hosts, so it can only be used in a list")
+                message = f"{OTHERS!r} refers to several hosts, so it can only be used in a list"
+                raise ValueError(at(message, "actions", place))
             if isinstance(action, Start) and action.host in ROLES:
-                raise ValueError(
-                    "a stopped host cannot be selected by role: set for_ms on the crash action to restart it"
-                )
+                message = "a stopped host cannot be selected by role: set for_ms on the crash action to restart it"
+                raise ValueError(at(message, "actions", place, "host"))
 
     def _check_governance(self) -> None:
         if not self.govern and (self.handover or self.late or self.backups):
@@ -173,12 +191,12 @@ class Scenario(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
             raise ValueError(f"backups: a queen can have at most {len(SPARES)} backups")
         if "s1" in self.late or (self.late and self.handover):
             raise ValueError("late: cannot include s1, and cannot be used with handover")
-        for action in self.actions:
-            if isinstance(action, Propose):
+        for place, action in enumerate(self.actions):
+            if isinstance(action, Propose) and action.subject is msgspec.UNSET:
                 try:
                     from_full_name(action.action)
                 except UsageError as error:
-                    raise ValueError(error) from None
+                    raise ValueError(at(error, "actions", place, "action")) from None
 
 
 def spares_of(backups: Sequence[str]) -> dict[str, tuple[str, ...]]:
@@ -204,6 +222,7 @@ def dump(scenario: Scenario) -> bytes:
     """Encode a scenario as indented JSON, for people to read and edit."""
     unset = set(_NEWER).difference(given(scenario))
     fields = {name: value for name, value in msgspec.structs.asdict(scenario).items() if name not in unset}
+    fields["actions"] = [_flattened(msgspec.to_builtins(action)) for action in scenario.actions]
     return msgspec.json.format(msgspec.json.encode(fields), indent=2) + b"\n"
 
 
@@ -211,9 +230,56 @@ def load(text: bytes) -> Scenario:
     """Decode a scenario from JSON.
 
     Raises:
-        UsageError: the text is no valid scenario; the message names the field and the rule.
+        UsageError: the text is not a valid scenario. The message gives the line, the rule and the valid choices.
     """
     try:
-        return msgspec.json.decode(text, type=Scenario)
-    except (msgspec.DecodeError, ValueError) as error:
-        raise UsageError(f"invalid scenario: {error}") from error
+        document = msgspec.json.decode(text)
+    except (msgspec.DecodeError, ValueError, RecursionError) as error:
+        byte = re.search(r"\(byte (\d+)\)", str(error))
+        line = f"line {len(text[: int(byte[1]) + 1].splitlines())}: " if byte else ""
+        raise UsageError(f"invalid scenario: {line}{error}") from error
+    if isinstance(document, dict) and isinstance(document.get("actions"), list):
+        document["actions"] = list(map(_nested, document["actions"]))
+    try:
+        return msgspec.convert(document, Scenario)
+    except msgspec.ValidationError as error:
+        raise UsageError(
+            f"invalid scenario: {located(_with_choices(str(error), document), text.decode())}"
+        ) from error
+
+
+def _nested(action: Any) -> Any:
+    """Move the fields of a task or batch that are arguments of `Client.submit` into its `arguments` field."""
+    if not isinstance(action, dict) or action.get("do") not in ("task", "batch"):
+        return action
+    own = () if "type" in action else Task.__struct_fields__  # the built-in agent's tasks also run in the simulator
+    arguments = {name: value for name, value in action.items() if name in ARGUMENTS and name not in own}
+    others = {name: value for name, value in action.items() if name not in arguments}
+    return {**others, "arguments": arguments} if arguments else action
+
+
+def _flattened(action: dict[str, Any]) -> dict[str, Any]:
+    """Reverse `_nested`."""
+    arguments = action.pop("arguments", {})
+    if "type" in action and action["do"] in ("task", "batch"):
+        defaults = {field.name: field.default for field in msgspec.structs.fields(Task) if field.name in ARGUMENTS}
+        action = {name: value for name, value in action.items() if (name, value) not in defaults.items()}
+    return {**action, **arguments}
+
+
+def _with_choices(error: str, document: Any) -> str:
+    """If a msgspec error is about an unknown field, action or enum value, add the valid choices to its message."""
+    message, path = split(error)
+    action = document["actions"][path[1]] if len(path) > 1 and path[0] == "actions" else None
+    if message.startswith("Invalid value") and action is not None and path[-1] == "do":
+        return at(unknown("action", action["do"], list(_ACTIONS)), *path)
+    kind = _ACTIONS.get(str(action.get("do"))) if isinstance(action, dict) else Scenario
+    types = {field.name: field.type for field in msgspec.structs.fields(kind or Scenario)}
+    if field := re.fullmatch(r"Object contains unknown field `(.*)`", message, re.DOTALL):
+        names = dict.fromkeys([*types, *(ARGUMENTS if kind in (Task, Batch) else ())])
+        choices = [name for name in names if name != "arguments"]
+        return at(f"unknown field `{field[1]}`: {expected(field[1], choices)}", *path, field[1].replace("`", ""))
+    enum = types.get(str(path[-1])) if path else None
+    if message.startswith("Invalid enum value") and isinstance(enum, type) and issubclass(enum, StrEnum):
+        return at(unknown("value", (action or document)[path[-1]], list(enum)), *path)
+    return error

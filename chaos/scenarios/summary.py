@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from chaos.scenarios.actions import AnyAction
+from chaos.scenarios.actions import AnyAction, Move, Propose
+from chaos.scenarios.scenario import Scenario
 from mesh.protocol.trace import TraceKind
 
 TOO_LATE = "it is scheduled at or after the end of faults_s"
@@ -32,6 +33,10 @@ class Summary:
     _decisions: dict[str, str] = field(default_factory=dict)  # the outcome of each proposal
     _leaders: list[tuple[int, str]] = field(default_factory=list)
     _skipped: dict[int, tuple[AnyAction, str]] = field(default_factory=dict)  # by identity: actions may be equal
+    _missed: list[tuple[AnyAction, str]] = field(default_factory=list)
+    _started: list[tuple[AnyAction, str]] = field(default_factory=list)  # with the ID of what each action started
+    _originals: dict[int, tuple[AnyAction, AnyAction]] = field(default_factory=dict)  # by the aimed copy's identity
+    causes: dict[int, AnyAction] = field(default_factory=dict)  # in a live run: the action behind the Nth fault
 
     def note(self, swarm: str, kind: str, fields: Mapping[str, Any]) -> None:
         """Add a trace record from one of the nodes of `swarm`. Duplicate records are counted only once."""
@@ -57,6 +62,51 @@ class Summary:
     def did(self, action: AnyAction) -> None:
         """Record that an action has taken effect, undoing any earlier `skip`."""
         self._skipped.pop(id(action), None)
+
+    def aimed(self, action: AnyAction, copy: AnyAction) -> None:
+        """Record that `copy` is the scenario's `action`, with its roles replaced by hosts."""
+        self._originals[id(copy)] = action, copy  # keeping the copy prevents its identity from being reused
+
+    def miss(self, action: AnyAction, why: str) -> None:
+        """Record that an action was performed, but did not achieve its purpose."""
+        self._missed.append((action, why))
+
+    def started(self, action: AnyAction, id_: str) -> None:
+        """Record the ID of the task, move or proposal that an action started, so that its outcome can be checked."""
+        self._started.append((action, id_))
+
+    def untested(self, scenario: Scenario, written: Sequence[AnyAction] | None) -> list[str]:
+        """Return the reasons why the run did not test all of the actions in `written`, ordered by time.
+
+        `written` contains the scenario's actions that a person wrote. It is None for a generated scenario.
+        """
+        if written is None:
+            return []
+        if not (scenario.actions or scenario.writes_per_minute or scenario.tasks_per_minute or scenario.expect):
+            return ["the scenario has no actions and no load"]
+        unfinished = [(action, why) for action, id_ in self._started if (why := self._shortfall(action, id_))]
+        problems = [
+            *((action, f"had no effect: {why}") for action, why in self._skipped.values()),
+            *((action, f"did not achieve its purpose: {why}") for action, why in (*self._missed, *unfinished)),
+        ]
+        identities = set(map(id, written))
+        reasons: dict[int, tuple[int, str]] = {}
+        for performed, problem in problems:
+            action = self._originals.get(id(performed), (performed,))[0]
+            if id(action) in identities:
+                text = f"{action.__struct_config__.tag} at {action.at_ms} ms {problem}"
+                reasons.setdefault(id(action), (action.at_ms, text))
+        return [text for _, text in sorted(reasons.values())]
+
+    def _shortfall(self, action: AnyAction, id_: str) -> str:
+        """Return why the task, move or proposal with this ID did not achieve its purpose, or "" if it did."""
+        if isinstance(action, Move):
+            problems = {"DONE": "", "ABORTED": "the move was aborted"}
+            return problems.get(self._moves.get(id_, ""), "the move did not finish")
+        if isinstance(action, Propose):
+            problems = {"APPROVED": "", "REJECTED": "", "EXPIRED": "the proposal expired"}
+            return problems.get(self._decisions.get(id_, ""), "the proposal was not decided")
+        return NO_AGENT if self.never_ran(id_) else ""
 
     def never_ran(self, task: str) -> bool:
         """Return True if the task with this ID was never assigned an agent and was not cancelled."""

@@ -17,7 +17,9 @@ from chaos.scenarios.actions import (
     DiskFault,
     Hangup,
     Link,
+    Move,
     Pause,
+    Propose,
     Say,
     Start,
     Stop,
@@ -103,6 +105,15 @@ def refusals(world: World) -> Iterator[tuple[AnyAction, str]]:
                 yield action, message
             case Success(result=result) if isinstance(action, Task) and world.summary.never_ran(_task_in(result)):
                 yield action, NO_AGENT
+
+
+def started(world: World) -> Iterator[tuple[AnyAction, str]]:
+    """Yield each requested move and proposal with its ID. The ID is "" if the node did not accept the request."""
+    for action, host, request in world.requests:
+        if isinstance(action, Move | Propose):
+            answer = host.replies.get(request)
+            result = answer.result if isinstance(answer, Success) else {}
+            yield action, str(result.get("id" if isinstance(action, Move) else "proposal", ""))
 
 
 def _task_in(result: Mapping[str, Any]) -> str:

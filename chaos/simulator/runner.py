@@ -37,7 +37,7 @@ from chaos.scenarios.scenario import LIVE_ONLY, Scenario, given
 from chaos.scenarios.summary import TOO_LATE, Summary
 from chaos.simulator.fleet_world import FleetWorld
 from chaos.simulator.host import Host
-from chaos.simulator.observation import leader, refusals
+from chaos.simulator.observation import leader, refusals, started
 from chaos.simulator.rollout_world import RolloutWorld
 from chaos.simulator.rules import Rules
 from chaos.simulator.trace import Kind, Trace
@@ -96,6 +96,8 @@ def run(
             violation = _unforeseen(world, error)
     for action, why in refusals(world):
         world.summary.skip(action, why)
+    for action, id_ in started(world):
+        world.summary.started(action, id_)
     return Report(
         scenario=scenario,
         violation=violation,

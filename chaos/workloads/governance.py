@@ -11,6 +11,8 @@ from dataclasses import replace
 from functools import partial
 from typing import Any
 
+from msgspec import UNSET
+
 from chaos.checkers import Broken, Violation
 from chaos.checkers.progress import Progress
 from chaos.scenarios.actions import Action, Decide, Leave, Propose, Vote
@@ -35,8 +37,9 @@ def proposal_of(action: Propose, id_of: Callable[[str], str]) -> commands.Propos
     """Return the request for a `propose` action. `id_of` returns the ID of a host's swarm."""
     named = _ABOUT.get(action.action)
     about = {} if action.other is None or named is None else named(id_of(action.host), id_of(action.other))
-    (subject, name), details = from_full_name(action.action), {**about, **action.details}
-    return commands.Propose(subject=subject.value, action=name, details=details, deadline_s=action.deadline_s)
+    subject, name = from_full_name(action.action) if action.subject is UNSET else (action.subject, action.action)
+    details = {**about, **action.details}
+    return commands.Propose(subject=str(subject), action=name, details=details, deadline_s=action.deadline_s)
 
 
 def routine_proposal(action: Decide) -> Propose:

@@ -13,6 +13,7 @@ import re
 import typing
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import MISSING, dataclass, fields, is_dataclass
+from enum import StrEnum
 
 import msgspec
 
@@ -158,6 +159,8 @@ def _explain(field: _Field, raw: bytes, error: Exception) -> str:
 
     If the violated constraint has a custom message (see `commands.rule`), that is used in place of msgspec's.
     """
+    if isinstance(field.type, type) and issubclass(field.type, StrEnum):
+        return f"{field.name}: {error} ({', '.join(field.type)})"
     message = next((one.extra["message"] for one in field.constraints if one.extra), None)
     if message is None or not re.match(r"Expected `\w+` (<|>|matching|of length)", str(error)):
         return f"{field.name}: {error}"

@@ -30,7 +30,7 @@ def live(tmp_path: Path, *arguments: str) -> dict[str, Any]:
     assert ran.code == 0, ran
     told: dict[str, Any] = ran.json
     conforms(told, "chaos-live")
-    assert told["violations"] == []
+    assert (told["verdict"], told["violations"]) == ("passed", [])
     assert {row["lifecycle"] for row in told["swarms"] if not row["hostile"]} == {"OPERATIONAL"}
     assert all(row["converged"] and row["acknowledged"] for row in told["swarms"] if not row["hostile"])
     assert list(tmp_path.iterdir()) == []
@@ -55,6 +55,7 @@ def test_three_fully_partitioned_swarms_keep_working_and_converge(tmp_path: Path
     told = live(tmp_path, "apart", "--for", "4s", "--no-root")
     assert [fault["what"] for fault in told["faults"]] == ["cut: s1 | s2 s3", "cut: s2 | s3"]
     assert told["happened"]["tasks"]["done"] > 0
+    assert told["happened"]["decisions"]["approved"] >= 3
 
 
 def test_nodes_recover_from_a_kill_with_gossip_only_writes(tmp_path: Path) -> None:
@@ -78,6 +79,7 @@ def test_scaled_down_high_load_scenario_passes(tmp_path: Path) -> None:
 def test_byzantine_node_without_root(tmp_path: Path) -> None:
     told = live(tmp_path, "byzantine", "--swarms", "3", "--for", "1s", "--no-root")
     assert [row["hostile"] for row in told["swarms"]].count(True) == 1
+    assert told["happened"]["decisions"]["approved"] >= 2
 
 
 @pytest.mark.smoke

@@ -33,6 +33,9 @@ def test_example_finds_its_injected_bug() -> None:
     first = run["results"][0]
     assert run["faults"][0]["what"] == f"{first['attempts'][0]['swarm']} is killed (kill -9)"
     assert run["faults"][1]["what"].startswith("cut: ")
+    second = run["results"][1]
+    assert {"task": first["id"], "retried": True} in run["faults"][0]["disturbed"]
+    assert {"task": second["id"], "retried": True} in run["faults"][1]["disturbed"]
     assert [task["result"] for task in run["results"]] == ["receipt for A", "receipt for B"]
     assert {one["checker"] for one in run["violations"]} == {"check"}
 
@@ -42,7 +45,7 @@ def test_example_passes_with_the_fix_from_the_guide(tmp_path: Path) -> None:
     folder = Path(shutil.copytree(EXAMPLE, tmp_path / "mended"))
     assert MENDED.strip() in (ROOT / "docs/guides/testing.md").read_text()
     (folder / "billing.py").write_text((EXAMPLE / "billing.py").read_text().replace("    charge(order)\n", MENDED))
-    assert run_scenario(folder / "billing.json")["happened"]["tasks"]["retried"] >= 1
+    assert run_scenario(folder / "billing.json")["happened"]["tasks"]["retried"] >= 2
 
 
 def test_run_reports_moves_decisions_leaders_and_idle_actions(tmp_path: Path) -> None:
@@ -76,6 +79,33 @@ def test_run_reports_moves_decisions_leaders_and_idle_actions(tmp_path: Path) ->
     first, *later = (leader["swarm"] for leader in happened["leaders"])
     assert (run["faults"][0]["what"], bool(later)) == (f"{first} hangs (SIGSTOP)", True)
     assert run["swarms"][0]["acknowledged"] == 1
+    assert (run["verdict"], [reason.split()[0] for reason in run["untested"]]) == ("passed", ["start", "twin"])
+
+
+def test_client_options_reach_the_agent_and_a_vain_action_is_inconclusive(tmp_path: Path) -> None:
+    (tmp_path / "data").mkdir()
+    (tmp_path / "data/step.txt").write_text("5")
+    (tmp_path / "count.py").write_text(
+        "import zenmesh\nfrom zenmesh.agent import agent\n"
+        "step = lambda task: int((task.dir / 'step.txt').read_text())\n"
+        "agent()(lambda task: zenmesh.connect().memory.incr('job/sum', step(task), once=task.key)).run()\n"
+    )
+    task = {"host": "s1", "type": "count", "dir": "data", "memory_prefix": "job/", "deadline_s": 120, "to": "s2"}
+    propose = {"do": "propose", "host": "s1", "subject": "CUSTOM", "action": "deploy", "details": {"to": {"eu": 0.5}}}
+    actions = [
+        {"do": "task", "at_ms": 0, "name": "first", **task},
+        {"do": "batch", "at_ms": 1, "count": 2, "after": "first", "input": [1], **task},
+        {**propose, "at_ms": 2, "deadline_s": 3},
+    ]
+    pools = [{"hosts": ["s2"], "type": "count", "mode": "lines", "command": [sys.executable, "count.py"]}]
+    scenario = {"seed": 1, "swarms": 2, "faults_s": 1, "policy": "operators", "pools": pools, "actions": actions}
+    (file := tmp_path / "mine.json").write_text(json.dumps(scenario))
+    with pytest.raises(ScenarioFailed, match="inconclusive") as raised:
+        run_scenario(file)
+    run = raised.value.run
+    assert sorted(task["result"] for task in run["results"]) == [5, 10, 15]
+    assert (run["verdict"], run["happened"]["decisions"]["expired"]) == ("inconclusive", 1)
+    assert [reason.split()[0] for reason in run["untested"]] == ["propose"]
 
 
 def test_invalid_scenario_file_is_a_usage_error(tmp_path: Path) -> None:

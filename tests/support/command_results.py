@@ -248,8 +248,15 @@ _Happened = _object(
         "The scenario's actions that had no effect.",
     ),
 )
+_VERDICT = (
+    Literal["passed", "failed", "inconclusive"],
+    "Unless --no-strict is specified, a run without violations is inconclusive if `untested` is not empty.",
+)
+_UNTESTED = (list[str], "Descriptions of the actions that were skipped or did not achieve their purpose.")
 _Run = _object(
     "Run",
+    verdict=_VERDICT,
+    untested=_UNTESTED,
     scenario=(str, "The scenario's name."),
     seed=(int, "The seed for the run's random choices."),
     swarms=(int, "The number of swarms."),
@@ -376,8 +383,15 @@ _LiveTask = _object(
     reason=(str | None, "Why the task is waiting, or why it was restarted."),
     attempts=(list[Attempt], "Each attempt to run the task."),
 )
+_DisturbedTask = _object(
+    "DisturbedTask",
+    task=(Id, "The task ID."),
+    retried=(bool, "Whether the borrower abandoned the disturbed attempt and started another."),
+)
 _Live = _object(
     "Live",
+    verdict=_VERDICT,
+    untested=_UNTESTED,
     scenario=(str, "The scenario's name."),
     seed=(int, "The seed for the run's random choices."),
     ground=(
@@ -395,6 +409,10 @@ _Live = _object(
                 "LiveFault",
                 at_ms=(int, "When the fault was injected, in milliseconds since the start of the run."),
                 what=(str, "A human-readable description of the fault."),
+                disturbed=(
+                    list[_DisturbedTask],
+                    "The queued or running tasks whose lender, borrower or connection the fault affected.",
+                ),
             )
         ],
         "The injected faults, with roles resolved to hosts.",

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import shlex
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from itertools import count
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -15,11 +15,24 @@ if TYPE_CHECKING:
     from chaos.scenarios.scenario import Scenario
 
 
-def read(file: Path) -> Scenario:
+def read(file: Path, check: Callable[[Scenario, Path], object] | None = None) -> Scenario:
+    """Read and validate a scenario file. Raises UsageError.
+
+    `check` is an additional validation, which receives the scenario and the directory that contains the file.
+    """
+    from chaos.scenarios.mistakes import located
     from chaos.scenarios.scenario import load
+    from chaos.validation import validate
 
     try:
-        return load(saved_text(file.read_bytes()).encode())
+        text = saved_text(file.read_bytes())
+        scenario = load(text.encode())
+        try:
+            for one in filter(None, (check, validate)):
+                one(scenario, file.absolute().parent)
+        except UsageError as error:
+            raise UsageError(f"invalid scenario: {located(str(error), text)}") from None
+        return scenario
     except OSError as error:
         raise UsageError(f"{file}: {error.strerror}") from None
     except UnicodeError:

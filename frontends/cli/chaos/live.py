@@ -5,6 +5,7 @@
 | 0 | all checks passed |
 | 1 | a check failed; homes, logs and traces are kept, and their directory is printed |
 | 2 | the scenario does not exist, is invalid, or cannot run on real processes or on this machine's network |
+| 9 | the run is inconclusive: an action was skipped, or did not achieve its purpose |
 """
 
 from __future__ import annotations
@@ -19,18 +20,27 @@ import typer
 
 from frontends.cli.asking import Result, print_result
 from frontends.cli.chaos.files import command, read, write_new
-from frontends.cli.chaos.scenarios import BROKEN, SwarmsOption, TraceOption
+from frontends.cli.chaos.scenarios import SwarmsOption, TraceOption
 from frontends.cli.chaos.screen import meter
-from frontends.cli.chaos.summary_text import summary_facts
+from frontends.cli.chaos.verdict import (
+    EXIT_CODES,
+    StrictOption,
+    happened_facts,
+    inconclusive_lines,
+    inconclusive_reasons,
+    verdict_fields,
+)
 from frontends.cli.console import facts, say, table
 from frontends.cli.options import JsonOption, between
 from wire.errors import UsageError
 
 if TYPE_CHECKING:
     from chaos.live.play import Verdict
+    from chaos.scenarios.actions import AnyAction
     from chaos.scenarios.scenario import Scenario
 
 MAX_FAULTS = 8  # the maximum number of faults printed
+MAX_TASKS = 3  # the maximum number of disturbed tasks printed for each fault
 MAX_LABEL = 100  # the maximum number of characters of a task's input that the timeline shows
 
 
@@ -67,27 +77,36 @@ def live(
             "--save", metavar="FILE", help="Save the scenario to this file, so that you can edit and rerun it."
         ),
     ] = None,
+    strict: StrictOption = True,
 ) -> int:
     """Inject faults into real nodes and your own agents."""
     from chaos.live.play import play_scenario
 
-    scenario, folder, again = _chosen(name, swarms, seed, lasting)
+    scenario, folder, again, written = _chosen(name, swarms, seed, lasting)
     for option, file in (("--trace", trace), ("--save", save)):
         if file is not None and not file.parent.is_dir():
             raise UsageError(f"{option} {file}: directory {file.parent} does not exist")
     saved = None if save is None else str(write_new(save, scenario))
     with meter(None, as_json) as show:
         verdict = play_scenario(scenario, folder, root=root, keep=keep, tell=lambda text: show(0, text))
+    untested = verdict.summary.untested(scenario, written)
+    outcome = verdict_fields(failed=bool(verdict.broken), untested=untested, strict=strict)
     if trace is not None:
-        _write_page(trace, scenario, verdict, again)
-    result = {**_result(scenario, verdict), "page": None if trace is None else str(trace), "file": saved}
+        _write_page(trace, scenario, verdict, again, inconclusive_reasons(outcome))
+    result = {**outcome, **_result(scenario, verdict), "page": None if trace is None else str(trace), "file": saved}
     print_result(result, as_json, _show)
-    return BROKEN if result["violations"] else 0
+    return EXIT_CODES[result["verdict"]]
 
 
-def _chosen(name: str, swarms: int | None, seed: int | None, lasting: str | None) -> tuple[Scenario, Path, str]:
-    """Return the selected scenario, the directory that contains its programs, and the command that reruns it."""
+def _chosen(
+    name: str, swarms: int | None, seed: int | None, lasting: str | None
+) -> tuple[Scenario, Path, str, Sequence[AnyAction] | None]:
+    """Return the selected scenario, its directory, the command that reruns it, and the actions that must take effect.
+
+    The last value is None if the seed chose the faults, because the network may not support all of them.
+    """
     from chaos.live.named import STORIES, make_plan, scenario_of
+    from chaos.live.settings import settings_of
 
     file = Path(name)
     if name not in STORIES and (file.suffix or os.path.exists(name)):
@@ -96,14 +115,16 @@ def _chosen(name: str, swarms: int | None, seed: int | None, lasting: str | None
                 "--swarms, --seed and --for cannot be used with a scenario file: set swarms, seed and faults_s in"
                 " the file"
             )
-        return read(file), file.absolute().parent, command("live", file)
+        scenario = read(file, settings_of)
+        return scenario, file.absolute().parent, command("live", file), scenario.actions
     seconds = between("--for", lasting or "30s", "1s", "24h")
     plan = make_plan(name, seed=1 if seed is None else seed, swarms=swarms, seconds=seconds)
     again = f"zenmesh chaos live {name} --swarms {len(plan.names)} --seed {plan.seed} --for {seconds:g}s"
-    return scenario_of(plan), Path.cwd(), again
+    scenario = scenario_of(plan)
+    return scenario, Path.cwd(), again, None if plan.faults else scenario.actions
 
 
-def _write_page(file: Path, scenario: Scenario, verdict: Verdict, again: str) -> None:
+def _write_page(file: Path, scenario: Scenario, verdict: Verdict, again: str, inconclusive: list[str]) -> None:
     from chaos.live.timeline import live_page
 
     evidence = verdict.evidence
@@ -118,6 +139,7 @@ def _write_page(file: Path, scenario: Scenario, verdict: Verdict, again: str) ->
         command=again,
         ground=verdict.ground,
         began_ms=evidence.began_ms,
+        inconclusive=inconclusive,
         task_labels={
             task["id"]: json.dumps(task["input"])[:MAX_LABEL]
             for task in evidence.own_tasks
@@ -154,9 +176,12 @@ def _result(scenario: Scenario, verdict: Verdict) -> dict[str, Any]:
         "tasks_per_minute": round(60 * len(ended) / evidence.working_s) if evidence.working_s else 0,
         "tasks_lent": sum(task.row.get("swarm") != task.swarm for task in evidence.tasks),
         "faults": [
-            {"at_ms": step.wall_ms - evidence.began_ms, "what": step.text}
-            for step in verdict.deeds
-            if step.cut or step.worse or step.killed or step.paused
+            {
+                "at_ms": step.wall_ms - evidence.began_ms,
+                "what": step.text,
+                "disturbed": [{"task": id_, "retried": retried} for id_, retried in tasks.items()],
+            }
+            for step, tasks in verdict.disturbed
         ],
         "happened": verdict.summary.as_json(),
         "results": list(evidence.own_tasks),
@@ -208,12 +233,13 @@ def _show(result: Result) -> None:
     facts(
         {
             "scenario": f"{result['scenario']}, seed {result['seed']}, {result['for_s']:g} s, on {result['ground']}",
-            "faults": _faults(result["faults"]) or None,
-            **summary_facts(result["happened"]),
+            "faults": _faults(result) or None,
+            **happened_facts(result),
             "per minute": ", ".join(f"{rate} {what}" for what, rate in rates.items() if rate) or None,
             "p50 latency": _latencies(result, "p50") or None,
             "p99 latency": _latencies(result, "p99") or None,
-            "passed": None if broken else "every check",
+            "passed": "every check" if result["verdict"] == "passed" else None,
+            "inconclusive": inconclusive_lines(result),
             "failed": broken or None,
             "file": result["file"],
             "timeline": result["page"],
@@ -222,9 +248,21 @@ def _show(result: Result) -> None:
     )
 
 
-def _faults(faults: list[dict[str, Any]]) -> list[str]:
-    lines = [f"at {fault['at_ms'] / 1_000:.1f} s: {fault['what']}" for fault in faults[:MAX_FAULTS]]
+def _faults(result: Result) -> list[str]:
+    faults, has_tasks = result["faults"], result["happened"]["tasks"]["submitted"]
+    lines = [
+        f"at {fault['at_ms'] / 1_000:.1f} s: {fault['what']}" + (_disturbed(fault["disturbed"]) if has_tasks else "")
+        for fault in faults[:MAX_FAULTS]
+    ]
     return lines + ([f"and {len(faults) - MAX_FAULTS} more"] if len(faults) > MAX_FAULTS else [])
+
+
+def _disturbed(tasks: list[dict[str, Any]]) -> str:
+    """Return the clause that lists the tasks that a fault disturbed."""
+    if len(tasks) > MAX_TASKS:
+        return f"; disturbed {len(tasks)} tasks ({sum(task['retried'] for task in tasks)} retried)"
+    names = [f"task {task['task'][:8]} ({'retried' if task['retried'] else 'not retried'})" for task in tasks]
+    return f"; disturbed {', '.join(names) or 'no task'}"
 
 
 def _cores(statuses: Sequence[Mapping[str, Any]]) -> float | None:

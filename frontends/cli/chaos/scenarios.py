@@ -5,6 +5,7 @@
 | 0 | all invariants passed |
 | 1 | an invariant was violated; the last line is the command that reproduces the failure |
 | 2 | the scenario or file does not exist, or the file is not a scenario |
+| 9 | the replay is inconclusive: an action that a person wrote was skipped, or did not achieve its purpose |
 """
 
 from __future__ import annotations
@@ -19,7 +20,14 @@ import typer
 from frontends.cli.asking import Result, print_result
 from frontends.cli.chaos.files import command, read, write_new
 from frontends.cli.chaos.screen import meter
-from frontends.cli.chaos.summary_text import summary_facts
+from frontends.cli.chaos.verdict import (
+    EXIT_CODES,
+    StrictOption,
+    happened_facts,
+    inconclusive_lines,
+    inconclusive_reasons,
+    verdict_fields,
+)
 from frontends.cli.console import facts, table
 from frontends.cli.options import JsonOption, between
 from wire.errors import FailureKind, UsageError
@@ -27,6 +35,7 @@ from wire.errors import FailureKind, UsageError
 if TYPE_CHECKING:
     from chaos.checkers import Violation
     from chaos.fuzzing.minimize import Minimizer
+    from chaos.scenarios.actions import AnyAction
     from chaos.scenarios.scenario import Scenario
     from chaos.simulator.runner import Report
 
@@ -99,26 +108,41 @@ def run(
 
 
 def replay(
-    file: FileArgument, canary: CanaryOption = None, trace: TraceOption = None, as_json: JsonOption = False
+    file: FileArgument,
+    canary: CanaryOption = None,
+    trace: TraceOption = None,
+    as_json: JsonOption = False,
+    strict: StrictOption = True,
 ) -> int:
     """Replay a scenario file in the simulator."""
     from msgspec.structs import replace
 
+    from chaos.validation import written_actions
+
     scenario = read(file)
+    written = written_actions(scenario)
     planted = "" if canary is None else f" --canary {shlex.quote(canary)}"
     if canary is not None and canary != scenario.canary:
         scenario = replace(scenario, canary=canary, digest=None)
-    result = _run(scenario, command("replay", file) + planted, trace, as_json)
+    result = _run(scenario, command("replay", file) + planted, trace, as_json, written, strict)
     result |= {"file": str(file), "recorded_digest": scenario.digest}
     print_result(result, as_json, _show_run)
-    return BROKEN if result["violations"] else 0
+    return EXIT_CODES[result["verdict"]]
 
 
 def seconds_of_faults(option: str) -> int:
     return int(between("--for", option, "1s", "24h"))
 
 
-def _run(scenario: Scenario, again: str, trace: Path | None, as_json: bool) -> dict[str, Any]:
+def _run(
+    scenario: Scenario,
+    again: str,
+    trace: Path | None,
+    as_json: bool,
+    written: list[AnyAction] | None = None,
+    strict: bool = True,
+) -> dict[str, Any]:
+    """Simulate a scenario, and return the result. `written` contains the actions that a person wrote, if any."""
     from chaos.simulator.runner import run as run_in_world
 
     if trace is not None and not trace.parent.is_dir():
@@ -131,9 +155,12 @@ def _run(scenario: Scenario, again: str, trace: Path | None, as_json: bool) -> d
             show(second, f"{second} of {scenario.faults_s} s of faults{healed}")
 
         report = run_in_world(scenario, keep=trace is not None, progress=on_progress)
+    untested = report.summary.untested(scenario, written)
+    verdict = verdict_fields(failed=report.violation is not None, untested=untested, strict=strict)
     if trace is not None:
-        _write_page(trace, report, again)
+        _write_page(trace, report, again, inconclusive_reasons(verdict))
     return {
+        **verdict,
         "scenario": scenario.name,
         "seed": scenario.seed,
         "swarms": scenario.swarms,
@@ -149,15 +176,17 @@ def _run(scenario: Scenario, again: str, trace: Path | None, as_json: bool) -> d
     }
 
 
-def _write_page(file: Path, report: Report, again: str) -> None:
+def _write_page(file: Path, report: Report, again: str, inconclusive: list[str]) -> None:
     from msgspec.structs import replace
 
     from chaos.timeline import page
 
-    title = f"{report.scenario.name}: {report.violation.checker if report.violation else 'passed'}"
+    outcome = report.violation.checker if report.violation else "inconclusive" if inconclusive else "passed"
+    title = f"{report.scenario.name}: {outcome}"
     violations = [] if report.violation is None else [report.violation]
     aimed = replace(report.scenario, actions=report.performed)
-    file.write_text(page(report.trace, aimed, title=title, violations=violations, command=again), "utf-8")
+    text = page(report.trace, aimed, title=title, violations=violations, command=again, inconclusive=inconclusive)
+    file.write_text(text, "utf-8")
 
 
 def as_dict(violation: Violation) -> dict[str, Any]:
@@ -181,13 +210,14 @@ def _show_run(result: Result) -> None:
             "scenario": f"{result['scenario']}, {result['swarms']} swarms, seed {result['seed']}",
             "file": result["file"],
             "injected bug": result["canary"],
-            **summary_facts(result["happened"]),
+            **happened_facts(result),
             "took": f"{result['virtual_s']:.1f} s of simulated time, {result['events']} events",
             "converged": None if settled is None else f"{settled:.1f} s after the core hosts were repaired",
             "digest": result["trace_digest"],
             "recorded": _compared(result),
             "timeline": result["page"],
-            "passed": None if result["violations"] else "every invariant",
+            "passed": "every invariant" if result["verdict"] == "passed" else None,
+            "inconclusive": inconclusive_lines(result),
             "failed": [sentence(one) for one in result["violations"]] or None,
             "replay": result["command"] if result["violations"] else None,
         }

@@ -11,6 +11,11 @@ from wire.errors import UsageError
 _FIELDS = ("swarm", "lender", "borrower", "inviter")
 
 
+def swarm_fields(details: Mapping[str, object]) -> tuple[str, ...]:
+    """Return the names of the fields in `details` that may specify a swarm."""
+    return (*_FIELDS, "target") if details.get("kind") == "swarm" else _FIELDS
+
+
 def with_swarm_ids(chain: Chain, details: Mapping[str, object]) -> dict[str, object]:
     """Return `details` with an ID wherever they name a swarm. Raises UsageError for an unknown or ambiguous name."""
 
@@ -22,7 +27,7 @@ def with_swarm_ids(chain: Chain, details: Mapping[str, object]) -> dict[str, obj
             raise UsageError(failure.message)
         return swarm.hex()
 
-    fields = (*_FIELDS, "target") if details.get("kind") == "swarm" else _FIELDS
+    fields = swarm_fields(details)
     resolved = {name: resolve(value) if name in fields else value for name, value in details.items()}
     if isinstance(positions := details.get("positions"), list):
         resolved["positions"] = [

@@ -63,10 +63,17 @@ def test_valid_evidence_passes_all_checks() -> None:
     assert judge(good()) == []
 
 
+def decide_alone(evidence: Evidence) -> None:
+    line = {"kind": "proposal", "proposal": "0a", "action": "set_priority", "wall_ms": 20}
+    evidence.traced = {"a": [{**line, "step": "proposed"}, {**line, "step": "APPROVED"}]}
+    evidence.isolated = [("a", 10, 30)]
+
+
 BAD: dict[str, tuple[str, str, str, Callable[[Evidence], object]]] = {
     "a wait in vain": ("in-time", "", "for ever", lambda e: setattr(e, "stuck", [("", "for ever")])),
     "a node ended": ("alive", "b", "exit code 1", lambda e: setattr(e, "ended", [("b", "exit code 1")])),
     "a node is silent": ("alive", "b", "is not responding", lambda e: setattr(e, "final", {"a": status()})),
+    "an isolated swarm decides": ("alone", "a", "0a", decide_alone),
     "another state": (
         "convergence",
         "",

@@ -42,7 +42,7 @@ def test_the_config_of_a_scenario_adds_to_its_policy(tmp_path: Path) -> None:
         ({"pools": [{"type": "a", "comand": ["cat"]}]}, [], "did you mean command?"),
         ({"pools": [{"type": "a", "command": ["cat"], "environment": "A"}]}, [], "environment"),
         ({"pools": [{"type": "a", "command": ["cat"], "hosts": []}]}, [], "pool 'a' is not assigned to any host"),
-        ({"check": ["check.py"]}, [], "check: 'check.py' is not an executable program"),
+        ({"check": ["check.py"]}, [], "line 1, check: 'check.py' is not an executable program"),
         ({"check": ["./mine.json"]}, [], "check: './mine.json' is not an executable program"),
         ({}, ["--for", "3s"], "cannot be used with a scenario file"),
     ],
@@ -65,7 +65,7 @@ def test_a_named_run_is_a_scenario_that_can_be_saved(name: str) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("name", ["apart", "recovery", "leader"])
+@pytest.mark.parametrize("name", ["apart", "byzantine", "recovery", "leader"])
 def test_the_simulator_runs_a_named_live_scenario(name: str) -> None:
     assert run(scenario_of(make_plan(name, seed=1, swarms=3, seconds=8.0))).violation is None
 

@@ -1,0 +1,28 @@
+"""Finds the faults of a live run that were injected, but missed the tasks that they were meant to disturb."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+
+from chaos.live.timeline import StoryStep
+from chaos.live.users import REQUESTS
+from chaos.scenarios.actions import AnyAction, Task
+from chaos.scenarios.roles import LENDER
+from chaos.scenarios.scenario import Scenario, hosts_of
+
+
+def missed_faults(
+    scenario: Scenario, disturbed: Sequence[tuple[StoryStep, Mapping[str, bool]]], causes: Mapping[int, AnyAction]
+) -> Iterator[AnyAction]:
+    """Yield the fault actions that should have disturbed a task, but did not.
+
+    A fault that targets the `lender` role must disturb a task. In a scenario whose only workload is tasks for its own
+    pools, at least one fault must. `causes` maps the position of a fault in `disturbed` to the action that caused it.
+    """
+    requests = [action for action in scenario.actions if type(action) in REQUESTS]
+    only_tasks = bool(requests) and all(isinstance(action, Task) and action.type for action in requests)
+    tests_nothing = only_tasks and not scenario.writes_per_minute and not any(tasks for _, tasks in disturbed)
+    for place, (_, tasks) in enumerate(disturbed):
+        action = causes.get(place)
+        if action is not None and not tasks and (tests_nothing or LENDER in hosts_of(action)):
+            yield action
