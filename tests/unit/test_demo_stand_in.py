@@ -9,6 +9,7 @@ import pytest
 
 from frontends.demo import shop
 from frontends.demo.stand_in import is_demo_project, stand_in
+from tests.support.outcomes import raises
 from zenmesh.agent import Failed
 
 
@@ -26,7 +27,7 @@ def test_stand_in_refuses_other_code(project: Path, name: str) -> None:
     (project / name).parent.mkdir(exist_ok=True)
     with (project / name).open("a") as file:
         file.write("print('mine')\n")
-    with pytest.raises(Failed, match="only work on the files of `zenmesh demo`"):
+    with raises(Failed, "only work on", "`zenmesh demo`"):
         stand_in.work(SimpleNamespace(dir=project, input="make the failing test pass"))
 
 

@@ -5,6 +5,7 @@ import json
 import pytest
 
 from frontends.cli.work.plans import _show_order
+from tests.support.outcomes import raises
 from tests.support.trees import repository, sh
 from zenmesh import UsageError
 from zenmesh.plans.draft import _check, _file_in, _offers
@@ -44,9 +45,7 @@ def test_all_errors_are_reported_with_line_numbers(tmp_path):
 def test_swarm_name_implies_its_only_agent_type(tmp_path):
     file, offers = PlanFile(tmp_path / "p", GOOD), [{"swarm": "alice", "type": "api"}]
     assert with_types(file, {"offers": [], "agents": offers})[0].fields["type"] == "api"
-    with pytest.raises(
-        UsageError, match="p:9: step first: alice offers several agent types: set type to one of api, web"
-    ):
+    with raises(UsageError, "p:9: step first: alice", "several agent types", "api, web"):
         with_types(file, {"agents": offers, "offers": [{"swarm": "alice", "type": "web"}]})
 
 
@@ -56,9 +55,9 @@ def test_project_implies_its_agent_type_and_swarm(tmp_path):
     agents = {"offers": [], "agents": [], "projects": [docs]}
     (found,) = with_types(PlanFile(tmp_path / "p", step("docs")), agents)
     assert [found.fields[key] for key in ("type", "swarm", "read_only")] == ["reader", ["alice"], True]
-    with pytest.raises(UsageError, match="p:3: step a: no project 'doc' is available"):
+    with raises(UsageError, "p:3: step a:", "no project 'doc'"):
         with_types(PlanFile(tmp_path / "p", step("doc")), agents)
-    with pytest.raises(UsageError, match="repo cannot be used with project"):
+    with raises(UsageError, "repo cannot", "with project"):
         PlanFile(tmp_path / "p", step("docs") + 'repo = "."')
 
 
@@ -106,7 +105,7 @@ def test_invalid_values_are_errors(tmp_path, fields, fault):
 def test_a_branch_that_is_taken_is_refused_with_the_remedy_for_a_plan(tmp_path):
     sh(repository(tmp_path / "shop", {"a": "a"}), "git branch fix")
     file = PlanFile(tmp_path / "fix.toml", '[steps.a]\ntype = "t"\ntext = "x"\nrepo = "shop"')
-    with pytest.raises(UsageError, match=r'not from this plan: .* branch = "NAME"'):
+    with raises(UsageError, "not from this plan", 'branch = "NAME"'):
         _check_branches(file, file.steps)
 
 
@@ -132,7 +131,7 @@ def test_two_directories_of_one_repository_cannot_replace_each_others_branch(tmp
     repo = repository(tmp_path / "shop", {"api/a": "a", "web/b": "b"})
     text = "".join(f'[steps.{name}]\ntype = "t"\ntext = "x"\nrepo = "{name}"\n' for name in ("api", "web"))
     file = PlanFile(repo / "p", text)
-    with pytest.raises(UsageError, match="p:8: step web: repo must be the same as in step api"):
+    with raises(UsageError, "p:8: step web: repo", "same as", "step api"):
         _check_branches(file, file.steps)
 
 
@@ -148,9 +147,7 @@ def test_a_draft_knows_what_each_offer_is_about_and_sends_no_files_to_a_lenders_
     offer = {"swarm": "alice", "type": "api-dev", "about": "the orders API", "works_on": True}
     agents = {"agents": [{"swarm": "bob", "type": "zenmesh-check"}], "offers": [offer]}
     assert json.loads(_offers(agents)) == offer
-    with pytest.raises(
-        UsageError, match="p:4: step a: repo cannot be used with an agent that works on its lender's project"
-    ):
+    with raises(UsageError, "p:4: step a: repo", "its lender's project"):
         _check(tmp_path / "p", '[steps.a]\nswarm = "alice"\ntext = "x"\nrepo = "."', agents)
 
 
@@ -158,14 +155,14 @@ def test_step_keeps_its_type_while_its_swarm_is_offline(tmp_path):
     file, nothing = PlanFile(tmp_path / "p", '[steps.a]\nswarm = "alice"\ntext = "x"'), {"agents": [], "offers": []}
     (step,) = with_types(file, nothing, [{"name": "a", "type": "api-dev", "swarm": "alice"}])
     assert step.fields["type"] == "api-dev"
-    with pytest.raises(UsageError, match="alice is not offering any agents"):
+    with pytest.raises(UsageError, match="alice is not offering"):
         with_types(file, nothing, [{"name": "a", "type": "coder", "swarm": "carol"}])
-    with pytest.raises(UsageError, match=r"not offering any agents; .*policy .*borrow.* web"):
+    with raises(UsageError, "not offering any agents", "policy", "borrow", "web"):
         with_types(file, nothing | {"allowed_types": ["web"]})
 
 
 def test_max_usd_after_the_last_step_is_ambiguous(tmp_path):
-    with pytest.raises(UsageError, match="p:11: step first: max_usd at the end of the file is ambiguous"):
+    with raises(UsageError, "p:11: step first: max_usd", "ambiguous"):
         PlanFile(tmp_path / "p", f"{GOOD}max_usd = 5\n")
     assert PlanFile(tmp_path / "p", f"max_usd = 9\n{GOOD}max_usd = 5\n").steps[0].fields["max_usd"] == 5
     assert PlanFile(tmp_path / "p", GOOD.replace("swarm", "max_usd = 5\nswarm")).max_usd is None

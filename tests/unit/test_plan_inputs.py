@@ -4,6 +4,7 @@ import subprocess
 
 import pytest
 
+from tests.support.outcomes import raises
 from tests.support.trees import MemoryChunks, repository, sh
 from zenmesh import UsageError
 from zenmesh.plans.base import Bases
@@ -55,7 +56,7 @@ def test_merge_runs_each_earlier_steps_commands_separately(node):
     merge = node.run(steps)["merge-1"]
     said = [subprocess.check_output(["sh", "-ec", merge[key]], cwd=node.repo).split() for key in ("setup", "check")]
     assert said == [[b"own", b"built"], [b"top", b"project", b"a"]]
-    with pytest.raises(UsageError, match=r"the merge of a, b runs the check .* move them into a script"):
+    with raises(UsageError, "merge of a, b", "check", "a script"):
         node.run({name: {"check": name * 3000} for name in "ab"})
 
 

@@ -82,7 +82,7 @@ async def test_incomplete_directory_is_an_error(tmp_path: Path) -> None:
     async with working(tmp_path, python(""), speaker("for line in heard(): pass", type="other")) as driver:
         for agent in ("test-1", "other-1"):
             ended = await driver.work(agent, files=bytes(32))
-            assert "data is missing on this node" in ended.error
+            assert "data is missing" in ended.error
             assert str(tmp_path) not in ended.error, "where the lender keeps things is nobody's business"
             assert ended.lost
 

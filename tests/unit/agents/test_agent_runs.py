@@ -18,6 +18,7 @@ from mesh.agents.workspaces.trash import Trash
 from mesh.protocol.agent_io import AnswerCall, EffectAsked, EffectDone, Mode, Pool, RunCall, RunEnded, RunOutput
 from mesh.protocol.task_events import Wait, decode
 from tests.support.agents import AgentDriver, bubblewrap, shell, speaker, working
+from tests.support.outcomes import mentions
 from zenmesh import files
 
 MODES = [Mode.ONCE, Mode.LINES]
@@ -50,7 +51,7 @@ async def test_arbitrary_bytes_round_trip_through_cat(tmp_path: Path) -> None:
 
 async def test_output_that_is_too_large_as_json_fails_for_an_old_borrower(tmp_path: Path) -> None:
     async with working(tmp_path, shell()) as driver:
-        assert "exceeds 1048576 bytes as JSON" in (await driver.script("seq 150000")).error
+        assert mentions((await driver.script("seq 150000")).error, "1048576", "JSON")
 
 
 @pytest.mark.long
@@ -58,7 +59,7 @@ async def test_large_result_of_a_lines_agent_is_sent_as_a_file(tmp_path: Path) -
     async with working(tmp_path, shell(Mode.LINES)) as driver:
         ended = await driver.script("seq 400000", exact_output=True)
         assert json.loads(exact(driver, ended)).split() == [str(number) for number in range(1, 400001)]
-        assert "write large results to files" in (await driver.script("seq 3000000", exact_output=True)).error
+        assert "large results to files" in (await driver.script("seq 3000000", exact_output=True)).error
 
 
 async def test_a_failed_program_keeps_its_output_status_and_files(tmp_path: Path) -> None:

@@ -23,6 +23,7 @@ from mesh.protocol.agent_io import (
     RunProgress,
 )
 from tests.support.agents import python, speaker, working
+from tests.support.outcomes import mentions
 from zenmesh.files import entries_of
 
 ECHO = """
@@ -175,7 +176,7 @@ for line in heard():
 """
     async with working(tmp_path, speaker(code)) as driver:
         for value in ("NaN", "half"):
-            assert "result message is not valid JSON" in (await driver.work("test-1", value)).error
+            assert mentions((await driver.work("test-1", value)).error, "result message", "not valid JSON")
         assert (
             await driver.work("test-1", "1e999")
         ).error == "the agent's result contains a number that is out of range"
@@ -234,10 +235,7 @@ for line in heard():
 """
     async with working(tmp_path, speaker(code)) as driver:
         for op in ("result", "error"):
-            assert (
-                f'{op} message must include its task ID: expected "task": "t'
-                in (await driver.work("test-1", op)).error
-            )
+            assert mentions((await driver.work("test-1", op)).error, f"{op} message", "task ID", '"task": "t')
         assert "single-quoted strings" in (await driver.work("test-1", "dictionary")).error
         assert await driver.result("test-1", "late") == 2
 

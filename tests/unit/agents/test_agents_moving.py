@@ -27,6 +27,7 @@ from mesh.protocol.agent_io import (
     ThawRun,
 )
 from tests.support.agents import SPEAKER, AgentDriver, bubblewrap, python, speaker, working
+from tests.support.outcomes import mentions
 from zenmesh import files
 
 # Works until it is drained, and records how often it started.
@@ -98,7 +99,7 @@ for line in heard():
         await driver.heard(RunProgress, run=run)
         driver.order(FreezeRun(run=run))
         copied = await driver.heard(RunCopied)
-        assert "did not exit within 0 s of the drain" in (tmp_path / "agents" / "test-1.log").read_text()
+        assert mentions((tmp_path / "agents" / "test-1.log").read_text(), "within 0 s", "drain")
         driver.order(ReportAgents())
         await driver.heard(AgentReady, agent="test-2")
         ended = await driver.ended(driver.begin("test-2", checkpoint=copied.root))

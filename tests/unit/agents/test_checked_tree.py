@@ -8,6 +8,7 @@ from msgspec.structs import replace
 from mesh.agents.run import setup_files
 from mesh.protocol.agent_io import Check, CheckedTree, Project, check_shown
 from tests.support.agents import bubblewrap, working
+from tests.support.outcomes import mentions
 from tests.support.trees import write
 from tests.unit.agents.test_workspaces import POOL, changed, turn
 from zenmesh.common.manifest import encode, read_root
@@ -85,7 +86,7 @@ async def test_check_runs_without_temporary_files_and_empty_directories(work):
     for _ in range(2):
         ended = await work("touch /tmp/left; rm src/a.c; mkdir -p new/a", setup="mkdir logs", check=check)
         assert (ended.error, ended.check.tree.beside) == ("", ())
-    assert "the check runs without new\n" in ended.log
+    assert "runs without new\n" in ended.log
     assert "new files created by the check (report): left out" in ended.log
 
 
@@ -103,7 +104,7 @@ async def test_check_gets_a_fresh_setup_of_the_agents_dependencies(work):
     setup = "test ! -e mine.o; mkdir deps; for one in $(cat *.lock); do touch deps/$one; done"
     ended = await work("echo 2 > deps.lock; touch mine.o deps/own", setup=setup, check="ls deps *.o")
     assert (ended.check.output.split(), ended.check.tree.beside) == (["mine.o", "deps:", "2"], ("mine.o",))
-    assert "running the setup again because of changes in deps.lock" in ended.log
+    assert mentions(ended.log, "setup again", "deps.lock")
     assert "setup replaced deps," in ended.log
     added = await work("echo 3 > new.lock", changes=ended.files, setup=setup, check="ls deps")
     assert (added.check.output.split(), added.log.count("running the setup again")) == (["2", "3"], 1)

@@ -7,8 +7,9 @@ import socket
 import pytest
 
 from mesh.agents.gateway.connection import Refused
-from mesh.agents.gateway.hosts import MAX_REFUSED, allowed_addresses
+from mesh.agents.gateway.hosts import MAX_REFUSED, NotAllowed, allowed_addresses
 from tests.support.gateways import gateway
+from tests.support.outcomes import raises
 
 PUBLIC = "11.22.33.44"
 PRIVATE = (
@@ -43,7 +44,7 @@ async def test_the_lender_can_name_a_private_address():
     ("host", "port"), [("x.packages.test", 443), ("packages.test", 22), ("b.test", 80), ("", 80)]
 )
 async def test_other_hosts_and_ports_are_not_even_resolved(host, port):
-    with pytest.raises(Refused, match="not in the lender's allow_hosts"):
+    with raises(NotAllowed, "allow_hosts"):
         await allowed_addresses(host, port, ["packages.test", "b.test:8080"], resolver())
 
 

@@ -23,6 +23,7 @@ from mesh.agents.gateway.requests import Upstream
 from mesh.agents.gateway.reservations import Size
 from mesh.protocol.spending import NO_USAGE, Limits, Quota, Usage
 from tests.support.gateways import gateway
+from tests.support.outcomes import mentions
 from tests.support.processes import patiently
 from tests.support.scripted_model import Raw, Say, ScriptedModel, stream_of
 
@@ -275,7 +276,7 @@ def test_runs_of_a_borrower_share_its_dollar_quota(open_run, model):
 )
 def test_dollar_limit_reports_a_model_without_a_price(open_run, model, limit, of_task):
     run = open_run(**limit)
-    assert "no price for the model 'other'" in run.http.post(MESSAGES, json=ASK | {"model": "other"}).text
+    assert mentions(run.http.post(MESSAGES, json=ASK | {"model": "other"}).text, "no price", "'other'")
     assert (run.close().of_task, len(run.ended_by), model.requests) == (of_task, 1, [])
 
 

@@ -16,6 +16,7 @@ from mesh.agents.gateway.mirrors.names import NPM, PYPI, pypi_files
 from mesh.agents.gateway.private.tokens import BUNDLE, IndexToken
 from tests.support.gateways import gateway
 from tests.support.indexes import Index
+from tests.support.outcomes import mentions
 
 pytestmark = pytest.mark.long
 
@@ -187,4 +188,4 @@ def test_both_sides_learn_of_a_refusal_but_not_of_an_optional_page(index, caplog
         later.close()
         assert run.gateway.refused_package is None
     assert told == ["the task failed to download /simple/held/: the lender's index denied access (HTTP 403)"]
-    assert f"To fix it: for {index.url}, ask its operator" in caplog.text
+    assert mentions(caplog.text, "To fix it", f"{index.url}", "its operator")

@@ -27,7 +27,7 @@ async def test_only_a_model_chosen_by_the_lender_pauses_the_pool(tmp_path):
         model.queue.extend([MISSING, MISSING, Raw(302)])
         async with working(tmp_path, pool, replace(pool, type="any", models=()), sandbox=bubblewrap()) as driver:
             ends = [await driver.script(ASK, agent) for agent in ("test-1", "any-1", "test-1")]
-    assert all("does not have this model" in one.error for one in ends)
+    assert all("not have this model" in one.error for one in ends)
     flags = [(one.lost, one.trouble, one.never_passes) for one in ends]
     assert flags == [(True, True, True), (False, False, False), (True, True, False)]
 

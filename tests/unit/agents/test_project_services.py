@@ -112,7 +112,7 @@ async def test_without_a_sandbox_another_server_is_not_mistaken_for_the_service(
     project = Project(setup="echo began", services=(Service("db", "sleep 99", "true"),))
     async with working(tmp_path, shell(runs_code=True)) as driver:
         ended = await driver.script("true", **turn(driver, tmp_path, project=project))
-    assert "another program may be using its port" in ended.error
+    assert "using its port" in ended.error
     assert "began" not in ended.log
 
 

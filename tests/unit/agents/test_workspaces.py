@@ -12,6 +12,7 @@ import pytest
 from mesh.agents.run import setup_files
 from mesh.protocol.agent_io import Project
 from tests.support.agents import bubblewrap, eventually, shell, working
+from tests.support.outcomes import mentions
 from zenmesh import files
 
 POOL = shell(closed=True, runs_code=True)
@@ -135,7 +136,7 @@ async def test_setup_output_is_not_a_change_even_if_git_does_not_ignore_it(tmp_p
     async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as driver:
         ends = [await driver.script(script, **turn(driver, tmp_path, id_, project=project)) for id_ in "112"]
         assert [(one.value, changed(driver, one)) for one in ends] == [(b'"?? new"', ["new"])] * 3
-        assert "the setup created my env, which git does not ignore" in ends[0].log
+        assert mentions(ends[0].log, "created my env", "not ignore")
         assert not any("that git ignores" in one.log for one in ends)
 
 

@@ -22,6 +22,7 @@ from mesh.api.client import CallFailed, Client
 from mesh.api.server import Limits, serve
 from mesh.protocol.commands import FailureKind, GetPeers, GetStatus, Invite, MemoryPut, Success
 from tests.support.fakecontrol import FakeControl, serving
+from tests.support.outcomes import raises
 from wire.errors import Busy, ConfigError, NotRunning, ZenmeshError
 
 
@@ -438,7 +439,7 @@ def test_suspended_node_is_reported(path: Path) -> None:
 def test_busy_node_is_not_reported_as_stopped(path: Path) -> None:
     with (
         contextlib.closing(sockets.listen(path)),
-        pytest.raises(CallFailed, match="is running, but did not") as raised,
+        raises(CallFailed, "is running, but", error_code="busy") as raised,
     ):
         Client(path, timeout_s=0.01).call("status")
     assert raised.value.kind is FailureKind.BUSY

@@ -10,6 +10,7 @@ import pytest
 
 from tests.support.commands import conforms, serving_sim
 from tests.support.governed import sim_of
+from tests.support.outcomes import mentions
 from zenmesh import Client
 
 DETAILS = '{"swarm": "beta", "certificate": null, "share": 0.5}'  # built-in actions give these names a meaning
@@ -40,4 +41,4 @@ def test_a_custom_action_is_decided_and_followed(tmp_path: Path, monkeypatch: py
         row = json.loads(beta(*command, "--json").out)
         conforms(row, "decisions")
         assert (row["details"], row["index"]) == (json.loads(DETAILS), 0)
-        assert "--follow cannot be used with --id" in beta(*command, "--id", proposal).error(2)
+        assert mentions(beta(*command, "--id", proposal).error(2), "--follow cannot", "--id")

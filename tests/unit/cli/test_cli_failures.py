@@ -15,6 +15,7 @@ from frontends.text.complaints import DEBUG, failure_report
 from mesh.protocol.commands import Failure, FailureKind, GetPeers, MemoryPut
 from tests.support.commands import Machine, command, conforms, machine
 from tests.support.fakecontrol import FakeControl, serving_in_thread
+from tests.support.outcomes import mentions
 from wire.errors import (
     ConfigError,
     CorruptLog,
@@ -212,7 +213,7 @@ def test_closed_output_shows_no_traceback(arguments: tuple[str, ...], held_back:
 
 def test_user_without_a_home_directory_is_told_to_specify_a_home() -> None:
     """`~` cannot be expanded for an unknown user, as in a container whose user has no name."""
-    assert "specify a different path with --home" in command("status", "--home", "~no-such-user/node").error(2)
+    assert mentions(command("status", "--home", "~no-such-user/node").error(2), "different path", "--home")
 
 
 def test_sudo_user_is_pointed_to_the_right_home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -222,7 +223,7 @@ def test_sudo_user_is_pointed_to_the_right_home(tmp_path: Path, monkeypatch: pyt
     monkeypatch.setenv("SUDO_USER", "bob")
     monkeypatch.delenv("ZENMESH_HOME", raising=False)
     monkeypatch.setattr("pwd.getpwnam", lambda name: SimpleNamespace(pw_dir=str(tmp_path / "nobody")))
-    assert "create one with `zenmesh up" in command("status").err
+    assert mentions(command("status").error(2), "`zenmesh up")
     monkeypatch.setattr("pwd.getpwnam", lambda name: SimpleNamespace(pw_dir=str(tmp_path)))
     assert f"add --home {own}" in command("status").err
 
@@ -232,6 +233,6 @@ def test_starting_node_is_not_reported_as_absent(alpha: Machine) -> None:
     """A node with a long history takes some seconds to start, and serves no socket meanwhile."""
     with alpha.home.lock():
         ran = alpha("status")
-    assert (ran.code, f"{alpha.home.path} is locked by process {os.getpid()}" in ran.err) == (3, True)
+    assert (ran.code, mentions(ran.err, f"{alpha.home.path}", "locked", f"process {os.getpid()}")) == (3, True)
     # Before a node has the lock, nothing shows that it starts.
-    assert "start one with `zenmesh up`, or wait" in alpha("status").error(3)
+    assert mentions(alpha("status").error(3), "`zenmesh up`", "wait")

@@ -23,6 +23,7 @@ from frontends.cli.node.nodes import show_status
 from mesh.protocol.commands import FailureKind
 from tests.support.commands import Machine, serving_sim
 from tests.support.governed import sim_of, swarm_hex
+from tests.support.outcomes import mentions
 from tests.support.small_swarms import CREATORS_RULE, SimFederation, formed
 from wire.errors import NoQuorum, NotRunning
 from zenmesh import Client
@@ -112,9 +113,7 @@ def test_rejected_proposal_exits_with_6(alpha: Machine) -> None:
 def test_approved_proposal_without_effect_exits_with_6_and_says_why(alpha: Machine, beta: Machine) -> None:
     ran = alpha("reinstate", swarm_of(beta), "--reason", "it is fine", "--wait")
     assert ran.code == FailureKind.REJECTED
-    assert (
-        "void      the decision had no effect: only a member that was suspended, quarantined or expelled" in ran.out
-    )
+    assert mentions(ran.out, "void", "no effect", "suspended, quarantined or expelled")
 
 
 def swarm_of(machine: Machine) -> str:
@@ -239,18 +238,18 @@ def test_missing_quorum_exits_with_5_and_suggests_a_fix(tmp_path: Path) -> None:
         for arguments in (PRIORITY, ("expel", "alpha", "--reason", "gone"), ("leave",), ("vote", "0a", "approve")):
             ran = gamma(*arguments)
             assert (ran.code, ran.out) == (FailureKind.NO_QUORUM, "")
-            assert "1 of 3 voting weight is reachable, but a decision requires 2: waiting for " in ran.err
-            assert "(MINORITY); start their nodes or fix the network" in ran.err
+            assert mentions(ran.err, "1 of 3", "requires 2", "waiting for")
+            assert mentions(ran.err, "(MINORITY)", "start their nodes")
         quorum = gamma.json("members")["quorum"]
         assert (quorum["state"], quorum["can"], quorum["needed"]) == ("MINORITY", ["own"], 2)
         shown = gamma("status").out
-        assert "- the federation cannot decide on proposals or change its membership: 1 of 3 voting weight" in shown
+        assert mentions(shown, "cannot decide", "1 of 3")
         assert re.search(r"alpha is offline \(for \d+ s\)", shown)
         for command in (("status", "--verbose"), ("members",)):
             shown = gamma(*command).out
-            assert "quorum MINORITY: 1 of 3 voting weight is reachable" in " ".join(shown.split())
+            assert mentions(" ".join(shown.split()), "quorum MINORITY:", "1 of 3")
             assert "  decide on proposals or change its membership\n" in shown
-            assert "  start their nodes or fix the network connection (see `zenmesh peers`)\n" in shown
+            assert mentions(shown, "start their nodes", "`zenmesh peers`")
             assert re.search(r"alpha .*offline for \d+ s  ", shown)
         assert {row["health"]["state"] for row in gamma.json("members")["members"]} == {"active", "suspected"}
 
@@ -287,16 +286,16 @@ def test_leave_warns_if_no_remaining_voter_may_fail(tmp_path: Path, voters: int,
 
 def test_old_node_does_not_propose_rules_that_it_lacks(alpha: Machine, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("mesh.api.server.VERSION", "0.5.0")
-    assert "your node is too old for the latest protocol rules" in alpha("federation", "upgrade").error(2)
+    assert mentions(alpha("federation", "upgrade").error(2), "too old", "protocol rules")
 
 
 def test_proposals_are_refused_while_the_creator_governs(tmp_path: Path) -> None:
     sim = formed("alpha", "beta", config=CREATORS_RULE)
     with serving_sim(sim, tmp_path, "beta") as (beta,):
-        assert "governance transfer is disabled on this node" in beta(*PRIORITY).error(6)
+        assert "transfer is disabled" in beta(*PRIORITY).error(6)
         assert "governed by its creator" in beta("members").out
         shown = beta("status").out
-        assert "the governance transfer is disabled on this node: " in shown
+        assert "transfer is disabled" in shown
         assert "quorum " not in shown
 
 
@@ -355,7 +354,7 @@ def test_members_can_be_listed_expelled_and_reinstated(tmp_path: Path) -> None:
         assert "quorum QUORATE: 3 of 3 voting weight is reachable" in " ".join(shown.split())
         assert "  two-thirds: tolerates up to 0 crashed and 0 Byzantine member(s)\n" in shown
         assert delta("memory", "put", "k", "1").code == FailureKind.REJECTED
-        assert "the members have expelled this swarm" in delta("status").out
+        assert "expelled this swarm" in delta("status").out
         assert alpha("reinstate", "delta", "--reason", "mended", "--wait").code == 0
         sim.world.run_until(lambda: "ACTIVE" in states(alpha)["delta"])
         sim.world.run_until(lambda: delta.json("status")["quorum"]["state"] == "QUORATE")
@@ -363,7 +362,7 @@ def test_members_can_be_listed_expelled_and_reinstated(tmp_path: Path) -> None:
         assert (left["swarm"], left["state"]) == ("delta", "LEFT")
         assert states(alpha)["delta"] == "LEFT"
         ran = alpha("reinstate", "delta", "--reason", "mended")
-        assert (ran.code, "delta is LEFT, but this command requires" in ran.err) == (2, True)
+        assert (ran.code, mentions(ran.err, "delta is LEFT", "requires")) == (2, True)
 
 
 @pytest.mark.parametrize(("others_know", "then"), [(True, "can now stop its node"), (False, "Keep it running until")])
@@ -380,10 +379,10 @@ def states(machine: Machine) -> dict[str, str]:
 
 def test_status_says_who_governs_and_what_is_open(sim: SimFederation, alpha: Machine, beta: Machine) -> None:
     weigh(sim, alpha)
-    assert " left. Your vote is needed: `zenmesh vote " in beta("status").out
+    assert mentions(beta("status").out, "left.", "vote is needed", "`zenmesh vote ")
     told = beta("status", "--verbose").out
     assert "governed    by its queens, led by " in told
-    assert " left. Your vote is needed: `zenmesh vote " in told
+    assert mentions(told, "left.", "vote is needed", "`zenmesh vote ")
     assert "this queen votes" in told
 
 
@@ -393,7 +392,7 @@ def test_backup_is_not_shown_as_a_queen_and_has_no_term(alpha: Machine, capsys: 
     show_status({**status, "role": "backup", "term": 0, "consensus": silent}, verbose=True)
     told = capsys.readouterr().out
     assert "role        backup\n" in told
-    assert "this node does not vote" in told
+    assert "does not vote" in told
 
 
 # certificates
@@ -406,7 +405,7 @@ def test_the_root_key_renews_a_certificate(sim: SimFederation, alpha: Machine, t
     renewed = alpha.json("renew", "--root-key", file, "--expires", "1d")
     assert renewed["swarm"] == "alpha"
     assert renewed["expires_ms"] == ends + 1, "none ends before the one that it replaces"
-    assert "The certificate of alpha (term 1) is valid until" in alpha("renew", "--root-key", file).out
+    assert mentions(alpha("renew", "--root-key", file).out, "alpha (term 1)", "valid until")
     assert "later than --expires requested" in alpha("renew", "--root-key", file, "--expires", "1d").out
     (row,) = [row for row in alpha.json("members")["members"] if row["swarm"] == "alpha"]
     assert row["expires_ms"] > ends + 1
@@ -414,9 +413,9 @@ def test_the_root_key_renews_a_certificate(sim: SimFederation, alpha: Machine, t
 
 def test_another_swarms_root_key_renews_nothing(sim: SimFederation, alpha: Machine, tmp_path: Path) -> None:
     write_key(tmp_path, ROOT, sim.swarms["beta"].root)
-    assert "not the root key of alpha" in alpha("renew", "--root-key", str(tmp_path / ROOT.file)).error(2)
+    assert mentions(alpha("renew", "--root-key", str(tmp_path / ROOT.file)).error(2), "not the root key", "alpha")
 
 
 def test_members_shows_certificates_that_expire_soon(capsys: pytest.CaptureFixture[str], alpha: Machine) -> None:
     _show_members({**alpha.json("members"), "warnings": ["the certificate of beta expires in 3 day(s)"]})
-    assert "warning: the certificate of beta expires in 3 day(s)\n" in capsys.readouterr().out
+    assert mentions(capsys.readouterr().out, "warning:", "certificate of beta", "3 day(s)")

@@ -10,6 +10,7 @@ from bootstrap.home.home import Home, read_genesis
 from bootstrap.home.keyfiles import NODE, ROOT, queen, read_key
 from consensus.genesis import parse_genesis
 from tests.support.commands import Machine, command, conforms, machine
+from tests.support.outcomes import mentions
 from wire.ids import swarm_id_of
 
 
@@ -94,7 +95,7 @@ def test_federation_uses_the_timing_of_its_creator(tmp_path: Path) -> None:
 def test_home_belongs_to_only_one_federation(alpha: Machine) -> None:
     alpha.json("federation", "create", "--name", "acme")
     before = alpha.home.genesis()
-    assert "already belongs to the federation 'acme'" in alpha("federation", "create", "--name", "other").error(6)
+    assert mentions(alpha("federation", "create", "--name", "other").error(6), "already belongs", "'acme'")
     assert alpha.home.genesis() == before
 
 
@@ -105,11 +106,11 @@ def test_create_abandons_a_pending_join(alpha: Machine) -> None:
 
 
 def test_create_needs_a_name_and_the_root_key(alpha: Machine) -> None:
-    assert "federation = 'Ac me': a name must be" in alpha("federation", "create", "--name", "Ac me").err
+    assert mentions(alpha("federation", "create", "--name", "Ac me").error(2), "federation = 'Ac me'", "a name must")
     (alpha.home.keys / ROOT.file).rename(alpha.home.path.parent / "root.key")
-    assert "root.key is missing: this operation requires the root key" in alpha(
-        "federation", "create", "--name", "acme"
-    ).error(2)
+    assert mentions(
+        alpha("federation", "create", "--name", "acme").error(2), "root.key is missing", "requires the root key"
+    )
 
 
 def test_genesis_is_exported_without_a_running_node(alpha: Machine, tmp_path: Path) -> None:
@@ -196,4 +197,4 @@ def test_directory_that_is_not_a_home_is_reported(tmp_path: Path, arguments: tup
     ids=" ".join,
 )
 def test_stopped_node_exits_with_3(alpha: Machine, arguments: tuple[str, ...]) -> None:
-    assert "start one with `zenmesh up`" in alpha(*arguments).error(3)
+    assert mentions(alpha(*arguments).error(3), "no node is running", "`zenmesh up`")

@@ -19,6 +19,7 @@ from frontends.cli.node import pairing
 from mesh.protocol.commands import Failure, FailureKind, GetStatus, Join, Success
 from tests.support.commands import Machine, machine, serving_sim, street
 from tests.support.fakecontrol import FakeControl, serving_in_thread
+from tests.support.outcomes import mentions
 from tests.support.small_swarms import SimFederation, formed
 from tests.support.small_world import WALL_START_MS
 from wire.errors import ConfigError
@@ -64,7 +65,7 @@ def test_copied_home_cannot_join_with_the_originals_keys(
     assert (ran.code, "`zenmesh up --join - --home NEW_DIRECTORY`" in ran.err) == (2, True)
     inviter = parse_ticket(ticket).addresses[0].rpartition("/p2p/")[2]
     monkeypatch.setattr("bootstrap.identity.founding.peer_id_of", lambda _: inviter)
-    assert "trying to join, or a copy of it" in beta("join", ticket).error(2)
+    assert mentions(beta("join", ticket).error(2), "trying to join", "a copy")
     assert beta.home.pending_join() is None
 
 
@@ -131,15 +132,15 @@ def test_expired_ticket_is_rejected_immediately(beta: Machine, ticket: str, wall
 
 
 def test_ask_option_requires_a_full_member_address(beta: Machine) -> None:
-    assert "--ask obtains a ticket from a member" in beta("join", "--ask", "alice", "--lan").error(2)
-    assert "must include a port and /p2p/PEER_ID" in beta("join", "--ask", "/ip4/192.0.2.1/tcp/4150").error(2)
+    assert mentions(beta("join", "--ask", "alice", "--lan").error(2), "--ask", "cannot be used with", "--lan")
+    assert mentions(beta("join", "--ask", "/ip4/192.0.2.1/tcp/4150").error(2), "--ask", "a port", "/p2p/PEER_ID")
 
 
 def test_a_lone_member_leaves_only_when_told_to(beta: Machine, ticket: str) -> None:
     beta.json("federation", "create", "--name", "acme")
     for line in (["join", ticket], ["up", "--join", ticket], ["join", "--lan"], ["join", "--lan", "--switch"]):
         said = beta(*line).error(6)
-        assert "already belongs to the federation 'acme'. To switch" in said
+        assert mentions(said, "already belongs", "'acme'", "To switch")
         assert shlex.split(said.split("`")[1]) == ["zenmesh", "join", "--switch", "-", "--home", str(beta.home.path)]
     assert beta.home.pending_join() is None
 
@@ -159,7 +160,7 @@ def test_member_with_peers_cannot_join_another_federation(tmp_path: Path, ticket
     with street(tmp_path / "street", "alpha", "beta") as (alpha, _):
         alpha.json("federation", "create", "--name", "meadow")
         for way in ([ticket], ["--ask", "carol"]):
-            assert "'meadow', with beta. Run `zenmesh leave` first" in alpha("join", *way).error(6)
+            assert mentions(alpha("join", *way).error(6), "'meadow'", "beta", "`zenmesh leave`")
 
 
 @pytest.mark.parametrize("way", ["ticket", "lan"])
@@ -223,7 +224,7 @@ def test_pending_join_reports_its_reason(asking: tuple[Machine, SimFederation]) 
     status = beta.json("status")
     assert status["role"] == "applicant"
     assert status["pending_join"]["state"] == "pending"
-    assert "requires a vote of its members; the members are voting on it now" in beta("status").out
+    assert mentions(beta("status").out, "requires a vote", "voting on it now")
 
 
 def answering(state: str, reason: str) -> FakeControl:
@@ -243,7 +244,7 @@ def test_refusal_exits_with_6(beta: Machine, ticket: str) -> None:
     control = answering("rejected", "the name 'beta' is taken")
     with serving_in_thread(control, beta.home.path / "control.sock"):
         ran = beta("join", ticket)
-    assert "rejected the join request: the name 'beta' is taken" in ran.error(6)
+    assert mentions(ran.error(6), "rejected", "'beta' is taken")
     assert control.asked[0] == Join(ticket=ticket)
 
 

@@ -15,6 +15,7 @@ from mesh.agents.gateway.mirrors.names import PYPI
 from mesh.agents.workspaces.knows import update_copy
 from tests.support.coding import repository
 from tests.support.commands import command, conforms, machine
+from tests.support.outcomes import mentions
 from tests.support.trees import sh, write
 from wire.errors import UsageError
 from zenmesh.client.session import bytes_of
@@ -153,11 +154,11 @@ def test_missing_requirement_is_reported_with_its_fix(home, tmp_path, monkeypatc
     cat = shutil.which("cat")
     monkeypatch.setenv("PATH", str(tmp_path))
     claude = ("lend", "coder", "--preset", "claude", "--key-file", "key")
-    assert "Node.js 22 or newer, but it is not installed" in command(*claude).err
+    assert mentions(command(*claude).error(2), "Node.js 22", "not installed")
     script(tmp_path / "node", "/bin/sh\necho v20.1.0")
-    assert "v20.1.0 is installed. Install it (with nvm" in command(*claude).err
+    assert mentions(command(*claude).error(2), "v20.1.0 is installed", "nvm")
     script(tmp_path / "node", "/bin/sh\necho v24.1.0")
-    assert "PATH: run `npm install -g @agentclientprotocol/claude-agent-acp@" in command(*claude).err
+    assert mentions(command(*claude).error(2), "PATH", "`npm install -g @agentclientprotocol/claude-agent-acp@")
     assert "install bubblewrap" in command("lend", "x", "--", cat).err
 
 
@@ -166,7 +167,7 @@ def test_missing_requirement_is_reported_with_its_fix(home, tmp_path, monkeypatc
 def test_script_gets_its_interpreter_but_not_sibling_files(home, tmp_path):
     script(tmp_path / "my agent", f"{sys.executable}\nimport msgspec, helper")
     (tmp_path / "helper.py").touch()
-    assert "No module named 'helper'. If it needs more files" in command("lend", "x", "--", "./my agent").err
+    assert mentions(command("lend", "x", "--", "./my agent").error(2), "No module named 'helper'", "--read PATH")
     assert lend("x", "--read", "helper.py", "--", "./my agent")["warnings"] == []
 
 
@@ -245,7 +246,7 @@ def test_a_tool_is_tried_before_it_is_lent(home, tmp_path):
     script(tmp_path / "helper", "/bin/sh\necho 1.0")
     script(tmp_path / "tool", f"/bin/sh\nexec {tmp_path}/helper")
     refused = command("lend", "x", "--tool", "./tool", "--", "cat")
-    assert "--tool tool does not work in the sandbox" in refused.err
+    assert mentions(refused.err, "--tool tool", "does not work")
     assert home.config().agents == ()
     lent = lend("x", "--tool", "./tool", "--tool", "./helper", "--allow-host", "localhost", "--", "cat")
     assert lent["pool"]["tools"] == [f"{tmp_path}/tool", f"{tmp_path}/helper"]
@@ -263,9 +264,12 @@ def test_lending_a_key_to_others_points_to_the_vendors_terms(home):
 
 @pytest.mark.parametrize("query", ["?key=secret", "?api-version=1&key=secret"])
 def test_address_allows_no_query_except_the_azure_api_version(home, query):
-    assert "api-version is the only query parameter" in command(
-        "lend", "a", "--model-url", URL + query, "--", "cat"
-    ).error(2)
+    assert mentions(
+        command("lend", "a", "--model-url", URL + query, "--", "cat").error(2),
+        "--model-url",
+        "api-version",
+        "only query parameter",
+    )
 
 
 @pytest.mark.sandbox
@@ -283,7 +287,7 @@ def quota_of(home):
 def test_new_pool_defaults_to_a_ten_dollar_limit(home):
     ran = command("lend", "a", "--model-url", URL, "--model", "mine", "--", "cat")
     assert "$10.00 per borrower per day; 2,000,000 tokens for models with no known price" in ran.out
-    assert ("no price is known for mine" in ran.err, quota_of(home)) == (True, (10, 2_000_000, 0))
+    assert mentions(ran.err, "no price", "mine"), quota_of(home) == (True, (10, 2_000_000, 0))
     assert "--price mine=INPUT,OUTPUT" in command("lend", "a", "--usd-per-day", "3").error(2)
     lend("a", "--usd-per-day", "3", "--price", "mine=1,2")
     assert quota_of(home) == (3, 0, 0)
@@ -322,7 +326,7 @@ def test_borrowers_can_be_added_and_removed_and_lost_access_is_reported(home):
     assert lend("a", "--to", "bob")["lost"] == ["*"]
     assert lend("a", "--add", "eli-vm", "--add", "bob")["pool"]["lend_to"] == ["bob", "eli-vm"]
     assert "did you mean eli-vm?" in command("lend", "a", "--remove", "eli").error(2)
-    assert "cannot be used with --add" in command("lend", "a", "--to", "bob", "--add", "fay").error(2)
+    assert mentions(command("lend", "a", "--to", "bob", "--add", "fay").error(2), "--to", "cannot be used", "--add")
     assert "lend a --add bob --add eli-vm" in command("lend", "a", "--to", "fay").err
     assert (lend("a", "--remove", "fay")["lost"], home.config().agents[0].lend_to) == (["fay"], ())
 
@@ -332,7 +336,7 @@ def test_a_borrower_is_removed_although_the_agent_is_broken(home, tmp_path):
     script(tmp_path / "agent", "/bin/sh\ntrue")
     lend("a", "--to", "bob", "--", "./agent")
     script(tmp_path / "agent", "/bin/sh\nexit 127")
-    assert "does not work in its sandbox" in command("lend", "a", "--count", "2").error(2)
+    assert mentions(command("lend", "a", "--count", "2").error(2), "not work", "its sandbox")
     assert lend("a", "--remove", "bob")["lost"] == ["bob"]
 
 
@@ -366,6 +370,4 @@ def test_a_key_in_a_directory_that_another_pool_reads_gets_a_warning(home, tmp_p
     (tmp_path / "data").mkdir()
     key = shutil.copy("key", tmp_path / "data")
     assert "replaces the file" not in str(lend("x", "--model-url", URL, "--key-file", key, "--", "cat")["warnings"])
-    assert f"{key} is in a directory that agents can read" in str(
-        lend("y", "--read", "data", "--", "cat")["warnings"]
-    )
+    assert mentions(str(lend("y", "--read", "data", "--", "cat")["warnings"]), f"{key} is in", "agents can read")

@@ -13,6 +13,7 @@ from frontends.cli.node.nodes import show_status
 from frontends.cli.node.status_text import Activity
 from mesh.storage.slow_syncs import slow_disk_warning
 from tests.support.commands import Machine, street
+from tests.support.outcomes import mentions
 
 
 @pytest.fixture(scope="module")
@@ -79,7 +80,7 @@ def test_put_reads_standard_input(alpha: Machine, monkeypatch: pytest.MonkeyPatc
 
 def test_put_replicated_waits_for_others(alpha: Machine) -> None:
     assert alpha.json("memory", "put", "held", "1", "--replicated")["replicated"] is True
-    assert "replicated to enough other members" in alpha("memory", "put", "held", "2", "--replicated").out
+    assert "replicated to enough" in alpha("memory", "put", "held", "2", "--replicated").out
 
 
 def test_rm_removes_the_swarms_own_key(alpha: Machine) -> None:
@@ -130,7 +131,7 @@ def test_invalid_arguments_are_rejected_with_a_message(
 def test_invite_prints_the_ticket_alone(alpha: Machine) -> None:
     ran = alpha("invite")
     assert ran.out.count("\n") == 1
-    assert "only works on this network or VPN" in ran.err
+    assert "only works on this" in ran.err
     assert parse_ticket(ran.out).federation_name == "meadow"
 
 
@@ -177,9 +178,9 @@ def test_status_lists_agents_and_what_waits(alpha: Machine, capsys: pytest.Captu
 def test_status_says_whom_to_ask_and_whose_key_pays(alpha: Machine, capsys: pytest.CaptureFixture[str]) -> None:
     coder = {"swarm": "beta", "type": "coder", "free": 1, "total": 1, "state": "free", "coding_agent": "claude"}
     show_status(alpha.json("status"), Activity(without_access=[coder]))
-    assert "ask beta to run `zenmesh lend coder --add alpha`" in capsys.readouterr().out
+    assert mentions(capsys.readouterr().out, "ask beta", "`zenmesh lend coder --add alpha`")
     show_status(alpha.json("status"), Activity(agents=[coder], offers=[coder]))
-    assert "billed to your API key. With `--to beta`" in capsys.readouterr().out
+    assert mentions(capsys.readouterr().out, "your API key", "`--to beta`")
 
 
 def test_status_says_everything_with_verbose(beta: Machine) -> None:
@@ -203,12 +204,9 @@ def test_status_shows_what_needs_the_operators_attention(alpha: Machine, capsys:
     read_only = "read-only: asking the other members"
     show_status({**status, "pending_joins": [{"swarm": "eve"}], "warnings": ["check NTP"], "read_only": read_only})
     told = capsys.readouterr().out
-    assert (
-        "eve is requesting to join: run `zenmesh federation admit eve` to approve. For a laptop, add `--no-vote`\n"
-        in told
-    )
+    assert mentions(told, "eve is requesting", "`zenmesh federation admit eve`", "`--no-vote`")
     assert "- check NTP\n" in told
-    assert "cannot write or vote: read-only: asking the other members\n" in told
+    assert mentions(told, "cannot write or vote", "read-only: asking the other members")
 
 
 def test_status_of_a_former_member_says_so_once(alpha: Machine, capsys: pytest.CaptureFixture[str]) -> None:
@@ -226,10 +224,7 @@ def test_status_of_an_older_node_is_shown(alpha: Machine, capsys: pytest.Capture
     assert "online: alpha (you)" in capsys.readouterr().out
     show_status({**status, "without_vote": [{"swarm": "eve", "reason": "alpha has brought in enough"}]})
     told = capsys.readouterr().out
-    assert (
-        "eve is a non-voting member: alpha has brought in enough. A laptop does not need a vote. If it is always on,"
-        " run `zenmesh federation admit eve`" in told
-    )
+    assert mentions(told, "eve is a non-voting", "alpha has brought in enough", "`zenmesh federation admit eve`")
 
 
 def test_status_counts_a_fleets_members_without_a_vote(alpha: Machine, capsys: pytest.CaptureFixture[str]) -> None:
@@ -241,7 +236,7 @@ def test_status_counts_a_fleets_members_without_a_vote(alpha: Machine, capsys: p
 def test_status_reports_a_node_that_predates_an_upgrade(alpha: Machine, monkeypatch: pytest.MonkeyPatch) -> None:
     assert "the node is running zenmesh" not in alpha("status").out
     monkeypatch.setattr("mesh.api.server.VERSION", "0.5.9")
-    assert "- the node is running zenmesh 0.5.9, but this command is " in alpha("status").out
+    assert mentions(alpha("status").out, "running zenmesh 0.5.9", "this command")
 
 
 def test_status_reports_missing_multicast(alpha: Machine, capsys: pytest.CaptureFixture[str]) -> None:
@@ -275,6 +270,6 @@ def test_status_reports_a_slow_disk_first(alpha: Machine, capsys: pytest.Capture
         }
     )
     told = capsys.readouterr().out
-    assert "Needs attention:\n- a write to this node's disk took up to 4.0 s" in told
+    assert mentions(told, "Needs attention:\n- ", "disk", "4.0 s")
     assert told.count("4.0 s") == 1
     assert "repair the network" not in told

@@ -13,6 +13,7 @@ from frontends.cli import console
 from frontends.cli.lending import model_trial
 from tests.support import small_acp_agent
 from tests.support.commands import command, conforms, machine
+from tests.support.outcomes import mentions
 from tests.support.scripted_model import Raw, Say, ScriptedModel
 
 pytestmark = pytest.mark.sandbox
@@ -95,4 +96,4 @@ def test_a_trial_says_when_the_service_would_connect_otherwise(home, model, monk
     save_variables(home.path, home.config())
     assert "service" not in command("lend", "x", "--try", "--json", "--model-url", model.url, *PLAIN).json["trial"]
     monkeypatch.setenv("NO_PROXY", "a.test")
-    assert "NO_PROXY from this shell; the service has different values" in command("doctor", "--models").out
+    assert mentions(command("doctor", "--models").out, "NO_PROXY", "this shell", "different values")

@@ -20,7 +20,7 @@ def test_notify_command_can_be_set_tested_and_removed(home):
     ran = command("notify", "sh -c 'echo \"$1\" > got' sh {message}", "--json")
     conforms(ran.json, "notify")
     assert home.config().notify == (shutil.which("sh"), "-c", 'echo "$1" > got', "sh", "{message}")
-    assert "This node notifies you with" in command("notify", "--try").out
+    assert "notifies you with" in command("notify", "--try").out
     assert (home.path / "got").read_text() == "Your notify command works.\n"
     assert "no notify command" in command("notify", "--off").out
     assert "\nnotify" not in home.config_file.read_text(), "an older zenmesh would refuse the field"

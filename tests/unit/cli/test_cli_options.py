@@ -6,6 +6,7 @@ import pytest
 
 from frontends.cli.options import between, duration
 from frontends.text.times import duration_text
+from tests.support.outcomes import raises
 from wire.errors import UsageError
 
 
@@ -19,7 +20,7 @@ def test_durations_are_parsed(text: str, seconds: float) -> None:
 
 @pytest.mark.parametrize("text", ["", "s", "90", "-1s", "1 h", "1h30m", "1e3s", "٣s", "1w", "9999999999s", "1S"])
 def test_invalid_duration_is_rejected(text: str) -> None:
-    with pytest.raises(ValueError, match="a number and a unit"):
+    with raises(ValueError, "invalid duration", "a unit"):
         duration(text)
 
 
@@ -30,7 +31,7 @@ def test_bounds_are_inclusive(text: str) -> None:
 
 @pytest.mark.parametrize("text", ["999ms", "25h"])
 def test_out_of_range_error_includes_the_bounds(text: str) -> None:
-    with pytest.raises(UsageError, match=f"--expires {text}: out of range: must be between 1s and 24h"):
+    with raises(UsageError, f"--expires {text}", "out of range", "1s and 24h"):
         between("--expires", text, "1s", "24h")
 
 

@@ -22,6 +22,7 @@ from mesh.protocol.effects import RecordKind
 from mesh.protocol.messages import BlockRecord
 from mesh.storage.store import Record, Store
 from tests.support.commands import Machine, machine
+from tests.support.outcomes import mentions
 from tests.support.processes import zenmesh
 from wire import cbor
 from wire.ids import ZERO_DIGEST, peer_id_of
@@ -194,7 +195,7 @@ def test_a_node_that_knows_another_member_begins_no_term_alone(alpha: Machine, t
     store, _ = Store.open(alpha.home.state, expected=True)
     store.append([Record(RecordKind.BLOCK, cbor.encode_struct(BlockRecord(block=block, certificate=proof)))])
     store.close(b"")
-    assert "beta can confirm the new term" in alpha("recover", "--new-term", "--alone").error(6)
+    assert mentions(alpha("recover", "--new-term", "--alone").error(6), "beta can confirm", "--alone")
     assert queen_terms(alpha.home.keys) == [1]
     assert alpha.json("recover", "--new-term")["confirmable"]
 
@@ -224,7 +225,7 @@ def test_the_root_key_may_come_from_elsewhere(alpha: Machine, tmp_path: Path) ->
 
 def test_the_root_key_of_another_swarm_is_refused(alpha: Machine, tmp_path: Path) -> None:
     other = machine(tmp_path, "beta").home.keys / ROOT.file
-    assert "provide the root key of 'alpha'" in alpha("recover", "--new-term", "--root-key", str(other)).error(2)
+    assert "root key of 'alpha'" in alpha("recover", "--new-term", "--root-key", str(other)).error(2)
     assert queen_terms(alpha.home.keys) == [1]
 
 

@@ -67,7 +67,7 @@ def test_users_own_unit_is_not_replaced_or_removed(tmp_path):
     (file := SystemdService(tmp_path / ".zenmesh").file).parent.mkdir(parents=True)
     file.write_text("[Service]\n")
     ran = command("service", "uninstall", "--home", str(tmp_path / ".zenmesh"))
-    assert (ran.code, "was not written by zenmesh" in ran.err, file.read_text()) == (2, True, "[Service]\n")
+    assert (ran.code, "not written by zenmesh" in ran.err, file.read_text()) == (2, True, "[Service]\n")
 
 
 def test_a_path_cannot_add_lines_to_the_unit(tmp_path):

@@ -13,6 +13,7 @@ from bootstrap.identity.takeovers import SIGNED
 from mesh.protocol.commands import FailureKind
 from tests.support.commands import Machine, command, serving_sim
 from tests.support.lost_creator import of_before, start
+from tests.support.outcomes import mentions
 from tests.support.small_swarms import SimFederation
 from tests.support.takeovers import OTHERS
 
@@ -60,11 +61,11 @@ def signed(request: str, key: str, to: str) -> str:
 def test_members_take_over_using_files(machines: list[Machine], roots: Mapping[str, str], tmp_path: Path) -> None:
     beta, gamma, _ = machines
     told = beta("status").out
-    assert "if it is permanently lost, run `zenmesh takeover request` (requires 3 of 4 root keys)" in told
+    assert mentions(told, "permanently lost", "`zenmesh takeover request`", "3 of 4")
     request = requested(beta, tmp_path)
     files = [signed(request, roots[name], str(tmp_path / f"{name}.signed")) for name in OTHERS]
     few = beta("takeover", "submit", *files[:2])
-    assert (few.code, "2 of 4 members have signed, but a takeover requires 3" in few.err) == (
+    assert (few.code, mentions(few.err, "2 of 4", "requires 3")) == (
         FailureKind.NO_QUORUM,
         True,
     )
@@ -82,14 +83,14 @@ def test_takeover_is_described_before_and_after_signing(
     asked = machines[0]("takeover", "request")
     assert "voters       beta, delta, gamma\n" in asked.out
     assert "learners     alpha\n" in asked.out
-    assert "3 of 4 members must sign it with `zenmesh takeover sign takeover.request`." in asked.out
+    assert mentions(asked.out, "3 of 4", "`zenmesh takeover sign takeover.request`")
     assert "may have a newer block" not in asked.out
     ran = command("takeover", "sign", "takeover.request", "--root-key", roots["beta"])
     assert "voters beta, delta, gamma learners alpha" in " ".join(ran.out.split())
-    assert "If any of these is false, delete takeover-beta.signed." in ran.out
+    assert "delete takeover-beta.signed" in ran.out
     assert (tmp_path / "takeover-beta.signed").exists()
     height = machines[0].json("status")["height"]
-    assert f"your own node's chain ends at height {height}," in ran.out
+    assert mentions(ran.out, "own node's chain", f"height {height},")
     submitted = machines[0](
         "takeover",
         "submit",
@@ -110,13 +111,13 @@ def test_sign_output_matches_its_schema(machines: list[Machine], roots: Mapping[
 def test_unreachable_members_are_asked_first(sim: SimFederation, machines: list[Machine], tmp_path: Path) -> None:
     sim.world.stop(sim["delta"])
     asked = machines[0]("takeover", "request", "--output", str(tmp_path / "request"))
-    assert "delta may have a newer block from alpha: " in asked.out
+    assert mentions(asked.out, "delta", "newer block from alpha")
 
 
 def test_root_key_in_the_home_is_sufficient(machines: list[Machine], tmp_path: Path) -> None:
     """`sign` uses the home's root key by default. Here that key belongs to no member, so it is refused."""
     ran = machines[0]("takeover", "sign", requested(machines[0], tmp_path))
-    assert "this is not the root key of a member of meadow: nothing was signed" in ran.error(FailureKind.USAGE)
+    assert mentions(ran.error(FailureKind.USAGE), "not the root key", "meadow", "nothing was signed")
 
 
 def test_mismatched_files_are_refused(
@@ -124,10 +125,10 @@ def test_mismatched_files_are_refused(
 ) -> None:
     request = requested(machines[0], tmp_path)
     again = machines[0]("takeover", "request", "--output", request)
-    assert (again.code, "already exists: specify a different file with --output" in again.err) == (2, True)
+    assert (again.code, mentions(again.err, "already exists", "--output")) == (2, True)
     one = signed(request, roots["beta"], str(tmp_path / "one"))
     unsigned = machines[0]("takeover", "submit", request)
-    assert "expected a 'signed takeover' file, got a 'takeover request' file" in unsigned.err
+    assert mentions(unsigned.err, "expected a 'signed takeover'", "got a 'takeover request'")
     sim.world.stop(sim["delta"])
     (tmp_path / "later").mkdir()
     other = signed(requested(machines[0], tmp_path / "later"), roots["gamma"], str(tmp_path / "two"))
@@ -153,4 +154,4 @@ def test_a_file_that_another_program_wrote_is_refused(
     signed(requested(machines[0], tmp_path), roots["beta"], str(file))
     checksummed_file.write(file, SIGNED, {**checksummed_file.read(file, SIGNED, ""), **changes})
     ran = machines[0]("takeover", "submit", str(file))
-    assert "it is not a complete signed takeover; use a file created by" in ran.error(FailureKind.USAGE)
+    assert mentions(ran.error(FailureKind.USAGE), "not a complete", "signed takeover")

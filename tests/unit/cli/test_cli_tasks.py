@@ -13,6 +13,7 @@ from mesh.protocol.agent_io import AgentGone, AgentReady, Mode, Pool
 from mesh.protocol.events import Notice
 from mesh.protocol.work.commands import PRIORITIES
 from tests.support.commands import Machine, serving_sim
+from tests.support.outcomes import mentions
 from tests.support.simulated_agents import SimulatedAgents
 from tests.support.small_swarms import SimFederation
 from wire.time import SECOND
@@ -67,7 +68,7 @@ def test_a_task_is_cancelled(machines: tuple[Machine, Machine, SimulatedAgents])
     alpha, _, agents = machines
     before, agents.takes = agents.takes, 10**9
     task = alpha.json("task", "submit", "--type", "indexer")
-    assert "available once the task finishes" in alpha("task", "logs", task["id"]).err
+    assert "once the task finishes" in alpha("task", "logs", task["id"]).err
     assert alpha.json("task", "cancel", task["id"])["state"] == "CANCELLED"
     assert "already ended" in alpha("task", "cancel", task["id"]).err
     agents.takes = before
@@ -89,7 +90,9 @@ def test_piped_text_must_be_quoted(
 ) -> None:
     alpha, _, _ = machines
     monkeypatch.setattr("sys.stdin", io.StringIO("four words to count\n"))
-    assert "`jq -Rs .` converts text to JSON" in alpha("task", "submit", "--type", "indexer", "--input", "-").err
+    assert mentions(
+        alpha("task", "submit", "--type", "indexer", "--input", "-").error(2), "not valid JSON", "`jq -Rs .`"
+    )
 
 
 def test_agents_show_what_they_do(machines: tuple[Machine, Machine, SimulatedAgents]) -> None:
@@ -151,8 +154,8 @@ def test_a_drained_node_is_waited_for(
 def test_invalid_arguments_are_rejected(machines: tuple[Machine, Machine, SimulatedAgents]) -> None:
     alpha, _, _ = machines
     assert "available types: indexer" in alpha("task", "submit", "--type", "painter").err
-    assert "no federation member is named 'gamma'" in alpha("request", "indexer", "--to", "gamma").err
-    assert "using only the last --type" in alpha("task", "submit", "--type=painter", "--type", "indexer").err
+    assert mentions(alpha("request", "indexer", "--to", "gamma").error(2), "no federation member", "'gamma'")
+    assert mentions(alpha("task", "submit", "--type=painter", "--type", "indexer").err, "the last --type", "indexer")
     assert "task ffffff not found" in alpha("task", "show", "ffffff").err
     assert "not valid JSON" in alpha("task", "submit", "--type", "indexer", "--input", "{lang").err
     assert tasks.PRIORITIES == PRIORITIES

@@ -16,6 +16,7 @@ from mesh.protocol.commands import Invite
 from tests.support.borrower import submit
 from tests.support.commands import serving_sim
 from tests.support.governed import proposals, put, result, sim_of, status
+from tests.support.outcomes import mentions
 from tests.support.simulated_agents import SimulatedAgents
 from tests.support.small_swarms import SimFederation
 from wire.time import SECOND
@@ -86,14 +87,16 @@ def test_only_voter_does_not_upgrade_the_rules_past_an_old_member(
     sim = SimFederation("server", "ana", params=Params(max_unvouched_per_inviter=0))
     sim.form()
     with serving_sim(sim, tmp_path, "server") as (server,):
-        assert "upgrade and start these nodes: ana (0.5)" in server("invite", "--no-vote").error(6)
+        assert mentions(server("invite", "--no-vote").error(6), "upgrade", "ana (0.5)")
     assert status(sim, "server")["consensus"]["protocol_version"] == 2
 
 
 def test_one_of_two_voters_does_not_upgrade_the_rules(tmp_path: Path) -> None:
     sim = sim_of(2)
     with serving_sim(sim, tmp_path, "alpha") as (alpha,):
-        assert "each voter must run `zenmesh federation upgrade`" in alpha("invite", "--no-vote").error(6)
+        assert mentions(
+            alpha("invite", "--no-vote").error(6), "non-voting", "each voter", "`zenmesh federation upgrade`"
+        )
     assert proposals(sim, "alpha") == []
 
 
@@ -105,7 +108,7 @@ def test_laptop_that_asks_to_join_is_admitted_without_a_vote(tmp_path: Path, typ
     with serving_sim(sim, tmp_path, *voters) as machines:
         for machine in machines:
             sim.world.run(20 * SECOND)  # the newcomer asks again meanwhile
-            assert "`zenmesh federation admit ana` to approve. For a laptop, add `--no-vote`" in machine("status").out
+            assert mentions(machine("status").out, "`zenmesh federation admit ana`", "`--no-vote`")
             type_("n\n")
             told = machine("federation", "admit", "ana")
             assert told.code == 0
@@ -119,8 +122,8 @@ def test_a_member_gets_a_vote_only_if_it_always_runs(tmp_path: Path, type_: Type
     sim = team()
     with serving_sim(sim, tmp_path, "server") as (server,):
         type_("n\ny\n")
-        assert "ana remains a non-voting member" in server("federation", "admit", "ana").err
-        assert "ana will get its vote" in server("federation", "admit", "ana").out
+        assert mentions(server("federation", "admit", "ana").err, "ana remains", "non-voting")
+        assert mentions(server("federation", "admit", "ana").out, "ana will get", "vote")
     sim.world.run_until(lambda: status(sim, "server")["quorum"]["total"] == 2)
 
 
@@ -153,7 +156,7 @@ def test_an_expulsion_asks_before_it_deletes_a_waiting_change(tmp_path: Path, ty
     with serving_sim(sim, tmp_path, "server") as (server,):
         type_("\ny\n")
         ran = server("expel", "ana", "--reason", "gone")
-        assert (ran.code, "This will delete 1 change from ana" in ran.out, proposals(sim, "server")) == (6, True, [])
+        assert (ran.code, mentions(ran.out, "delete 1 change", "ana"), proposals(sim, "server")) == (6, True, [])
         assert "Expelled ana" in server("expel", "ana", "--reason", "gone").out
 
 

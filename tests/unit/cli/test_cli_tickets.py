@@ -15,6 +15,7 @@ from mesh.protocol.features import FEATURES
 from mesh.protocol.members.intent import JoinIntent
 from tests.support.commands import serving_sim
 from tests.support.governed import result, status
+from tests.support.outcomes import mentions
 from tests.support.small_swarms import SimFederation
 from wire.time import SECOND
 
@@ -78,7 +79,7 @@ def test_only_the_inviter_revokes_a_pasted_ticket(tmp_path: Path, monkeypatch: p
     sim = federation("server", laptop=True)
     ticket = sim.ticket("server")
     with serving_sim(sim, tmp_path, "server", "ana") as (server, ana):
-        assert "only its issuer, server, can revoke it" in ana("ticket", "revoke", ticket).error(2)
+        assert mentions(ana("ticket", "revoke", ticket).error(2), "only its issuer", "server")
         monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(f"> {ticket}\r\n".encode())))
         assert "Revoked ticket" in server("ticket", "revoke", "-").out
 

@@ -12,6 +12,7 @@ import pytest
 from tests.support import small_acp_agent
 from tests.support.commands import command, conforms, machine
 from tests.support.gateways import gateway
+from tests.support.outcomes import mentions
 from tests.support.scripted_model import ScriptedModel
 
 pytestmark = [pytest.mark.sandbox, pytest.mark.long]
@@ -82,7 +83,7 @@ def test_update_fetches_the_price_and_agent_for_a_new_model(home, tmp_path):
     publish_prices(tmp_path / "genai-prices", "90.0", NEW_MODEL)
     ran = command("lent", "update")
     assert ran.code == 0, ran.out
-    assert "ballad costs $2 for input, $10 for output" in ran.out
+    assert mentions(ran.out, "ballad", "$2 for input", "$10 for output")
     assert "updated opencode-ai 1.0.0 to 90.0.0" in ran.out
     (pool,) = home.config().agents
     assert (pool.command[-2:], "/1.0.0/" in str(pool)) == (("acp", "--plain"), False)
@@ -108,11 +109,11 @@ def test_update_that_fails_its_test_changes_nothing(home, tmp_path):
     conforms(ran.json, "lent-update")
     prices, agent = ran.json["updates"]
     assert (ran.code, agent["version"]) == (1, "1.0.0")
-    assert "cannot use the price table" in prices["problem"]
-    assert "did not run the model's command" in agent["problem"]
+    assert mentions(prices["problem"], "cannot use", "price table")
+    assert mentions(agent["problem"], "did not run", "model's command")
     assert "failed to install" in command("lent", "update", "--agent", "3.0.0").out
     assert "such as 1.2.3" in command("lent", "update", "--agent", "../x").error(2)
-    assert "no agents of type codr" in command("lent", "update", "codr").error(2)
+    assert mentions(command("lent", "update", "codr").error(2), "no agents", "codr")
     assert home.config_file.read_text() == before
 
 

@@ -16,6 +16,7 @@ from bootstrap.home.home import Home, read_genesis
 from mesh.protocol.commands import GetDecisions, Leave
 from tests.support.commands import command, conforms, machine
 from tests.support.governed import propose, result, sim_of, swarm_hex
+from tests.support.outcomes import mentions
 
 FLIPS = 20_000 if os.environ.get("ZENMESH_SOAK") else 250
 
@@ -65,7 +66,7 @@ def test_decision_verifies_against_the_genesis(files: Files) -> None:
     told = command("verify", str(files.decision), "--genesis", str(files.genesis))
     assert (told.code, told.out.startswith(f"{files.decision} is valid.\n")) == (0, True)
     assert "certified by  " in told.out
-    assert "certified block(s) starting from the genesis. The genesis file itself is taken on trust.\n" in told.out
+    assert mentions(told.out, "certified block(s)", "taken on trust")
 
 
 def test_decision_printed_without_utf_8_verifies(files: Files) -> None:
@@ -148,7 +149,7 @@ def test_decision_of_another_federation_fails_verification(files: Files, tmp_pat
     """Another federation has the same history, but its blocks are invalid under this genesis."""
     other = handed_over(tmp_path, seed=2)
     document = {**json.loads(other.decision.read_text()), "federation_id": read_federation(files)}
-    assert "block 1 of its proof is invalid" in check(serialize_decision(document).encode(), files)
+    assert mentions(check(serialize_decision(document).encode(), files), "block 1", "proof is invalid")
 
 
 def read_federation(files: Files) -> str:

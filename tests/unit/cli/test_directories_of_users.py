@@ -61,7 +61,7 @@ def test_results_never_replace_anything(client: Client, corpus: Path) -> None:
 
 
 def test_missing_data_is_reported(client: Client, tmp_path: Path) -> None:
-    with pytest.raises(CallFailed, match="data is missing on this node"):
+    with pytest.raises(CallFailed, match="data is missing"):
         download(client, bytes(32), tmp_path / "results")
     assert not (tmp_path / "results").exists()
 

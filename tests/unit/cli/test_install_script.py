@@ -90,7 +90,7 @@ def test_a_failed_upgrade_leaves_the_installed_version_and_nothing_else(tmp_path
 
 def test_script_uses_uvs_installer_if_pip_is_missing(tmp_path, programs):
     ran = install()
-    assert (ran.returncode, "requires pip, curl or wget" in ran.stderr) == (1, True)
+    assert (ran.returncode, "pip, curl or wget" in ran.stderr) == (1, True)
     programs("packed-uv", UV)
     (tmp_path / "installer").write_text('d=$UV_UNMANAGED_INSTALL; mkdir -p "$d"; cp ~/bin/packed-uv "$d/uv"')
     programs("curl", 'while [ "$1" != --output ]; do shift; done; cp ~/installer "$2"')

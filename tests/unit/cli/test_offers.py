@@ -4,6 +4,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from tests.support.outcomes import raises
 from zenmesh import Rejected
 from zenmesh.conversation.offers import coding_offers
 
@@ -15,7 +16,7 @@ def test_an_agent_on_its_lenders_project_is_named_and_the_checker_is_not():
         "agents": [{"type": "zenmesh-check", "swarm": "bob"}],
         "offers": [{"type": "api-dev", "swarm": "alice", "coding_agent": "claude", "works_on": True}],
     }
-    with pytest.raises(Rejected, match=r"^no coding agent for your own files is available; .* one of: api-dev$"):
+    with raises(Rejected, "no coding agent", "--type", "one of: api-dev"):
         coding_offers(client)
 
 

@@ -6,6 +6,7 @@ import pytest
 
 from frontends.cli.lending.lend_project import name_warnings, project_warnings
 from mesh.protocol.agent_io import Pool
+from tests.support.outcomes import mentions
 from tests.support.trees import repository, sh, write
 
 
@@ -19,14 +20,14 @@ def said(top):
 def test_a_file_that_only_the_settings_exclude_is_pointed_out(tmp_path, monkeypatch):
     monkeypatch.setenv("XDG_CONFIG_HOME", str(write(tmp_path, {"zenmesh/settings.toml": 'exclude = ["hr/"]'})))
     sh(api := repository(tmp_path / "api", {"a": "", "hr/salaries": ""}), "git branch -M main")
-    assert "can also read hr/salaries, although your settings" in said(api)
+    assert mentions(said(api), "read hr/salaries", "your settings")
 
 
 @pytest.mark.long
 def test_an_ignore_file_that_the_base_lacks_is_pointed_out(tmp_path):
     api = write(repository(tmp_path / "api", {"a": "", "hr/salaries": ""}), {"hr/.zenmeshignore": "salaries\n"})
     sh(api, "git branch -M main; git clone -q --bare . ../bare")
-    assert "can also read hr/salaries until you commit your .zenmeshignore on main" in said(api)
+    assert mentions(said(api), "read hr/salaries", "until you commit", ".zenmeshignore", "main")
     sh(api, "git add -A; git commit -qm private")
     assert "salaries" not in said(api) + said(tmp_path / "bare")
 

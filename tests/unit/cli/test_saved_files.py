@@ -15,6 +15,7 @@ from chaos.scenarios.named import named
 from chaos.scenarios.scenario import dump
 from frontends.cli.asking import typed_text
 from tests.support.commands import command, machine
+from tests.support.outcomes import raises
 from tests.unit.cli.test_cli_verify import Files, files  # noqa: F401  the fixture is used by its name
 from wire.errors import UsageError
 from wire.text import saved_text
@@ -88,7 +89,7 @@ def test_errors_about_piped_input_name_standard_input(
 
 def test_binary_input_is_rejected(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(b"\xff\xff\xff")))
-    with pytest.raises(UsageError, match="standard input is not valid text"):
+    with raises(UsageError, "standard input", "not valid text"):
         typed_text("-")
     file = tmp_path / "mine.json"
     file.write_bytes(b"\xff\xff\xff")

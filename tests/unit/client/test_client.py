@@ -21,6 +21,7 @@ from mesh.api import routes
 from mesh.api.server import Limits
 from mesh.protocol.commands import Failure, FailureKind, Success
 from tests.support.fakecontrol import FakeControl, serving, serving_in_thread
+from tests.support.outcomes import raises
 from zenmesh.client.async_client import in_thread
 from zenmesh.client.batch import AHEAD, GROUP
 from zenmesh.client.session import Session
@@ -224,7 +225,7 @@ class OldNode:
 
 def test_operation_missing_from_the_running_node_prompts_a_restart() -> None:
     session = Session(OldNode(), 0, print, None)
-    with pytest.raises(zenmesh.UsageError, match="your node is too old"):
+    with raises(zenmesh.UsageError, error_code="node_too_old"):
         session.call("federation/agents")
     with pytest.raises(zenmesh.UsageError, match="no operation"):
         session.call("misspelled")

@@ -15,6 +15,7 @@ from frontends.cli.lending.lend_change import _warnings
 from mesh.agents.sandbox.images import manifests
 from mesh.agents.sandbox.sandbox import Sandbox
 from mesh.protocol.agent_io import Pool
+from tests.support.outcomes import raises
 from zenmesh.conversation.project import Project
 from zenmesh.errors import UsageError
 from zenmesh.images.choosing import with_image
@@ -53,7 +54,7 @@ def test_invalid_image_names_are_rejected(name):
 
 
 def test_rule_with_a_tag_is_rejected_with_a_fix():
-    with pytest.raises(ValueError, match=r"allow docker\.io/library/ruby or a specific digest"):
+    with raises(ValueError, "docker.io/library/ruby", "digest"):
         POOL_FIELDS["images"].check(["ruby:3.3"])
 
 
@@ -163,7 +164,7 @@ def test_multi_platform_image_resolves_to_the_one_all_processors_can_run(monkeyp
     listed = manifests.Manifest(manifests=(attestation, newer, plain))
     assert listed.for_this_machine() == NOW
     monkeypatch.setattr("platform.machine", lambda: "aarch64")
-    with pytest.raises(manifests.ImageUnavailable, match="linux/amd64, but this lender requires linux/arm64"):
+    with raises(manifests.ImageUnavailable, "for linux/amd64", "requires linux/arm64"):
         listed.for_this_machine()
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from tests.support.outcomes import raises
 from tests.support.trees import repository, sh
 from zenmesh.errors import UsageError
 from zenmesh.files import DirectoryError
@@ -70,7 +71,7 @@ def test_misnamed_file_is_an_error_unless_the_task_has_its_own_check(tmp_path, n
     (tmp_path / name).write_text(TEXT)
     if (tmp_path / FILE).exists():
         pytest.skip("this file system ignores case")
-    with pytest.raises(UsageError, match=f"{name}' is ignored: rename it"):
+    with raises(UsageError, f"{name}' is ignored", "rename"):
         project_fields(tmp_path, pytest.fail)
     warnings = []
     assert project_fields(tmp_path, warnings.append, own_check=True) == {}
@@ -95,7 +96,7 @@ def test_the_file_at_the_top_is_named_if_only_a_subdirectory_is_sent(tmp_path):
     (sent := tmp_path / "web" / "src").mkdir(parents=True)
     assert project_fields(sent, pytest.fail) == {}
     (tmp_path / ".git").mkdir()
-    with pytest.raises(UsageError, match=f"is ignored because only {sent} is being sent"):
+    with raises(UsageError, "ignored", f"only {sent} is"):
         project_fields(sent, pytest.fail)
 
 

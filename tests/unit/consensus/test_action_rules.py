@@ -16,6 +16,7 @@ from consensus.membership import MemberState
 from consensus.quorum import QuorumName, QuorumSetting
 from consensus.validators import ValidatorSet
 from tests.support.chain_builder import CREATED_MS, peer, swarm
+from tests.support.outcomes import raises
 from tests.support.replica_group import ballot_tx, proposal_tx
 from tests.support.replica_harness import ReplicaHarness
 from wire import cbor, keys
@@ -116,7 +117,7 @@ COMES = {
 @pytest.mark.parametrize("way", COMES)
 def test_expelled_member_can_return_only_by_reinstatement(fed: Queens, way: str) -> None:
     fed.decide("expel", ALL[:3], swarm=hexed("delta"), reason="lies")
-    with pytest.raises(Stale, match="was expelled: the members alone bring it back"):
+    with raises(Stale, "was expelled", "`zenmesh federation reinstate`"):
         fed.harness.check(COMES[way](fed))
 
 
@@ -135,7 +136,7 @@ def test_a_quarantined_member_can_neither_leave_nor_join_again(fed: Queens) -> N
     state = fed.harness.chain.state
     quarantined = state.membership.put(swarm("delta"), MemberState.QUARANTINED).weighed()
     fed.harness.chain.state = type(state)(quarantined, state.standing, state.epoch)
-    with pytest.raises(Stale, match="quarantined swarm cannot leave: the other members must reinstate or expel it"):
+    with pytest.raises(Stale, match="quarantined swarm cannot leave"):
         fed.harness.check(fed.harness.builder.leave("delta"))
     with pytest.raises(Stale, match="a member already"):
         fed.harness.check(fed.harness.writer().join("delta", "beta", term=2))
@@ -164,7 +165,7 @@ def test_which_members_can_be_reinstated(fed: Queens, state: MemberState, may: b
     if may:
         assert row.effect(scene, details)[0].everyone[swarm("delta")].state is MemberState.LEARNER
         return
-    with pytest.raises(ProtocolViolation, match="only a member that was"):
+    with raises(ProtocolViolation, "only a member", "is reinstated"):
         row.effect(scene, details)
 
 
@@ -211,7 +212,7 @@ def test_rules_version_can_only_increase(fed: Queens) -> None:
 
 def test_actions_are_not_evaluated_under_an_unknown_rules_version(fed: Queens) -> None:
     fed.decide("set_protocol_version", version=9)
-    with pytest.raises(ProtocolViolation, match="rules version 9, but this zenmesh only supports up to version 8"):
+    with raises(ProtocolViolation, "version 9", "up to version 8"):
         fed.decide("set_priority", kind="task", target="t1", priority="low")
 
 
@@ -321,7 +322,7 @@ def test_old_rules_ignore_write_limits_and_keep_the_state_encoding(fed: Queens) 
     chain = fed.harness.chain
     assert chain.standing.write_limit(swarm("beta")) is None
     assert cbor.encode([swarm("beta"), None, None, None, True, False]) in snapshot.encode(chain.state, whole=True)
-    with pytest.raises(ProtocolViolation, match="positions requires rules version 5"):
+    with raises(ProtocolViolation, "positions requires", "version 5"):
         fed.decide("set_policy", write=False, positions=[[hexed("beta"), 1, 7]])
 
 

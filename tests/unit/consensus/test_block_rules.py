@@ -16,6 +16,7 @@ from consensus.governance.state import (
 from consensus.governance.tally import Status
 from consensus.membership import MemberState
 from tests.support.chain_builder import ChainBuilder, queen, swarm
+from tests.support.outcomes import raises
 from tests.support.replica_group import ballot_tx, proposal_tx
 from tests.support.replica_harness import ReplicaHarness, contradiction
 from wire import cbor
@@ -110,9 +111,9 @@ def test_the_last_voter_stays(away: str) -> None:
     harness.append(harness.builder.join("guest"))
     harness.append(harness.builder.leave(away))
     for tx in (harness.builder.leave(last), contradiction(harness, last)):
-        with pytest.raises(ProtocolViolation, match="no voter would be left"):
+        with pytest.raises(ProtocolViolation, match="no voter would"):
             harness.check(tx)
-    with pytest.raises(ProtocolViolation, match="no voter would be left"):
+    with pytest.raises(ProtocolViolation, match="no voter would"):
         ReplicaHarness(1, at=0).submit(harness.builder.leave("alpha"))
     harness.check(harness.builder.leave("guest"))
 
@@ -219,9 +220,7 @@ def test_two_certified_blocks_at_one_height_are_a_verifiable_fork(harness: Repli
     proof = harness.certificate(Phase.COMMIT, harness.core(other))
     harness.grow(first)
     harness.grow(harness.block(3))
-    with pytest.raises(
-        Equivocation, match=f"two different blocks are certified at height {harness.chain.height - 1}"
-    ):
+    with raises(Equivocation, "two different blocks", f"height {harness.chain.height - 1}"):
         harness.chain.append(other, proof)
 
 

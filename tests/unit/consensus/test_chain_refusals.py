@@ -11,8 +11,9 @@ from consensus.blocks import MAX_BLOCK, Core, block_hash, make_certificate, open
 from consensus.chain import Chain
 from consensus.tickets import Anchor
 from tests.support.chain_builder import CREATED_MS, ChainBuilder, queen, swarm
+from tests.support.outcomes import raises
 from wire import cbor, keys
-from wire.errors import BadSignature, DecodeError, Equivocation, ProtocolViolation, RemoteError
+from wire.errors import BadSignature, DecodeError, Equivocation, Offence, ProtocolViolation, RemoteError
 from wire.ids import sha256
 
 Judge = Callable[[ChainBuilder], tuple[bytes, bytes]]
@@ -111,9 +112,9 @@ def test_two_certified_blocks_of_one_height_are_a_fork_of_the_chain() -> None:
         builder.order(builder.join(name))
         builder.order(builder.join("delta"))
     [_, other] = theirs.chain.all_blocks()
-    with pytest.raises(RemoteError, match="certificate is for a different block"):
+    with raises(ProtocolViolation, "certificate is for", "different block", offence=Offence.CHAIN):
         ours.chain.append(other[0], ours.chain.all_blocks()[1][1])
-    with pytest.raises(Equivocation, match="two different blocks are certified at height 2"):
+    with raises(Equivocation, "two different blocks", "height 2"):
         ours.chain.append(*other)
     assert ours.chain.member_by_name("beta") is not None
 
@@ -230,7 +231,7 @@ def test_chain_contains_the_block_that_the_ticket_names(
     for block in blocks[:held]:
         chain.append(*block)
     if held < len(blocks):
-        with pytest.raises(ProtocolViolation, match=f"block {height} does not match the anchor block"):
+        with raises(ProtocolViolation, f"block {height} does", "anchor block", offence=Offence.CHAIN):
             chain.append(*blocks[held])
     assert chain.height == held
     assert chain.anchored == (held >= height)

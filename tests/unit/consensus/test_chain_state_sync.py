@@ -18,8 +18,9 @@ from consensus.membership import MemberState
 from consensus.tickets import Anchor
 from tests.support.chain_builder import queen, swarm
 from tests.support.long_chains import SPACING, Story, caught_up, creators, told
+from tests.support.outcomes import raises
 from wire import cbor
-from wire.errors import Equivocation, ProtocolViolation, RemoteError, Stale
+from wire.errors import Equivocation, Offence, ProtocolViolation, RemoteError, Stale
 
 
 @pytest.fixture
@@ -209,7 +210,7 @@ def test_state_sync_cannot_skip_the_anchor(story: Story, at: int) -> None:
 @pytest.mark.parametrize("at", [15, 16])
 def test_a_state_sync_to_another_anchor_is_refused(story: Story, at: int) -> None:
     chain = standing_at(story, 9, Anchor(0, at, bytes(32)))
-    with pytest.raises(ProtocolViolation, match="does not match the anchor block"):
+    with raises(ProtocolViolation, "not match", "anchor block", offence=Offence.CHAIN):
         chain.append(*story.sync_to(16))
 
 
@@ -292,7 +293,7 @@ def test_a_fork_after_the_state_sync_is_proven(story: Story) -> None:
     chain = standing_at(story, 9)
     chain.append(*story.sync_to(16))
     chain.append(*pair(story, 17))
-    with pytest.raises(Equivocation, match="two different blocks are certified at height 17"):
+    with raises(Equivocation, "two different blocks", "height 17"):
         chain.append(*certified_variant(story, chain, 17, time_ms=chain.time_ms + 1))
 
 

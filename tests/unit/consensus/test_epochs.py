@@ -13,6 +13,7 @@ from consensus.membership import Membership, MemberState
 from consensus.quorum import QuorumName, QuorumSetting
 from consensus.validators import ValidatorSet
 from tests.support.chain_builder import ChainBuilder, swarm
+from tests.support.outcomes import raises
 from wire.errors import ProtocolViolation, Stale
 from wire.ids import SwarmId
 
@@ -103,7 +104,7 @@ def test_proof_of_life_restores_the_weight(state: MemberState) -> None:
 
 def test_a_quarantined_member_returns_only_by_readmission() -> None:
     membership = became(federation(1, 1, 1, 1), MemberState.QUARANTINED, "b")
-    with pytest.raises(Stale, match="b is not a learner"):
+    with raises(Stale, "b is not", "learner"):
         membership.promote(swarm("b"))
     assert membership.readmit(swarm("b")).everyone[swarm("b")].state is LEARNER
 

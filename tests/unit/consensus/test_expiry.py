@@ -11,6 +11,7 @@ from consensus.certificates import YEAR_MS
 from consensus.membership import MemberState
 from consensus.quorum import QuorumName
 from tests.support.chain_builder import CREATED_MS, ChainBuilder, queen, swarm
+from tests.support.outcomes import raises
 from tests.support.replica_group import ballot_tx, proposal_tx
 from tests.support.replica_harness import ReplicaHarness
 from wire.errors import ProtocolViolation, RemoteError, Stale
@@ -54,7 +55,7 @@ def test_expired_member_loses_its_vote_without_lowering_the_quorum() -> None:
     assert (after.total, after.rule.needed(after.total)) == (before.total, before.rule.needed(before.total)) == (7, 5)
     proposal, raw = proposal_tx(fed.harness.federation, fed.names[0], 1, fed.harness.wall_ms)
     fed.grow(proposal)
-    with pytest.raises(Stale, match="not a voter in this epoch"):
+    with raises(Stale, "gamma", "not a voter"):
         fed.harness.check(ballot_tx(fed.harness.federation, fed.names[-1], 1, raw))
 
 
@@ -104,7 +105,7 @@ def test_a_renewal_by_the_root_key_restores_an_expired_member(fed: Queens) -> No
 def test_a_new_term_restores_an_expired_member(fed: Queens) -> None:
     gone = fed.names[-1]
     fed.grow(fed.expire(gone))
-    with pytest.raises(Stale, match="for the new term has expired"):
+    with pytest.raises(Stale, match="new term has expired"):
         fed.harness.check(fed.harness.builder.bump(gone, 2))
     fed.grow(fed.harness.builder.bump(gone, 2, not_after_ms=END_MS + YEAR_MS))
     assert (fed.harness.member(gone).state, fed.harness.member(gone).term) == (MemberState.ACTIVE, 2)
@@ -138,7 +139,7 @@ def test_member_cannot_return_with_an_expired_certificate(fed: Queens) -> None:
     state = fed.chain.state
     suspended = state.membership.put(swarm(gone), MemberState.SUSPENDED).weighed()
     fed.chain.state = type(state)(suspended, state.standing, state.epoch)
-    with pytest.raises(Stale, match="has expired: it must be renewed"):
+    with raises(Stale, "has expired", "`zenmesh renew`"):
         fed.harness.check(fed.harness.writer().promote(gone))
     fed.grow(fed.renew(gone))
     assert fed.harness.member(gone).state is MemberState.SUSPENDED

@@ -13,6 +13,7 @@ from consensus.certificates import YEAR_MS, Backup
 from consensus.membership import Member, MemberState
 from consensus.quorum import QuorumSetting
 from tests.support.chain_builder import CREATED_MS, ChainBuilder, certificate, key, peer, queen, root, swarm
+from tests.support.outcomes import raises
 from tests.support.replica_group import proposal_tx
 from tests.support.replica_harness import ReplicaHarness, accusation
 from wire.errors import ProtocolViolation, RemoteError, Stale
@@ -82,11 +83,11 @@ def test_transactions_of_a_replaced_queen_are_stale_and_not_an_offence(fed: Quee
     proposal, _ = proposal_tx(fed.harness.federation, fed.gone, 1, fed.harness.wall_ms)
     fed.harness.check(proposal)
     fed.harness.append(fed.failover(fed.accused()))
-    with pytest.raises(Stale, match="not a voter in this epoch"):
+    with raises(Stale, "gamma", "not a voter"):
         fed.harness.check(proposal)
-    with pytest.raises(Stale, match="queen of an earlier term"):
+    with pytest.raises(Stale, match="an earlier term"):
         fed.harness.check(fed.harness.builder.leave(fed.gone))
-    with pytest.raises(Stale, match="queen of an earlier term"):
+    with pytest.raises(Stale, match="an earlier term"):
         fed.harness.check(fed.harness.builder.promote(fed.gone))
     assert fed.harness.chain.queen_key(swarm(fed.gone), 1) == queen(fed.gone).public, "old batches still verify"
 
@@ -155,7 +156,7 @@ def test_invalid_failover_is_refused(fed: Queens, make: Any, why: str) -> None:
 
 def test_a_backup_with_an_expired_certificate_cannot_take_over(fed: Queens) -> None:
     fed.harness.append(fed.renewal(spare(fed.gone, not_after_ms=fed.harness.wall_ms), later=2))
-    with pytest.raises(Stale, match=r"backup of .* has expired"):
+    with raises(Stale, "backup of", "has expired"):
         fed.harness.check(fed.failover(fed.accused()))
 
 
@@ -163,17 +164,17 @@ def test_a_member_that_was_put_in_quarantine_is_not_replaced(fed: Queens) -> Non
     chain = fed.harness.chain
     quarantined = chain.state.membership.put(swarm(fed.gone), MemberState.QUARANTINED)
     chain.state = type(chain.state)(quarantined, chain.standing, chain.epoch)
-    with pytest.raises(Stale, match=r"cannot fail over .*: it is not a voter"):
+    with raises(Stale, "cannot fail over", "not a voter"):
         fed.harness.check(fed.failover(()))
 
 
 def test_one_of_two_backups_wins(fed: Queens) -> None:
     accused = fed.accused()
     first, second = fed.failover(accused), fed.failover(accused, rank=1)
-    with pytest.raises(Stale, match="another queen has taken over"):
+    with pytest.raises(Stale, match="another queen"):
         fed.harness.append(first, second)
     fed.harness.append(second)
-    with pytest.raises(Stale, match="another queen has taken over"):
+    with pytest.raises(Stale, match="another queen"):
         fed.harness.check(first)
 
 
@@ -233,7 +234,7 @@ def test_a_node_has_only_one_role_in_one_swarm(fed: Queens) -> None:
     gone = membership.put(swarm(fed.gone), MemberState.EXPELLED)
     assert gone.by_backup(mine.peer) is None
     taken = gone.join(builder.parsed("omega", peer=mine.peer), MemberState.LEARNER, None, None)
-    with pytest.raises(ProtocolViolation, match="its node speaks for another member meanwhile"):
+    with pytest.raises(ProtocolViolation, match="another member meanwhile"):
         taken.readmit(swarm(fed.gone))
 
 

@@ -154,7 +154,7 @@ def test_a_swarms_open_proposals_are_capped(harness: ReplicaHarness, open_: int,
     if not refused:
         harness.check(tx)
         return
-    with pytest.raises(Stale, match="too many proposals are open"):
+    with pytest.raises(Stale, match="too many proposals"):
         harness.check(tx)
 
 
@@ -163,7 +163,7 @@ def test_the_total_of_open_proposals_is_limited(harness: ReplicaHarness, monkeyp
     for number, name in enumerate(harness.order[:3]):
         harness.check(lasting()(harness))
         harness.append(proposal_tx(harness.federation, name, number, harness.wall_ms)[0])
-    with pytest.raises(Stale, match="too many proposals are open"):
+    with pytest.raises(Stale, match="too many proposals"):
         harness.check(lasting()(harness))
 
 

@@ -6,6 +6,7 @@ import pytest
 
 from consensus.membership import MemberState
 from tests.support.chain_builder import ChainBuilder, swarm
+from tests.support.outcomes import raises
 from tests.support.replica_group import ballot_tx, governed_builder, proposal_tx
 from wire.errors import BadSignature, Stale
 
@@ -24,21 +25,21 @@ def builder() -> ChainBuilder:
 
 def test_vote_from_another_epoch_is_stale_and_not_an_offence(builder: ChainBuilder) -> None:
     tx, raw = proposal_tx(builder.federation, "beta", 1, builder.now_ms)
-    with pytest.raises(Stale, match="proposal is from delta, which is not a voter in this epoch"):
+    with raises(Stale, "proposal is from delta", "not a voter"):
         builder.chain.next_step(builder.now_ms).transact(
             proposal_tx(builder.federation, "delta", 2, builder.now_ms)[0]
         )
     step = builder.chain.next_step(builder.now_ms)
     step.transact(tx)
-    with pytest.raises(Stale, match="ballot is from delta, which is not a voter in this epoch"):
+    with raises(Stale, "ballot is from delta", "not a voter"):
         step.transact(ballot_tx(builder.federation, "delta", 1, raw))
 
 
 def test_unknown_signer_is_treated_as_forgery(builder: ChainBuilder) -> None:
     tx, raw = proposal_tx(builder.federation, "beta", 1, builder.now_ms)
-    with pytest.raises(BadSignature, match="proposal is not signed by a queen of its swarm"):
+    with raises(BadSignature, "proposal is not signed", "a queen"):
         builder.chain.next_step(builder.now_ms).transact(proposal_tx(builder.federation, "eve", 2, builder.now_ms)[0])
     step = builder.chain.next_step(builder.now_ms)
     step.transact(tx)
-    with pytest.raises(BadSignature, match="ballot is not signed by a queen of its swarm"):
+    with raises(BadSignature, "ballot is not signed", "a queen"):
         step.transact(ballot_tx(builder.federation, "eve", 1, raw))

@@ -10,6 +10,7 @@ from consensus.handover import GRACE_MS
 from consensus.membership import MemberState
 from consensus.snapshot import decode, encode
 from tests.support.chain_builder import CREATED_MS, CREATOR, DAY_MS, ChainBuilder, queen, swarm
+from tests.support.outcomes import raises
 from tests.support.replica_harness import ReplicaHarness
 from tests.support.takeovers import certificate, of_before, supported
 from wire.errors import Stale
@@ -71,7 +72,7 @@ def test_expired_member_that_was_not_ready_still_gets_its_vote() -> None:
     eve = builder.chain.state.membership.everyone[swarm("eve")]
     assert (eve.state, eve.not_after_ms) == (MemberState.LEARNER, GRACE_ENDS_MS)
     builder.chain.check_transaction(builder.promote("eve"), GRACE_ENDS_MS - 1)
-    with pytest.raises(Stale, match="has expired: it must be renewed"):
+    with raises(Stale, "eve has expired", "`zenmesh renew`"):
         builder.chain.check_transaction(builder.promote("eve"), GRACE_ENDS_MS)
 
 

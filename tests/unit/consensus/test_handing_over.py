@@ -10,9 +10,10 @@ from consensus.bft.messages import Phase
 from consensus.blocks import GovernTx, block_hash, encode_tx, make_certificate, sign_core, support
 from consensus.governance.proposals import Choice
 from tests.support.chain_builder import CREATOR, ChainBuilder, queen, swarm
+from tests.support.outcomes import raises
 from tests.support.replica_group import ballot_tx, proposal_tx
 from tests.support.replica_harness import ReplicaHarness
-from wire.errors import RemoteError
+from wire.errors import Offence, ProtocolViolation, RemoteError
 from wire.ids import sha256, tagged_hash
 
 
@@ -37,7 +38,7 @@ def test_creator_certifies_the_handover_and_no_later_block(builder: ChainBuilder
     place = builder.chain.validators().position(swarm(CREATOR))
     assert place is not None
     core = builder.chain.core(block_hash(after), view=0)
-    with pytest.raises(RemoteError, match="signers do not form a quorum"):
+    with raises(ProtocolViolation, "not form a quorum", offence=Offence.CHAIN):
         builder.chain.append(after, make_certificate(core, [place], [sign_core(core, queen(CREATOR))], 3))
     with pytest.raises(RemoteError, match="requires consensus"):
         builder.chain.propose([builder.leave("gamma")], builder.now_ms, queen(CREATOR))

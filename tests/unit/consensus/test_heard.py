@@ -9,6 +9,7 @@ import pytest
 from consensus.bft.messages import CONTENT, MAX_HEARD, Phase, ViewChangeHeader
 from consensus.blocks import Core, sign_core
 from tests.support.chain_builder import queen, swarm
+from tests.support.outcomes import raises
 from tests.support.replica_harness import ReplicaHarness
 from wire import cbor, cose
 from wire.errors import BadSignature, ProtocolViolation
@@ -87,7 +88,7 @@ def test_forged_statements_and_non_votes_are_refused(harness: ReplicaHarness) ->
     with pytest.raises(BadSignature):
         harness.replica.remembers(envelope(harness, Phase.COMMIT, core, harness.me, signer=harness.others[0]))
     beat = cose.seal(ContentType.HEARTBEAT, b"", queen(harness.me), harness.federation)
-    with pytest.raises(ProtocolViolation, match="neither a vote nor a VIEW_CHANGE"):
+    with raises(ProtocolViolation, "neither a vote", "VIEW_CHANGE"):
         harness.replica.remembers(beat)
 
 

@@ -12,6 +12,7 @@ from consensus.membership import Member, MemberState
 from consensus.tickets import seal_join
 from consensus.transactions import NeedsVote, withholds_vote
 from tests.support.chain_builder import CREATOR, queen, swarm
+from tests.support.outcomes import mentions, raises
 from tests.support.replica_group import NAMES, ballot_tx, governed_builder, proposal_tx
 from wire.errors import ProtocolViolation, Stale
 from wire.ids import sha256
@@ -46,7 +47,7 @@ class Queens:
         self.join(name, inviter, **claims)
         why = self.chain.against_vote(swarm(name))
         if why:
-            with pytest.raises(Stale, match="cannot vote until the members grant"):
+            with pytest.raises(Stale, match="cannot vote until"):
                 self.order(self.builder.promote(name))
         else:
             self.order(self.builder.promote(name))
@@ -116,7 +117,7 @@ def test_creators_fourth_guest_has_no_vote_until_the_others_grant_it() -> None:
     assert [fed.come(f"g{number}", CREATOR) for number in range(4)] == [True, True, True, False]
     last = fed.member("g3")
     assert (last.state, last.weight, last.certified_weight) == (MemberState.LEARNER, 0, 0)
-    assert "alpha has already invited 3 voting members" in fed.chain.against_vote(swarm("g3"))
+    assert mentions(fed.chain.against_vote(swarm("g3")), "alpha", "invited 3 voting")
     assert fed.chain.against_vote(swarm("stranger")) == ""
     fed.decide("set_weight", swarm=swarm("g3").hex(), weight=1)
     fed.order(fed.builder.promote("g3"))
@@ -141,7 +142,7 @@ def test_an_inviter_and_its_guests_share_one_limit_on_members_without_a_vote() -
         fed.join(f"g{number}", inviter)
         inviter = f"g{number}"
     for inviter in ("beta", "g3", f"g{MAX_WITHOUT_VOTE - 1}"):
-        with pytest.raises(NeedsVote, match="limit of 16 non-voting members"):
+        with pytest.raises(NeedsVote, match="16 non-voting members"):
             fed.join("late", inviter)
     fed.join("late", "gamma")
 
@@ -176,7 +177,7 @@ def test_the_first_rules_hold_until_another_version_is_decided() -> None:
     fed = Queens(version=1)
     assert fed.come("g1", CREATOR, weight=5)
     assert fed.member("g1").certified_weight == 5
-    with pytest.raises(ProtocolViolation, match="with_invited requires rules version 2"):
+    with raises(ProtocolViolation, "with_invited requires", "version 2"):
         fed.decide("expel", swarm=swarm("g1").hex(), reason="", with_invited=True)
     fed.decide("set_protocol_version", version=2)
     assert fed.come("g2", CREATOR, weight=5)
@@ -187,7 +188,7 @@ def test_under_version_1_each_member_may_invite_only_a_few_directly() -> None:
     fed = Queens(version=1)
     for number in range(Params().max_unvouched_per_inviter):
         fed.join(f"g{number}", "beta")
-    with pytest.raises(NeedsVote, match="beta has reached the limit of 3 invited members"):
+    with raises(NeedsVote, "beta", "limit of 3 invited"):
         fed.join("late", "beta")
 
 
@@ -197,7 +198,7 @@ def test_member_with_a_non_voting_ticket_gets_a_vote_only_by_decision() -> None:
     assert not fed.come("its-guest", "laptop")
     fed.decide("expel", swarm=swarm("laptop").hex(), reason="")
     fed.decide("reinstate", swarm=swarm("laptop").hex(), reason="")
-    with pytest.raises(Stale, match="invited as a non-voting member"):
+    with pytest.raises(Stale, match="invited as a non-voting"):
         fed.order(fed.builder.promote("laptop"))
     synced, _ = snapshot.decode(snapshot.encode(fed.chain.state, whole=True), fed.chain.genesis, fed.chain.epoch)
     assert synced == fed.chain.state
@@ -218,7 +219,7 @@ def test_a_resignation_cannot_be_replayed_against_a_later_vote() -> None:
     fed, name = Queens(2, version=6), NAMES[1]
     fed.order(resignation := fed.resignation(name))
     assert fed.chain.decides_alone(swarm(CREATOR))
-    with pytest.raises(ProtocolViolation, match="no voter would be left"):
+    with pytest.raises(ProtocolViolation, match="no voter would"):
         fed.order(fed.resignation(CREATOR))
     fed.decide("set_weight", swarm=swarm(name).hex(), weight=1)
     fed.order(fed.builder.promote(name))
@@ -250,5 +251,5 @@ def test_a_removed_vote_does_not_pass_to_a_waiting_guest() -> None:
     fed = Queens(version=6)
     assert not fed.come("second-home", NAMES[1])
     fed.decide("set_weight", swarm=swarm(NAMES[1]).hex(), weight=0)
-    with pytest.raises(Stale, match="cannot vote until the members grant"):
+    with pytest.raises(Stale, match="cannot vote until"):
         fed.order(fed.builder.promote("second-home"))

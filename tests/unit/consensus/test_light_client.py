@@ -7,8 +7,9 @@ import pytest
 from consensus import snapshot
 from consensus.light_client import LightClient
 from tests.support.chain_builder import ChainBuilder, queen, swarm
+from tests.support.outcomes import raises
 from tests.support.replica_harness import ReplicaHarness
-from wire.errors import ProtocolViolation, RemoteError
+from wire.errors import Offence, ProtocolViolation, RemoteError
 
 ROOM = 1 << 20
 
@@ -75,13 +76,13 @@ def test_a_block_that_no_validator_signed_is_refused(builder: ChainBuilder) -> N
 
 def test_a_certificate_of_another_block_is_refused(builder: ChainBuilder) -> None:
     first = builder.chain.epoch_ends(0, ROOM)[0]
-    with pytest.raises(ProtocolViolation, match="certificate is for a different block"):
+    with raises(ProtocolViolation, "certificate is for", "different block", offence=Offence.CHAIN):
         follow(builder, 0).after(first._replace(certificate=builder.proof(first.block, block_hash=bytes(32))))
 
 
 def test_a_snapshot_that_the_block_does_not_name_is_refused(builder: ChainBuilder) -> None:
     first, second, _ = builder.chain.epoch_ends(0, ROOM)
-    with pytest.raises(ProtocolViolation, match="does not match the certified state hash"):
+    with raises(ProtocolViolation, "certified state hash", offence=Offence.CHAIN):
         follow(builder, 1).after(second._replace(state=first.state))
 
 
@@ -90,7 +91,7 @@ def test_a_certified_block_that_ends_no_epoch_is_refused(harness: ReplicaHarness
     client = LightClient(chain.genesis, chain.state)
     harness.append(harness.ballots()[0])
     record = chain.records()[-1]._replace(state=snapshot.encode(client.state, whole=False))
-    with pytest.raises(ProtocolViolation, match="does not end an epoch"):
+    with raises(ProtocolViolation, "not end an epoch", offence=Offence.CHAIN):
         client.after(record)
 
 

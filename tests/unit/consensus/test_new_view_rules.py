@@ -10,6 +10,7 @@ import pytest
 from consensus.bft.effects import Blame, Effect, Fetch, Note, NoteKind, Serve
 from consensus.bft.messages import NewView, NewViewHeader, ViewChange
 from tests.support.chain_builder import swarm
+from tests.support.outcomes import mentions
 from tests.support.replica_harness import ReplicaHarness
 from wire import cbor, cose
 from wire.ids import sha256
@@ -49,7 +50,7 @@ def test_a_majority_of_seven_begins_no_view() -> None:
     assert len(begun(harness).changes) == 5
     other = ReplicaHarness(7, at=0)
     other.begin(2, [other.change(2, name) for name in other.order[:4]])
-    assert "does not contain a quorum" in other.blamed
+    assert mentions(other.blamed, "NEW_VIEW", "not contain a quorum")
 
 
 def test_a_replica_that_leads_another_view_does_not_begin_it(harness: ReplicaHarness) -> None:

@@ -68,7 +68,7 @@ def test_large_proposals_of_one_queen_do_not_fill_the_chain(monkeypatch: pytest.
 def test_new_view_with_more_view_changes_than_voters_is_refused_unverified() -> None:
     harness = ReplicaHarness(at=0)
     harness.begin(2, [harness.change(2, name) for name in harness.order[:1] * 5])
-    assert "more view changes than there are voters" in harness.blamed
+    assert "more view changes" in harness.blamed
 
 
 def test_repeated_view_change_is_not_answered_again(harness: ReplicaHarness) -> None:

@@ -12,10 +12,11 @@ from consensus.quorum import QuorumRule, QuorumSetting
 from consensus.takeover import is_signed, roots
 from tests.support.chain_builder import CREATOR, ChainBuilder, queen, root, swarm
 from tests.support.long_chains import SPACING
+from tests.support.outcomes import raises
 from tests.support.replica_harness import ReplicaHarness
 from tests.support.takeovers import OTHERS, certificate, of_before, signatures, supported, supports, unweighed
 from wire import keys
-from wire.errors import Equivocation, ProtocolViolation, RemoteError
+from wire.errors import Equivocation, Offence, ProtocolViolation
 from wire.types import ContentType
 
 
@@ -62,7 +63,7 @@ def test_root_key_of_a_learner_counts(builder: ChainBuilder) -> None:
     builder.order(builder.approve("eve"))
     block = supported(builder, "beta")
     signed = signatures(builder, block, ["beta", "gamma", "eve"])
-    with pytest.raises(RemoteError, match="signers do not form a quorum"):  # 3 of 5
+    with raises(ProtocolViolation, "not form a quorum", offence=Offence.CHAIN):  # 3 of 5
         builder.chain.append(block, unweighed(builder, block, signed))
     builder.chain.append(block, certificate(builder, block, "beta", "gamma", "delta", "eve"))
     assert builder.chain.governed
@@ -81,7 +82,7 @@ def test_more_than_two_thirds_of_the_members_sign_at_any_size(members: int, need
     enough = unweighed(builder, block, signatures(builder, block, signing[:needed]))
     if needed > 1:
         short = unweighed(builder, block, signatures(builder, block, signing[: needed - 1]))
-        with pytest.raises(ProtocolViolation, match="signers do not form a quorum"):
+        with raises(ProtocolViolation, "not form a quorum", offence=Offence.CHAIN):
             builder.chain.append(block, short)
     builder.chain.append(block, enough)
 
@@ -100,7 +101,7 @@ def test_a_takeover_counts_members_and_not_weight() -> None:
         builder.order(builder.approve(name, weight=1000))
         builder.order(builder.promote(name))
     block = supported(builder, names[0])
-    with pytest.raises(ProtocolViolation, match="signers do not form a quorum"):
+    with raises(ProtocolViolation, "not form a quorum", offence=Offence.CHAIN):
         builder.chain.append(block, unweighed(builder, block, signatures(builder, block, names[:6])))
 
 
@@ -126,7 +127,7 @@ def test_two_takeovers_of_one_height_are_a_fork(builder: ChainBuilder) -> None:
     one, two = supported(builder, "beta", "gamma"), supported(builder, "beta", "delta")
     proofs = [signatures_of(builder.chain, block, *OTHERS) for block in (one, two)]
     builder.chain.append(one, proofs[0])
-    with pytest.raises(Equivocation, match="two different blocks are certified"):
+    with pytest.raises(Equivocation, match="blocks are certified"):
         builder.chain.append(two, proofs[1])
 
 
@@ -148,7 +149,7 @@ def test_creator_that_ordered_a_block_raises_an_alarm_on_both_sides(builder: Cha
     others.append(block, proof)
     for chain, second in ((others, its_own), (builder.chain, (block, proof))):
         before = chain.head_hash
-        with pytest.raises(Equivocation, match=f"two different blocks are certified at height {chain.height}"):
+        with raises(Equivocation, "two different blocks", f"height {chain.height}"):
             chain.append(*second)
         assert chain.head_hash == before
 

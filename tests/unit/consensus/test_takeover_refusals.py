@@ -10,9 +10,10 @@ from consensus.blocks import Block, SupportStatement, TakeoverTx, encode_tx, mak
 from consensus.chain import draft_takeover
 from consensus.takeover import roots
 from tests.support.chain_builder import CREATOR, ChainBuilder, key, queen, root, swarm
+from tests.support.outcomes import raises
 from tests.support.takeovers import OTHERS, certificate, core, of_before, signatures, supported, supports, unweighed
 from wire import cbor, cose
-from wire.errors import BadSignature, DecodeError, ProtocolViolation, RemoteError, Stale
+from wire.errors import BadSignature, DecodeError, Offence, ProtocolViolation, RemoteError, Stale
 from wire.ids import SwarmId
 from wire.keys import SigningKey
 from wire.types import ContentType
@@ -125,7 +126,7 @@ def test_a_takeover_must_be_alone_in_its_block(builder: ChainBuilder) -> None:
     tx = takeover(*(raw for _, raw in sorted(supports(builder, *OTHERS).items())))
     for others in ([tx, builder.bump("beta", 2)], [builder.bump(CREATOR, 2), tx]):
         block = builder.block(*others)
-        with pytest.raises(ProtocolViolation, match="must be the only transaction"):
+        with raises(ProtocolViolation, "TAKEOVER", "only transaction", offence=Offence.CHAIN):
             builder.chain.append(block, certificate(builder, block, *OTHERS))
 
 
@@ -168,7 +169,7 @@ def test_supporters_must_be_sorted_and_unique(builder: ChainBuilder) -> None:
     beta, gamma = (raw for _, raw in sorted(supports(builder, "beta", "gamma").items()))
     builder.check(takeover(beta, gamma))
     for wrong in ((gamma, beta), (beta, beta)):
-        with pytest.raises(ProtocolViolation, match="unique and sorted by swarm ID"):
+        with pytest.raises(ProtocolViolation, match="unique and sorted"):
             builder.check(takeover(*wrong))
     with pytest.raises(DecodeError):
         builder.check(takeover())

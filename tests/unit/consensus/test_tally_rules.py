@@ -13,6 +13,7 @@ from consensus.governance.tally import Status, Tally, count, judge
 from consensus.quorum import QuorumRule, QuorumSetting
 from consensus.validators import Validator, ValidatorSet
 from tests.support.chain_builder import queen, swarm
+from tests.support.outcomes import raises
 from wire.errors import UsageError
 from wire.ids import SwarmId
 
@@ -40,7 +41,7 @@ def test_every_spelling_of_a_choice_is_recognised(text: str, choice: Choice) -> 
 
 
 def test_an_unknown_choice_is_refused_with_the_list_of_valid_ones() -> None:
-    with pytest.raises(UsageError, match="invalid choice 'maybe': expected approve, reject or abstain"):
+    with raises(UsageError, "'maybe'", "approve, reject or abstain"):
         choice_named("maybe")
 
 

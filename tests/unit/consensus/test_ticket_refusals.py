@@ -20,8 +20,9 @@ from consensus.tickets import (
     seal_join,
 )
 from tests.support.chain_builder import CREATED_MS, DAY_MS, ChainBuilder, key, queen, swarm
+from tests.support.outcomes import raises
 from wire import cbor, keys
-from wire.errors import RemoteError, UsageError
+from wire.errors import DecodeError, RemoteError, UsageError
 from wire.ids import sha256
 
 BUILDER = ChainBuilder()
@@ -67,7 +68,7 @@ def test_ticket_survives_reformatting_by_mail_and_chat_programs(dress: Callable[
 def test_an_overlong_ticket_is_refused_before_it_is_decoded(text: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """Base58 decoding takes quadratic time: a ticket of 120,000 characters took 17 seconds."""
     monkeypatch.setattr(base58, "b58decode", lambda text: pytest.fail("it was decoded"))
-    with pytest.raises(UsageError, match=f"exceeds the limit of {MAX_TEXT}"):
+    with raises(UsageError, f"limit of {MAX_TEXT}"):
         parse_ticket(text)
 
 
@@ -88,7 +89,7 @@ def test_at_most_sixteen_addresses_are_written() -> None:
 
 
 def test_a_ticket_whose_anchor_is_not_its_federation_is_refused() -> None:
-    with pytest.raises(UsageError, match="anchor at height 0 does not match"):
+    with pytest.raises(UsageError, match="anchor at height 0"):
         BUILDER.ticket(anchor=Anchor(0, 0, bytes(32)))
 
 
@@ -152,7 +153,7 @@ def test_a_join_signed_by_the_ticket_holder_is_valid_for_its_certificate() -> No
     ],
 )
 def test_invalid_join_is_refused(join: bytes, certificate: bytes) -> None:
-    with pytest.raises(RemoteError, match="not signed with the ticket key"):
+    with raises(DecodeError, "not signed", "ticket key"):
         check_join(join, peek_grant(TICKET.grant), certificate, keys.verify)
 
 

@@ -25,8 +25,9 @@ from consensus.membership import MemberState
 from consensus.tickets import seal_join
 from consensus.transactions import PROMOTE_HEIGHTS
 from tests.support.chain_builder import CREATED_MS, DAY_MS, ChainBuilder, certificate, peer, queen, root, swarm
+from tests.support.outcomes import raises
 from wire import cbor, cose
-from wire.errors import DecodeError, RemoteError, Stale
+from wire.errors import DecodeError, ProtocolViolation, RemoteError, Stale
 from wire.ids import sha256
 from wire.types import ContentType
 
@@ -319,7 +320,7 @@ def test_ticket_expires_with_its_inviters_term(builder: ChainBuilder) -> None:
     invitation = builder.join("eve", "beta")
     builder.check(invitation)
     builder.order(builder.bump("beta", 2))
-    with pytest.raises(RemoteError, match="different term of its inviter"):
+    with raises(ProtocolViolation, "different term", "inviter"):
         builder.check(invitation)
     builder.check(builder.join("eve", "beta"))
 

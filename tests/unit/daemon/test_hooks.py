@@ -12,6 +12,7 @@ from bootstrap.home.home import Home
 from bootstrap.identity.founding import found_home
 from frontends.cli.maintenance.doctor_checks import State, examine
 from mesh.protocol.commands import Operation, Outcome, Success
+from tests.support.outcomes import raises
 from wire.errors import ConfigError
 
 
@@ -48,5 +49,5 @@ def test_a_program_that_cannot_be_run_is_named(name: str, tmp_path: Path, monkey
     for place in (tmp_path / "judge", tmp_path / "bin" / "judge"):
         place.parent.mkdir(exist_ok=True)
         place.touch(mode=0o755 if place.parent == tmp_path / "bin" else 0o644)
-    with pytest.raises(ConfigError, match=f"voting.hook = '{name}': program not found or not executable"):
+    with raises(ConfigError, f"'{name}'", "not executable", field="voting.hook"):
         find_program(config(name))

@@ -12,6 +12,7 @@ from bootstrap.home.config import check_config
 from bootstrap.home.home import Home
 from mesh.agents.sandbox.sandbox import Sandbox
 from mesh.protocol.agent_io import Pool
+from tests.support.outcomes import raises
 from wire.errors import ConfigError
 
 
@@ -64,7 +65,7 @@ def test_agents_cannot_see_key_files(home: Home) -> None:
     key = str(home.keys / "node.key")
     for way in (key, f"{home.agents}/../keys/node.key", str(home.agents)):
         assert pool_of(home, command=["cat", way]).readable == ()
-    with pytest.raises(ConfigError, match=r"^agents\[test\]\.readable = .*: this path is inside the node's home"):
+    with raises(ConfigError, "inside the node's home", field="agents[test].readable"):
         pool_of(home, readable=[str(home.keys)])
 
 
@@ -84,7 +85,7 @@ def test_no_pool_gets_the_variable_with_a_gateways_key(home: Home) -> None:
     ask = {"type": "ask", "command": ["true"], "model_api": "anthropic", "key_env": "MODEL_KEY"}
     other = {"type": "other", "command": ["env"], "environment": ["MODEL_KEY"]}
     config = check_config({"swarm": "alpha", "project": "demo", "agents": [ask, other]})
-    with pytest.raises(ConfigError, match="contains a gateway's API key"):
+    with raises(ConfigError, "gateway's API key", field="agents[other].environment"):
         pools_of(home, config, Sandbox())
 
 

@@ -21,6 +21,7 @@ from frontends.acp.turns import Turns
 from mesh.protocol import task_events as kinds
 from tests.support.coding import repository
 from tests.support.editors import Screen, active, embedded, image, link, plain, words
+from tests.support.outcomes import raises
 from zenmesh import UsageError
 from zenmesh.conversation.offers import Offer
 
@@ -307,7 +308,7 @@ def test_models_and_efforts_follow_the_lender():
     defaults = dict.fromkeys(("mode", "max_usd", "conversation_usd"), "default")
     assert now == {"lender": "codex", "effort": "low", **defaults}
     options.fixed_type = "codex"
-    with pytest.raises(UsageError, match="expected one of: codex, codex@carol"):
+    with raises(UsageError, "one of: codex, codex@carol"):
         options.choose("lender", "claude")
 
 

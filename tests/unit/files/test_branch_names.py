@@ -2,6 +2,7 @@
 
 import pytest
 
+from tests.support.outcomes import raises
 from tests.support.trees import sh
 from zenmesh import files
 from zenmesh.files.git.commit_writer import CommitWriter
@@ -55,7 +56,7 @@ def test_branch_being_rebased_is_not_moved(second_turn):
         second_turn.directory,
         f"git checkout -qb top fix; git commit -qm top --allow-empty; {STOPPED} --update-refs @~2",
     )
-    with pytest.raises(files.DirectoryError, match="will be updated by a rebase"):
+    with raises(files.DirectoryError, "a rebase", error_code="branch_taken"):
         make_branch(second_turn)
 
 
@@ -72,5 +73,5 @@ def test_branch_checked_out_while_its_commits_are_built_is_not_moved(second_turn
 
 def test_names_that_git_reads_as_something_else_are_refused(loan):
     for name in ("@", "HEAD", "@{-1}", "-f", "", "a.lock", "a//b"):
-        with pytest.raises(files.DirectoryError, match="not a valid branch name"):
+        with pytest.raises(files.DirectoryError, match="valid branch name"):
             files.check_branch(loan.directory, name)

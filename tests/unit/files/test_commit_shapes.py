@@ -3,6 +3,7 @@
 import pytest
 
 from tests.support.git_talk import Committer
+from tests.support.outcomes import raises
 from tests.support.trees import LINES, repository, sh, write
 from zenmesh import files
 from zenmesh.files.borrower import committing
@@ -119,7 +120,7 @@ def test_a_rebase_keeps_authors_is_signed_and_needs_consent_for_pushed_commits(t
     signer.chmod(0o755)
     talk.at_home(f"git config gpg.program '{signer}'; git config commit.gpgSign true")
     assert committing.Commits(talk.turns, talk.store, talk.told.append).planned().rewrite == (2, 1)
-    with pytest.raises(files.DirectoryError, match="1 commit that you have pushed"):
+    with raises(files.DirectoryError, "1 commit", "pushed"):
         talk.commit()
     assert talk.commit(rewrites_pushed=True) == ["first", "second"]
     assert talk.at_home(authors) == before
@@ -145,7 +146,7 @@ def test_users_merge_is_concluded_with_the_agents_resolution(talk):
     theirs = talk.at_home("echo draft >> c; git rev-parse origin/main").strip()
     assert start_merge(talk.home, theirs, "origin/main") == start_merge(talk.home, theirs, "origin/main") == ["b"]
     talk.work("echo new > n")
-    with pytest.raises(files.DirectoryError, match="conflict in b, and `git add` the result"):
+    with raises(files.DirectoryError, "conflict in b,", "`git add`"):
         talk.commit()
     talk.work("echo more >> b")
     with pytest.raises(files.DirectoryError, match=r"resolve the conflict in b$"):

@@ -5,6 +5,7 @@ import subprocess
 import pytest
 
 from tests.support.git_talk import Committer
+from tests.support.outcomes import raises
 from tests.support.trees import LINES, repository, write
 from zenmesh import files
 from zenmesh.files.borrower import committing
@@ -222,7 +223,7 @@ def test_a_branch_merges_the_file_that_the_agent_has_kept_or_is_refused(talk):
     talk.turn("echo theirs >> a")
     talk.at_home("echo pulled >> a; git commit -qam pulled")
     talk.turn("true")
-    with pytest.raises(files.DirectoryError, match="conflict with your commits in a"):
+    with raises(files.DirectoryError, "conflict", "your commits in a"):
         talk.branch()
     talk.turn("sed -i -e '$d' -e '1i theirs' a; git commit -qam moved")
     talk.branch()

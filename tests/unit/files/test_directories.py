@@ -8,7 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from mesh.storage.chunks import ChunkStore
+from mesh.storage.chunks import ChunkStore, MissingChunk
+from tests.support.outcomes import raises
 from wire.manifest import CHUNK
 from wire.types import MIB
 from zenmesh.files import Caps, DirectoryError, pack, unpack
@@ -29,7 +30,7 @@ def tree(tmp_path: Path) -> Path:
 def test_symlink_pointing_outside_is_reported_or_skipped(store: ChunkStore, tree: Path) -> None:
     (tree / "keep").write_text("this")
     (tree / "passwords").symlink_to("/etc/passwd")
-    with pytest.raises(DirectoryError, match=r"tree/passwords is a symlink that points outside the directory: "):
+    with raises(DirectoryError, "tree/passwords", "symlink", "outside the directory"):
         pack(tree, store)
     told: list[str] = []
     unpack(pack(tree, store, told.append), store, tree.parent / "copy")
@@ -101,7 +102,7 @@ def test_missing_data_is_reported_and_nothing_is_left_behind(store: ChunkStore, 
     for chunk in (tree.parent / "chunks").iterdir():
         if chunk.read_bytes().startswith(b"bbb"):
             chunk.unlink()
-    with pytest.raises(DirectoryError, match="data is missing on this node"):
+    with raises(MissingChunk):
         unpack(root, store, tmp)
     assert list(tmp.iterdir()) == []
 

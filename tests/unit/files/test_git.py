@@ -7,6 +7,7 @@ import shutil
 import pytest
 
 from tests.support.git_talk import Talk
+from tests.support.outcomes import raises
 from tests.support.trees import MemoryChunks, exactly, repository, sh, write
 from zenmesh import files
 from zenmesh.common.manifest import read_root
@@ -415,7 +416,7 @@ def test_files_that_git_converts_or_leaves_out_do_not_look_changed(talk):
 
 def test_history_refuses_an_exclusion_that_it_would_defeat(talk):
     talk.at_home("git mv lib/c c; git commit -qm moved")
-    with pytest.raises(files.DirectoryError, match="lib/c, which you have excluded"):
+    with raises(files.DirectoryError, "lib/c", "have excluded"):
         talk.send(history=True, exclude=["lib"])
     talk.send(history=True, exclude=["*.log"])
 
@@ -429,7 +430,7 @@ def test_history_does_not_carry_a_file_that_the_agent_stopped_ignoring(talk, fro
     talk.at_home("git add -A; git commit -qm taken")
     if not from_the_start:
         talk.turn("true")
-    with pytest.raises(files.DirectoryError, match=r"\.env, which this conversation has not sent"):
+    with raises(files.DirectoryError, ".env,", "has not sent"):
         talk.send(history=not from_the_start)
 
 
@@ -440,7 +441,7 @@ def test_history_carries_only_the_agents_versions_of_an_ignored_file(talk):
     talk.at_home("git merge -q --no-ff --no-edit fix")
     talk.turn("true")
     talk.at_home("echo secret > .env; git commit -qam mistake; git revert --no-edit HEAD")
-    with pytest.raises(files.DirectoryError, match=r"\.env, which this conversation has not sent"):
+    with raises(files.DirectoryError, ".env,", "has not sent"):
         talk.send()
 
 
@@ -461,7 +462,7 @@ def test_the_remedy_for_a_partial_clone_works_with_the_git_that_it_names(talk):
     talk.at_home("echo 1 >> a; git commit -qam second; git config uploadpack.allowFilter true")
     talk.at_home("git clone -q -c maintenance.auto=false --filter=blob:none file://$PWD ../partial")
     partial = Talk(talk.home.parent / "partial")
-    with pytest.raises(files.DirectoryError, match=r"use a full clone, run `.*` \(git 2\.36 or newer\)") as refusal:
+    with raises(files.DirectoryError, "full clone", "`git fetch --refetch --no-filter`", "git 2.36") as refusal:
         partial.send(history=True)
     if "--refetch" not in partial.at_home("git fetch -h 2>&1 | sed 's/\\[no-\\]//'"):
         pytest.skip("git 2.36 or newer")

@@ -7,6 +7,7 @@ import sys
 import pytest
 
 from tests.support.git_talk import Committer
+from tests.support.outcomes import raises
 from tests.support.trees import LINES, repository, sh, write
 from zenmesh import files
 from zenmesh.conversation.hooks import Hooks
@@ -89,7 +90,7 @@ def test_filter_is_disabled_while_its_script_has_uncommitted_changes(talk, comma
     talk.turn("true")
     assert git.run(talk.home, "diff", "--name-only").stdout == b"a\ntool\n"
     for land in (talk.commit, talk.branch):
-        with pytest.raises(files.DirectoryError, match=r"filter\.t\.clean could execute uncommitted changes in tool"):
+        with raises(files.DirectoryError, "filter.t.clean", "uncommitted changes in tool"):
             land()
     assert not mark.exists()
 
@@ -97,7 +98,7 @@ def test_filter_is_disabled_while_its_script_has_uncommitted_changes(talk, comma
 def test_changed_signing_or_login_program_is_not_run(talk):
     talk.at_home("git config gpg.program ./tool; git config commit.gpgSign true; git config core.sshCommand ./tool")
     mark = change_the_tool(talk)
-    with pytest.raises(files.DirectoryError, match=r"could execute uncommitted changes in tool"):
+    with raises(files.DirectoryError, "could execute", "changes in tool"):
         talk.commit()
     with pytest.raises(files.DirectoryError, match="could execute"):
         Programs(talk.home, prompts=False).git("fetch", "localhost:shop")
@@ -132,7 +133,7 @@ def test_filter_is_disabled_while_a_file_that_its_script_loads_has_changes(talk,
     talk.at_home(f"git add lib; git commit -qm lib; git config filter.t.clean {shlex.quote(command)}")
     code = 'open("mark", "w")' if path.endswith(".py") else "touch mark"
     talk.work(f"echo '{code}' > {path}; sed -i s/line/LINE/ a")
-    with pytest.raises(files.DirectoryError, match=f"could execute uncommitted changes in {path}"):
+    with raises(files.DirectoryError, "could execute", f"changes in {path}"):
         talk.commit()
     git.run(talk.home, "diff")
     assert not (talk.home / "mark").exists()

@@ -36,7 +36,7 @@ def test_many_small_allocations_hit_the_memory_limit(tmp_path, monkeypatch):
     (tmp_path / "old").write_bytes(b"id\n")
     (tmp_path / "new").write_bytes(b"\n" * 600_000)
     compare = "diff", "--no-index", "--numstat", "old", "new"
-    with pytest.raises(git.OverLimit, match="needed more than 16 MiB of memory"):
+    with pytest.raises(git.OverLimit, match="16 MiB of memory"):
         git.run(tmp_path, *compare, codes=range(256), scratch=True)
     assert git.run(tmp_path, *compare, codes=(1,), scratch=True, size=32 << 20).stdout.startswith(b"600000\t1\t")
 

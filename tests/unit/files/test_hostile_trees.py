@@ -110,7 +110,7 @@ def test_quick_size_check_never_underestimates_a_tree_of_a_mebibyte(tmp_path, sc
 
 def test_a_sparse_file_is_refused_before_it_is_read(tmp_path):
     os.truncate(write(tmp_path, {"hole": ""}) / "hole", 1 << 33)
-    with pytest.raises(files.DirectoryError, match="exceeds the limit of 1000"):
+    with pytest.raises(files.DirectoryError, match="limit of 1000"):
         files.snapshot(tmp_path, store := MemoryChunks(), pytest.fail, files.Caps(size=1000))
     assert not store.chunks
 

@@ -13,6 +13,7 @@ from types import SimpleNamespace
 import pytest
 
 from bootstrap.system import git_variables
+from tests.support.outcomes import raises
 from tests.support.trees import LentDirectory, MemoryChunks, repository, sh, write
 from zenmesh import UsageError, files
 from zenmesh.client.submission import file_fields
@@ -100,7 +101,7 @@ def test_an_excluded_directory_is_refused_and_not_searched(shop, send):
     sh(shop, f"echo eu/ >> {NAME}; touch billing/eu/{NAME}.txt")
     assert sent_by(send, shop) == PUBLIC - {"billing/eu/vat.py"}
     sh(shop, f"rm billing/eu/{NAME}.txt")
-    with pytest.raises(files.DirectoryError, match=f"shop/{NAME} excludes all of billing/eu/"):
+    with raises(files.DirectoryError, f"shop/{NAME}", "all of billing/eu/"):
         sent_by(send, shop / "billing/eu")
 
 
@@ -182,7 +183,7 @@ def test_result_cannot_break_or_change_an_ignore_file(shop, tmp_path, script):
 
 def test_absolute_path_pattern_stops_the_send(shop):
     sh(shop / "billing", f"echo '{shop}/billing/eu/*.py' > {NAME}")
-    with pytest.raises(files.DirectoryError, match=r"line 1 contains a path that .* write /eu/\*\.py"):
+    with raises(files.DirectoryError, "line 1", "a path", "write /eu/*.py"):
         sent_by(files.send_repository, shop)
 
 
@@ -306,5 +307,5 @@ def test_a_pattern_that_matches_nothing_stops_the_send(tmp_path, pattern):
     with pytest.raises(files.DirectoryError, match="invalid pattern"):
         sent_by(files.send_directory, tmp_path, [pattern])
     write(tmp_path, {NAME: f"# keys\n{pattern}\n"})
-    with pytest.raises(files.DirectoryError, match="line 2 contains a pattern that matches nothing"):
+    with raises(files.DirectoryError, "line 2", "matches nothing"):
         sent_by(files.send_directory, tmp_path)

@@ -8,6 +8,7 @@ import pytest
 
 from mesh.agents.workspaces.works_on import change_of
 from tests.support.coding import repository
+from tests.support.outcomes import raises
 from tests.support.trees import MemoryChunks, exactly, sh, write
 from zenmesh import files
 from zenmesh.common.manifest import Kind
@@ -220,7 +221,7 @@ def test_a_change_cannot_replace_what_the_agent_never_had(repo, tmp_path):
 def test_a_change_cannot_alter_the_file_that_an_unsent_link_reads_its_rules_from(repo, tmp_path):
     sh(repo, "echo '.*' > rules; ln -s rules .zenmeshignore; git add -A; git commit -qm more")
     lent = Lent(repo, tmp_path / "task")
-    with pytest.raises(files.DirectoryError, match=r"that a \.zenmeshignore links to"):
+    with raises(files.DirectoryError, ".zenmeshignore links to"):
         lent.accept(lent.propose("echo > rules"))
 
 
@@ -235,7 +236,7 @@ def test_a_repository_that_is_gone_is_not_mistaken_for_the_one_around_it(repo, t
     lent = Lent(repo, tmp_path / "task")
     proposal = lent.propose("echo two >> app.py")
     (repo / ".git").rename(tmp_path / ".git")
-    with pytest.raises(files.DirectoryError, match="is not the root of a git repository"):
+    with raises(files.DirectoryError, "not the root", "git repository"):
         lent.accept(proposal)
     assert b"+two" in proposal.diff()
     sh(repo, "git init -q")

@@ -7,6 +7,7 @@ import os
 
 import pytest
 
+from tests.support.outcomes import raises
 from tests.support.trees import LINES, LentDirectory, MemoryChunks, as_git_sees, repository, sh, write
 from zenmesh import files
 from zenmesh.common.manifest import CHUNK
@@ -54,7 +55,7 @@ def test_sending_works_from_another_repositorys_hook(loan, monkeypatch):
 
 
 def test_missing_repository_is_reported(tmp_path):
-    with pytest.raises(files.DirectoryError, match="is not in a git repository"):
+    with pytest.raises(files.DirectoryError, match="not in a git"):
         files.send_repository(tmp_path, MemoryChunks(), pytest.fail)
 
 
@@ -63,7 +64,7 @@ def test_directory_send_warns_about_ignored_files_and_lists_what_is_not_sent(loa
     files.receive(files.send_directory(loan.directory, loan.store, loan.told.append), loan.store, loan.task)
     assert [os.readlink(loan.task / name) for name in (".venv/python", "main")] == ["/usr/bin/python3", "app.py"]
     assert loan.told[0] == "pipe is a socket or a named pipe: left out"
-    assert "files that git ignores: .env, .venv." in loan.told[1]
+    assert (loan.told[1].code, "git ignores: .env, .venv." in loan.told[1]) == ("possible_secret", True)
     assert "sending .git," in loan.told[2]
 
 
@@ -148,7 +149,7 @@ def test_ignored_files_are_not_sent_however_new_rules_were_applied(loan, how, tm
 def test_directory_is_required_if_no_record_of_the_send_exists(loan, monkeypatch):
     monkeypatch.setenv("XDG_STATE_HOME", os.devnull)
     loan.turn("touch new.py")
-    with pytest.raises(files.DirectoryError, match="specify your copy with --repo"):
+    with raises(files.DirectoryError, "another user", "--repo"):
         loan.apply()
     assert loan.apply(loan.directory / "lib") == [files.Change("new.py", "added")]
 

@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.outcomes import mentions, raises
 from tests.support.trees import exactly, sh, write
 from zenmesh import files
 from zenmesh.files.borrower import comparison
@@ -50,7 +51,7 @@ def listing(directory: Path) -> list[str]:
 def test_tracked_file_is_sent_under_its_name_on_disk(loan):
     sh(loan.directory, "git config core.ignoreCase true; mv lib Lib; mv app.py App.py; touch Lib/new.py")
     assert loan.turn("ls App.py Lib/*; echo more >> Lib/util.py").split() == ["App.py", "Lib/new.py", "Lib/util.py"]
-    assert "sending app.py as App.py, lib as Lib:" in loan.told[0]
+    assert (loan.told[0].code, mentions(loan.told[0], "app.py as App.py,", "lib as Lib:")) == ("other_files", True)
     assert loan.apply() == [files.Change("Lib/util.py", "modified")]
 
 
@@ -111,7 +112,7 @@ def test_apply_reports_two_files_whose_names_would_collide(loan, like_a_mac, age
     loan.turn(agent)
     before = listing(loan.directory), exactly(loan.directory).keys()
     like_a_mac()
-    with pytest.raises(files.Conflict, match=f"treats it as the same file as {twin}"):
+    with raises(files.Conflict, f"same file as {twin}", error_code="conflict"):
         loan.apply()
     assert (listing(loan.directory), exactly(loan.directory).keys()) == before
 

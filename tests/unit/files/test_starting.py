@@ -3,6 +3,7 @@
 import pytest
 
 from tests.support.coding import repository
+from tests.support.outcomes import raises
 from tests.support.trees import sh
 from tests.unit.files.test_proposals import Store
 from zenmesh.files.project.commit_packing import CommitPacker, packed_file
@@ -82,7 +83,7 @@ def test_parallel_changes_and_a_moved_base_are_merged_as_by_git(repo):
 
 def test_a_conflict_lasts_until_the_owner_has_merged(repo):
     changes = accepted(repo, "one", "echo a >> fields"), accepted(repo, "two", "echo b >> fields")
-    with pytest.raises(UnusableChange, match=r"accepted change two, which conflicts .* in fields"):
+    with raises(UnusableChange, "change two", "conflicts", "in fields"):
         start_of(repo, *changes)
     sh(repo, "git merge -q one; git merge -q -s ours two -m two")
     assert start_of(repo, *changes) == OwnRepository(repo).tip("main")

@@ -8,6 +8,7 @@ from importlib import import_module
 
 import pytest
 
+from tests.support.outcomes import raises
 from tests.support.trees import LentDirectory, repository, sh, write
 from zenmesh import files
 from zenmesh.files.borrower import origins
@@ -78,7 +79,7 @@ def test_a_turn_stays_in_the_directory_that_was_sent(loan, tmp_path):
     inner.turn("touch new.py")
     sh(loan.directory, "git submodule -q deinit module")
     for step in (inner.apply, lambda: inner.apply(inner.directory), lambda: inner.turn("true")):
-        with pytest.raises(files.DirectoryError, match="no longer in the repository that was sent"):
+        with raises(files.DirectoryError, "no longer in", "repository"):
             step()
 
 
@@ -107,7 +108,7 @@ def test_a_path_outside_of_a_sparse_checkout_is_not_created(loan, script):
     sh(loan.directory, "git update-index --skip-worktree lib/util.py; rm -r lib")
     loan.turn(script)
     assert (loan.diff(), loan.apply()) == (b"", [])
-    assert "your repository already tracks that path: left out" in loan.told[0]
+    assert (loan.told[0].code, "already tracks" in loan.told[0]) == ("left_out", True)
 
 
 @pytest.mark.long

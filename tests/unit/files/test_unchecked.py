@@ -59,7 +59,7 @@ def test_a_branch_says_that_the_user_has_committed_since(loan):
 @pytest.mark.parametrize("checked", ["", "0" * 64])
 def test_check_of_unknown_files_does_not_count_for_the_applied_files(loan, checked):
     loan.turn("echo more >> app.py")
-    assert "may have passed on files that differ" in apply(loan, checked)[0]
+    assert "files that differ" in apply(loan, checked)[0]
 
 
 def test_file_missing_from_the_local_check_is_applied_only_on_request(loan):

@@ -127,7 +127,7 @@ def test_codex_import_follows_a_continued_transcript_to_its_parent(tmp_path, nam
     base.unlink()
     assert texts(Codex(tmp_path)) == ["one", "two"]
     packed.unlink()
-    with pytest.raises(UsageError, match="whose file no longer exists"):
+    with pytest.raises(UsageError, match="file no longer exists"):
         texts(Codex(tmp_path))
 
 

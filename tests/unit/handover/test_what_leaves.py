@@ -11,6 +11,7 @@ import pytest
 
 from frontends.cli.first_steps import handover
 from tests.support.coding import repository
+from tests.support.outcomes import raises
 from tests.support.transcripts import ID, OTHER, claude_file, codex_file, item, said
 from zenmesh import Rejected, UsageError
 from zenmesh.conversation.offers import Offer
@@ -80,7 +81,7 @@ def test_secrets_that_the_agent_has_read_elsewhere_are_masked(read, repeated, ex
 
 @pytest.mark.long
 def test_import_uses_the_named_conversation_or_the_directorys_newest(shop, monkeypatch):
-    with pytest.raises(UsageError, match="no Claude Code conversation for"):
+    with pytest.raises(UsageError, match="no Claude Code conversation"):
         leaving(shop)
     files = [
         talk(shop, said("user", "old")),
@@ -151,7 +152,7 @@ def test_a_rewind_to_before_the_first_turn_keeps_the_messages(shop, monkeypatch)
 
 def test_codex_is_used_if_claude_is_not_available(shop, monkeypatch):
     assert agreed(shop, monkeypatch, "y\n", "gemini", "codex").first["handover"].preset == "codex"
-    with pytest.raises(Rejected, match=r"own files. Available types: gemini-coder"):
+    with raises(Rejected, "own files", "types: gemini-coder"):
         agreed(shop, monkeypatch, "y\n", "gemini")
 
 

@@ -9,6 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from bootstrap.home import checksummed_file
+from tests.support.outcomes import raises
 from tests.support.store import flip
 from wire.errors import ConfigError
 
@@ -45,7 +46,7 @@ def test_random_data_raises_value_error(noise: bytes) -> None:
 
 
 def test_file_of_another_kind_is_reported() -> None:
-    with pytest.raises(ValueError, match="expected a 'node key' file, got a 'root key'"):
+    with raises(ValueError, "expected a 'node key'", "got a 'root key'"):
         checksummed_file.parse("node key", checksummed_file.render("root key", FIELDS))
 
 
@@ -56,7 +57,7 @@ def test_read_error_names_the_file_and_the_remedy(tmp_path: Path, state: str) ->
         path.write_bytes(b"noise")
     if state == "unreadable":
         path.mkdir()
-    with pytest.raises(ConfigError, match=f"{path} = '{state}': .*do this") as caught:
+    with raises(ConfigError, "do this", field=str(path), value=state) as caught:
         checksummed_file.read(path, "node key", "do this")
     assert caught.value.field == str(path)
 

@@ -13,6 +13,7 @@ from bootstrap.home.config import Config, Hook, check_config, load_config, overr
 from consensus.governance.proposals import Choice
 from mesh.protocol.agent_io import Mode, Pool
 from mesh.protocol.config import VotingPolicy
+from tests.support.outcomes import raises
 from wire.errors import ConfigError
 
 NAMES = {"swarm": "alpha", "project": "demo"}
@@ -117,7 +118,7 @@ def test_invalid_value_is_reported_with_its_rule(values: dict[str, object], says
 
 
 def test_invalid_option_is_shown_in_config_file_syntax() -> None:
-    with pytest.raises(ConfigError, match=r"^listen = \['bar'\]: 'bar': expected a multiaddr, such as "):
+    with raises(ConfigError, "'bar': expected a multiaddr", field="listen", value=["bar"]):
         override(check_config(NAMES), listen=("bar",))
 
 

@@ -9,6 +9,7 @@ import pytest
 from bootstrap.home import checksummed_file
 from consensus.tickets import Anchor
 from tests.support.homes import make_home
+from tests.support.outcomes import raises
 from tests.support.store import flip_file
 from wire.errors import ConfigError
 
@@ -29,7 +30,7 @@ def test_a_damaged_anchor_names_the_file_and_what_to_do(tmp_path: Path) -> None:
     home = make_home(tmp_path / "home")
     home.write_anchor(ANCHOR)
     flip_file(home.anchor_file, 30, 1)
-    with pytest.raises(ConfigError, match=r"anchor = .*remove the file"):
+    with raises(ConfigError, "anchor = ", "remove the file", value="damaged"):
         home.anchor()
 
 

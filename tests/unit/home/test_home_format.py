@@ -10,6 +10,7 @@ from bootstrap.home import home as homes
 from bootstrap.home.home import FORMAT, Home, HomeInUse
 from tests.support.commands import Machine
 from tests.support.homes import make_home
+from tests.support.outcomes import mentions, raises
 from wire.errors import ConfigError
 
 
@@ -54,7 +55,7 @@ def test_an_older_home_is_copied_and_brought_up_to_date(tmp_path: Path, capsys: 
     assert (copy.format, contents(copy.path)) == (1, without_root_key(before))
     assert copy.path.stat().st_mode & 0o777 == 0o700
     told = capsys.readouterr().err
-    assert f"A backup is in {copy.path}" in told
+    assert mentions(told, "backup", f"{copy.path}")
     assert "Delete the backup once" in told
     assert Home.open(home.path).format == FORMAT
     assert sorted(path.name for path in tmp_path.iterdir()) == ["alpha", "alpha.format-1"]
@@ -90,5 +91,5 @@ def test_interrupted_migration_step_is_repeated(tmp_path: Path, monkeypatch: pyt
 def test_unsupported_old_format_is_reported(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(homes, "MIGRATIONS", {})
     home = of_format(tmp_path / "alpha", 1)
-    with pytest.raises(ConfigError, match="this zenmesh cannot migrate format 1; use an older version first"):
+    with raises(ConfigError, "cannot migrate format 1", "older version", value=1):
         Home.open(home.path)

@@ -20,6 +20,7 @@ from bootstrap.home.keyfiles import (
     read_key_file,
     write_key,
 )
+from tests.support.outcomes import raises
 from tests.support.store import flip_file
 from wire.errors import ConfigError
 from wire.keys import SigningKey
@@ -73,7 +74,7 @@ def test_any_flipped_byte_is_refused_without_showing_the_secret(tmp_path: Path, 
 
 
 def test_a_missing_key_is_named(tmp_path: Path) -> None:
-    with pytest.raises(ConfigError, match=r"root\.key = 'missing': restore your offline copy"):
+    with raises(ConfigError, "root.key = ", "restore your offline copy", value="missing"):
         read_key(tmp_path, ROOT)
 
 

@@ -11,6 +11,7 @@ import pytest
 from bootstrap.home.home import FORMAT, Home, HomeInUse
 from bootstrap.identity.founding import found_home
 from mesh.storage.files import PosixFileSystem
+from tests.support.outcomes import raises
 from wire.errors import ConfigError, DiskFull
 
 
@@ -57,11 +58,11 @@ def test_unrelated_files_are_not_mistaken_for_a_partial_home(tmp_path: Path) -> 
         place = tmp_path / name.strip(".")
         place.mkdir()
         (place / name).write_text(text)
-        with pytest.raises(ConfigError, match="a new or empty directory"):
+        with raises(ConfigError, "new or empty", value="not empty"):
             make(place)
         assert os.listdir(place) == [name]
     home = make(tmp_path / "home")
-    with pytest.raises(ConfigError, match="a new or empty directory"):
+    with raises(ConfigError, "new or empty", value="not empty"):
         make(home.path)
     assert Home.open(home.path) == home
 

@@ -21,6 +21,7 @@ from bootstrap.home.socket_path import find_socket, prepare_socket
 from bootstrap.identity.founding import found_home
 from mesh.storage.files import PosixFileSystem
 from tests.support.homes import KEYS, SETTINGS, make_home
+from tests.support.outcomes import raises
 from wire.errors import ConfigError
 
 USER = 4321  # nobody has this number
@@ -135,7 +136,7 @@ def test_a_kill_at_any_rename_keeps_the_config_and_allows_another_try(
 def test_a_directory_with_other_files_is_refused_without_the_advice_to_use_it(volume: Path, make: Make) -> None:
     (volume / "notes.txt").touch()
     for attempt in (make, Home.open):
-        with pytest.raises(ConfigError, match=r"'notes\.txt', .* specify a different one with --home"):
+        with raises(ConfigError, "'notes.txt'", "--home"):
             attempt(volume)
 
 
@@ -153,7 +154,7 @@ def test_a_read_only_config_fails_only_a_real_change(
         file.set_field("mdns", False)
         file.save()
         file.set_field("mdns", True)
-        with pytest.raises(ConfigError, match="'read-only': make this change wherever the file is generated"):
+        with raises(ConfigError, "is generated", value="read-only"):
             file.save()
 
 

@@ -17,6 +17,7 @@ import trio.testing
 from mesh.protocol.commands import Failure, FailureKind, Operation, Outcome, Success, Vote
 from mesh.runtime import clock
 from mesh.runtime.hook import Hook, HookConfig, HookFailed, consult
+from tests.support.outcomes import mentions, raises
 
 SECRET = "token-of-the-operator"
 
@@ -115,12 +116,12 @@ async def test_failure_is_counted_and_reported_without_secrets(
             await until(lambda: hook.stats["failures"])
     assert node.votes == []
     assert why in hook.last_failure
-    assert f"proposal {9:032x} needs a manual `zenmesh vote`" in caplog.text
+    assert mentions(caplog.text, f"proposal {9:032x}", "manual `zenmesh vote`")
     assert SECRET not in caplog.text + hook.last_failure
 
 
 async def test_missing_program_is_a_failure() -> None:
-    with pytest.raises(HookFailed, match="could not be started: No such file"):
+    with raises(HookFailed, "not be started", "No such file"):
         await consult(HookConfig(program=["/no/such/program"], directory=Path("/")), b"{}")
 
 
@@ -134,7 +135,7 @@ async def test_hook_need_not_read_its_input() -> None:
 async def test_hook_times_out_and_its_children_are_killed(tmp_path: Path, parent: str) -> None:
     child_of = "child = os.fork()\nif child: open('child', 'w').write(str(child))"
     code = f"{child_of}\nif child: {parent}\ntime.sleep(600)"
-    with pytest.raises(HookFailed, match="timed out after 2 s"):
+    with raises(HookFailed, "timed out", "2 s"):
         await consult(python(code, directory=tmp_path, timeout_s=2.0), b"{}")
     child = int((tmp_path / "child").read_text())
     await until(lambda: not alive(child))

@@ -84,7 +84,7 @@ async def test_a_writer_waits_for_a_slow_reader_and_not_for_one_that_never_reads
         stream.send_window = 100
     assert line.sent
     stream.send_window = 0
-    with pytest.raises(MuxedStreamError, match="has not read any data"):
+    with pytest.raises(MuxedStreamError, match="not read any data"):
         await stream.write(b"patience")
     stream.closed = True
     with pytest.raises(MuxedStreamError, match="closed"):

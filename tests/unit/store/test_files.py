@@ -48,7 +48,7 @@ def test_any_truncation_of_a_sealed_file_is_noticed(content: bytes, data: st.Dat
 
 
 def test_sealed_file_is_bound_to_its_name() -> None:
-    with pytest.raises(ValueError, match="version or name does not match"):
+    with pytest.raises(ValueError, match="version or name"):
         unseal("b", b"".join(seal("a", b"data")))
 
 

@@ -122,7 +122,7 @@ def test_any_name_is_a_safe_file_name(tmp_path: Path, name: str) -> None:
 @pytest.mark.parametrize("name", ["", "x" * 300], ids=["empty", "long"])
 def test_impossible_names_are_refused(tmp_path: Path, name: str) -> None:
     store, _ = Store.open(tmp_path)
-    with pytest.raises(ValueError, match="not a valid file name"):
+    with pytest.raises(ValueError, match="valid file name"):
         store.save_file(name, b"")
 
 

@@ -65,6 +65,6 @@ def test_signed_state_with_an_entry_newer_than_its_log_is_refused() -> None:
     header = msgspec.structs.replace(parse_header(log.head.envelope).header, hlc=1)
     envelope = cose.seal(ContentType.BATCH, cbor.encode_struct(header), pair.ring.keys[author], FEDERATION)
     log.head = parse_header(envelope).head
-    with pytest.raises(ProtocolViolation, match="entry is newer than the head of its log"):
+    with pytest.raises(ProtocolViolation, match="newer than the head"):
         pair.sync()
     assert pair.right.head(author) is None

@@ -9,6 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from tests.support.outcomes import raises
 from wire import cbor
 from wire.errors import DecodeError
 from wire.manifest import (
@@ -75,9 +76,7 @@ def test_entries_in_order_pass() -> None:
 
 def test_link_that_escapes_the_directory_is_refused_by_name() -> None:
     page = Page((entry(b"a/up", Kind.LINK, b"../../etc"),))
-    with pytest.raises(
-        DecodeError, match=r"the symlink a/up points to \.\./\.\./etc, which is outside the directory"
-    ):
+    with raises(DecodeError, "a/up", "../../etc", "outside the directory"):
         read_page(cbor.encode_struct(page))
 
 

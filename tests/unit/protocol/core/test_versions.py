@@ -9,6 +9,7 @@ import pytest
 from consensus.governance import state
 from mesh.protocol.commands import FailureKind, Propose, Vote
 from tests.support.governed import NAMES, decisions, proposals, refused, result, sim_of
+from tests.support.outcomes import failed_with, raises
 from tests.support.small_swarms import SimFederation
 from wire.errors import ConfigError
 from wire.time import SECOND
@@ -51,7 +52,7 @@ def test_a_node_cannot_approve_a_protocol_version_that_it_does_not_know(sim: Sim
     assert proposals(sim, "beta") == [proposal]
     failure = refused(sim.world.ask(sim["beta"], Vote(proposal=proposal, choice="approve")))
     assert failure.kind is FailureKind.REJECTED
-    assert "this node only supports rules up to version 8, not 9" in failure.message
+    assert failed_with(failure, FailureKind.REJECTED, "up to version 8", "not 9")
     result(sim.world.ask(sim["beta"], Vote(proposal=proposal, choice="reject")))
 
 
@@ -69,7 +70,7 @@ def test_a_new_version_is_decided_by_an_updated_quorum_and_outdated_nodes_stop(s
     assert sim["delta"].machine is None
     held = sim["delta"].records
     sim.config = replace(sim.config, rules=NEW - 1)
-    with pytest.raises(ConfigError, match=r"protocol_version = 9: .*install a newer version of zenmesh and restart"):
+    with raises(ConfigError, "newer version", "restart", field="protocol_version", value=9):
         sim.world.start(sim["delta"])
     assert sim["delta"].records == held
     sim.config = replace(sim.config, rules=NEW)

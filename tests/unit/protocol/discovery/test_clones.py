@@ -10,6 +10,7 @@ from mesh.protocol.events import CloneHeard, Notice
 from mesh.protocol.trace import TraceKind
 from tests.support.governed import put, sim_of, status
 from tests.support.lenders import traced
+from tests.support.outcomes import mentions, warns
 from tests.support.small_swarms import SimFederation
 from wire import cbor
 from wire.frame import pack_message
@@ -52,7 +53,7 @@ def test_returning_earlier_process_is_reported_as_a_clone_by_both_peers(sim: Sim
     greet_as(sim, original)
     assert clones(sim, "alpha") == clones(sim, "beta") == ["beta"]
     (warning,) = status(sim, "beta")["warnings"]
-    assert "two nodes are running with the keys of beta" in warning
+    assert mentions(warning, "two nodes", "keys of beta")
     assert "stop the copy" in warning
     greet_as(sim, b"c" * 16)
     assert len(traced(sim, "alpha", TraceKind.CLONED)) == len(traced(sim, "beta", TraceKind.CLONED)) == 1
@@ -62,6 +63,6 @@ def test_returning_earlier_process_is_reported_as_a_clone_by_both_peers(sim: Sim
 @pytest.mark.long
 def test_clone_warning_expires_after_the_last_sighting(sim: SimFederation) -> None:
     sim.world.deliver(sim["beta"], Notice(body=CloneHeard(address="/ip4/10.0.0.9/tcp/4150")))
-    assert "mDNS found the other node at /ip4/10.0.0.9/tcp/4150" in status(sim, "beta")["warnings"][0]
+    assert warns(status(sim, "beta"), "home_cloned", "mDNS", "/ip4/10.0.0.9/tcp/4150")
     sim.world.run(LASTS)
     assert status(sim, "beta")["warnings"] == clones(sim, "beta") == []

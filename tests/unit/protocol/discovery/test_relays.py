@@ -20,6 +20,7 @@ from mesh.protocol.peers.relay_address import MAX_RELAYS, RelayAddress, admits, 
 from mesh.protocol.peers.relay_credentials import Credentials
 from mesh.protocol.peers.relay_io import OTHER_PEER, REFUSED, RelaysChanged, RelaysConfigured, RelayState, UseRelays
 from tests.support.governed import propose, swarm_hex, voting
+from tests.support.outcomes import mentions
 from tests.support.small_swarms import SimFederation
 from tests.support.small_world import Host
 from wire.ids import PeerId, PublicKey, peer_id_of
@@ -98,7 +99,7 @@ def test_a_ticket_says_when_its_relay_is_down(team: Team) -> None:
     team.report("beta")
     invited = team.world.ask(team["beta"], Invite()).result
     assert invited["reach"] == "private"
-    assert "no relay is currently connected" in invited["reach_note"]
+    assert mentions(invited["reach_note"], "no relay", "`zenmesh doctor`")
     assert len(parse_ticket(invited["ticket"]).relays) == 1
 
 

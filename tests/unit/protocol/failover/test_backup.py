@@ -20,6 +20,7 @@ from mesh.protocol.replication.quorum_contact import QuorumContact
 from mesh.protocol.replication.signing import Signing
 from mesh.protocol.trace import TraceKind
 from tests.support.governed import NAMES, contradiction, propose, refused, result, sim_of, suspend
+from tests.support.outcomes import failed_with, mentions
 from tests.support.small_swarms import SimFederation
 from wire.time import SECOND
 
@@ -69,7 +70,7 @@ def test_backup_replicates_and_refuses_queen_only_operations() -> None:
     outcome = put(sim, spare, "mine")
     assert isinstance(outcome, Failure)
     assert outcome.kind is FailureKind.REJECTED
-    assert "NotLeader: this node is a backup" in outcome.message
+    assert failed_with(outcome, FailureKind.REJECTED, "NotLeader", "is a backup")
     assert sim[gone].address in outcome.message, "where to ask instead"
     assert "NotLeader" in refused(propose(sim, spare)).message
     assert sim.node(spare).lifecycle is Lifecycle.OPERATIONAL
@@ -114,7 +115,7 @@ def test_the_old_queen_comes_back_as_a_backup_of_the_new_one() -> None:
     assert keys_at(sim, gone, "new"), "it follows its successor"
     outcome = put(sim, gone, "old")
     assert isinstance(outcome, Failure)
-    assert "a backup took over while this node, the queen of term 1, was unreachable" in outcome.message
+    assert failed_with(outcome, FailureKind.REJECTED, "backup took over", "term 1", "unreachable")
     assert "recover --new-term" in outcome.message
     assert sim.node(gone).lifecycle is Lifecycle.RECOVERING
     assert TraceKind.FENCED in [record.kind for record in sim[gone].trace]
@@ -250,7 +251,7 @@ def test_queen_with_a_backup_refuses_writes_once_it_may_have_been_replaced() -> 
     sim.world.run(fence + SECOND)
     outcome = put(sim, gone, "late")
     assert isinstance(outcome, Failure)
-    assert "has not reached a quorum for 5 s, so a backup may have taken over" in outcome.message
+    assert failed_with(outcome, FailureKind.REJECTED, "quorum for 5 s", "may have taken over")
     assert not keys_at(sim, gone, "late")
     sim.world.run_until(lambda: member_of(sim, gone).term == 2, limit=ACTIVE_WITHIN)
     assert isinstance(put(sim, spare, "early"), Failure), "its guard ends after the fence of the other one"
@@ -344,7 +345,7 @@ def test_a_successor_signs_nothing_until_the_fence_of_the_old_queen_has_passed()
     node = sim.node(spare)
     sim.world.run_until(lambda: node.context.me.term == 2, limit=ACTIVE_WITHIN)
     began, fence = sim.world.now, node.context.config.profile.fence
-    assert "taking over as queen of gamma in term 2" in node.services.find(Signing).read_only_reason(began)
+    assert mentions(node.services.find(Signing).read_only_reason(began), "taking over", "gamma", "term 2")
     assert isinstance(put(sim, spare, "early"), Failure)
     sim.world.run_until(lambda: node.context.signing)
     assert sim.world.now - began > fence

@@ -16,6 +16,7 @@ from mesh.protocol.governance.voting import Voting
 from mesh.protocol.members.intent import JoinIntent
 from mesh.protocol.replication.signing import Signing
 from tests.support.governed import URGENT, decisions, proposals, propose, put_to_vote, refused, result, sim_of
+from tests.support.outcomes import failed_with
 from tests.support.small_swarms import SimFederation, Swarm
 from tests.support.small_world import Host
 from wire.errors import Overloaded
@@ -152,7 +153,7 @@ def test_proposal_that_reaches_nobody_fails() -> None:
     command = Propose(subject="PRIORITY_CHANGE", action="set_priority", details=URGENT, deadline_s=600)
     failure = refused(sim.world.ask(sim["beta"], command, limit=90 * SECOND))
     assert failure.kind is FailureKind.NO_QUORUM
-    assert "too few members were reachable before the timeout" in failure.message
+    assert failed_with(failure, FailureKind.NO_QUORUM, "too few members", "timeout")
 
 
 def test_a_node_that_has_no_vote_is_told_so() -> None:
@@ -167,7 +168,10 @@ def test_a_node_that_has_no_vote_is_told_so() -> None:
     assert member.state is MemberState.LEARNER
     for outcome in (sim.world.ask(sim["zeta"], Vote(proposal=proposal, choice="reject")), propose(sim, "zeta")):
         failure = refused(outcome)
-        assert (failure.kind, "zeta cannot vote: it is LEARNER" in failure.message) == (FailureKind.REJECTED, True)
+        assert (failure.kind, failed_with(failure, FailureKind.REJECTED, "zeta cannot vote", "LEARNER")) == (
+            FailureKind.REJECTED,
+            True,
+        )
 
 
 def test_operator_is_asked_once_about_proposals_that_no_policy_decides() -> None:
@@ -192,7 +196,10 @@ def test_operator_is_asked_once_about_proposals_that_no_policy_decides() -> None
 def test_waiting_requests_are_answered_in_the_step_that_brings_the_decision() -> None:
     sim, proposal = undecided()
     early = refused(sim.world.ask(sim["beta"], GetDecisions(proposal=proposal, wait_s=1)))
-    assert (early.kind, "too few members have voted so far" in early.message) == (FailureKind.NO_QUORUM, True)
+    assert (early.kind, failed_with(early, FailureKind.NO_QUORUM, "too few members", "voted")) == (
+        FailureKind.NO_QUORUM,
+        True,
+    )
     for request in (-1, -2):
         sim.world.deliver(
             sim["beta"], Command(request_id=request, operation=GetDecisions(proposal=proposal[:6], wait_s=30))

@@ -17,8 +17,9 @@ from mesh.protocol.governance.ballots import cast_on
 from mesh.protocol.governance.voting import Voting
 from mesh.protocol.outbox import Outbox
 from tests.support.governed import everyone_at, propose, refused, result, voting
+from tests.support.outcomes import failed_with, raises
 from tests.support.small_swarms import SimFederation
-from wire.errors import ProtocolViolation
+from wire.errors import FailureKind, ProtocolViolation
 from wire.time import SECOND
 
 RULES = dict.fromkeys(("set_protocol_version", "custom:count"), Choice.APPROVE)
@@ -68,7 +69,7 @@ def told(row: Any) -> list[tuple[str, str, str | None]]:
 
 def test_older_rules_refuse_custom_actions_in_a_block() -> None:
     sim = federation("alpha", upgraded=False)
-    with pytest.raises(ProtocolViolation, match="custom action requires rules version 7"):
+    with raises(ProtocolViolation, "custom action requires", "version 7"):
         sim.node("alpha").services.find(Voting).open(Subject.CUSTOM, "deploy", V2, 60, sim.world.now, Outbox())
 
 
@@ -126,7 +127,9 @@ def test_a_follower_never_misses_a_forgotten_decision_silently(monkeypatch: pyte
     sim = federation("alpha")
     count(sim, range(4))
     first = ask(sim, "alpha", GetDecisions())["decisions"][0]["height"] + 1
-    assert f"from height {first} or later" in refused(sim.world.ask(sim["alpha"], FollowDecisions())).message
+    assert failed_with(
+        refused(sim.world.ask(sim["alpha"], FollowDecisions())), FailureKind.REJECTED, f"height {first} or later"
+    )
     assert [row["details"]["n"] for row in followed(sim, "alpha", first)] == [2, 3]
 
 

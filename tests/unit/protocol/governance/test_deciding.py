@@ -41,6 +41,7 @@ from tests.support.governed import (
     sim_of,
     swarm_hex,
 )
+from tests.support.outcomes import failed_with
 from tests.support.small_swarms import CREATORS_RULE, SimFederation, formed
 from wire.time import SECOND
 from wire.types import MessageType
@@ -170,7 +171,7 @@ def test_a_node_that_is_to_be_expelled_neither_votes_on_that_nor_counts() -> Non
     sim.world.run_until(lambda: all(len(node.context.chain.standing.open) == 1 for node in sim.nodes()))
     failure = refused(sim.world.ask(sim["delta"], Vote(proposal=asked, choice="reject")))
     assert failure.kind is FailureKind.REJECTED
-    assert "cannot vote on its own expulsion" in failure.message
+    assert failed_with(failure, FailureKind.REJECTED, "its own expulsion")
     result(sim.world.ask(sim["beta"], Vote(proposal=asked, choice="approve")))
     sim.world.run_until(lambda: bool(opened(sim)["ballots"]))
     assert opened(sim)["tally"] == {"approve": 1, "reject": 0, "abstain": 0, "total": 3}

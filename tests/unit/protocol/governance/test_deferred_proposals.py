@@ -15,7 +15,9 @@ from mesh.protocol.governance.voting import Voting
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.replication.writer import Writer
 from tests.support.governed import propose, refused, result, sim_of, status
+from tests.support.outcomes import failed_with
 from tests.support.small_swarms import SimFederation
+from wire.errors import FailureKind
 from wire.time import SECOND
 
 V2 = {"version": "v2"}
@@ -142,8 +144,11 @@ def test_built_in_actions_accept_swarm_names() -> None:
     beta = sim.node("beta").context.me.swarm
     assert result(propose(sim, "alpha", "set_policy", swarm="beta", max_agents=1))["details"]["swarm"] == beta.hex()
     assert sim.node("alpha").context.chain.standing.policy_of(beta).max_agents == 1
-    assert (
-        "no federation member is named 'betta'" in refused(propose(sim, "alpha", "set_policy", swarm="betta")).message
+    assert failed_with(
+        refused(propose(sim, "alpha", "set_policy", swarm="betta")),
+        FailureKind.USAGE,
+        "no federation member",
+        "'betta'",
     )
     assert ask(sim, "alpha", deploy({"swarm": "beta"}, wait=True))["details"] == {"swarm": "beta"}
 

@@ -9,6 +9,7 @@ import pytest
 from mesh.protocol.commands import FailureKind, Invite, Propose, Vote
 from mesh.protocol.work.borrower.notifications import Notifications
 from tests.support.governed import decisions, refused, result, sim_of, status, swarm_hex
+from tests.support.outcomes import warns
 from tests.support.small_swarms import SimFederation
 from wire.time import SECOND
 
@@ -74,7 +75,7 @@ def test_inviter_and_newcomer_are_told_for_whom_they_wait() -> None:
     sim.join("gamma", invitation["ticket"])
     for _ in range(12):
         sim.world.run(7 * SECOND)
-        assert "gamma cannot join until a quorum is online: waiting for beta" in status(sim, "alpha")["warnings"]
+        assert warns(status(sim, "alpha"), "joins_wait", "gamma", "quorum", "waiting for beta")
         assert "waiting for beta" in status(sim, "gamma")["pending_join"]["reason"]
 
 

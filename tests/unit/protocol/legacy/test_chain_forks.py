@@ -12,6 +12,7 @@ from mesh.protocol.events import MessageReceived
 from mesh.protocol.messages import BlockRecord, ChainBlocks, ChainRequest, Heartbeat
 from mesh.protocol.trace import TraceKind
 from tests.support.governed import propose, result, sim_of
+from tests.support.outcomes import warns
 from tests.support.small_swarms import SimFederation
 from wire import cbor, cose
 from wire.frame import pack_message, unpack_message
@@ -107,4 +108,4 @@ def test_second_certified_block_is_reported_once_and_its_sender_is_not_blamed(
     ]
     assert chain.head_hash != block_hash(raw)
     status = result(sim.world.ask(sim["alpha"], GetStatus()))
-    assert f"two different blocks are certified at height {held.height}" in str(status["warnings"])
+    assert warns(status, "chain_forked", f"height {held.height}")

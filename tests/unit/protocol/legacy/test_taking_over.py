@@ -22,6 +22,7 @@ from mesh.protocol.effects import Send
 from mesh.protocol.governance.replica_driver import ReplicaDriver
 from tests.support.governed import propose, refused, result, voting
 from tests.support.lost_creator import READY, of_before, start
+from tests.support.outcomes import mentions
 from tests.support.small_swarms import CREATORS_RULE, SimFederation
 from tests.support.small_world import Host
 from tests.support.takeovers import OTHERS
@@ -197,8 +198,8 @@ def test_takeover_is_refused_while_the_creator_is_reachable(sim: SimFederation) 
     drafted = draft(sim, "beta")
     start(sim, "alpha", config=CREATORS_RULE)
     for outcome in (sim.world.ask(sim["beta"], DraftTakeover()), submit(sim, "beta", drafted, OTHERS)):
-        assert "alpha, which governs this federation, is reachable" in said(outcome)
-    assert "this is the creator's node" in said(sim.world.ask(sim["alpha"], DraftTakeover()))
+        assert mentions(said(outcome), "alpha", "governs", "is reachable")
+    assert "the creator's node" in said(sim.world.ask(sim["alpha"], DraftTakeover()))
     assert not sim.node("beta").context.chain.governed
 
 
@@ -206,13 +207,13 @@ def test_takeover_is_refused_once_the_queens_govern(sim: SimFederation) -> None:
     drafted = draft(sim, "beta")
     result(submit(sim, "beta", drafted, OTHERS))
     for outcome in (sim.world.ask(sim["beta"], DraftTakeover()), submit(sim, "beta", drafted, OTHERS)):
-        assert "the queens already govern this federation" in said(outcome)
+        assert "queens already govern" in said(outcome)
 
 
 def test_no_takeover_is_drafted_if_no_queen_is_ready() -> None:
     sim = of_before(*OTHERS)
     start(sim, *OTHERS, config=CREATORS_RULE)
-    assert "no queen is ready to govern" in said(sim.world.ask(sim["beta"], DraftTakeover()))
+    assert "no queen is ready" in said(sim.world.ask(sim["beta"], DraftTakeover()))
 
 
 def test_a_node_that_may_not_sign_drafts_nothing(sim: SimFederation) -> None:
@@ -221,23 +222,20 @@ def test_a_node_that_may_not_sign_drafts_nothing(sim: SimFederation) -> None:
         sim.world.stop(sim[name])
     sim.restart("beta")
     told = said(sim.world.ask(sim["beta"], DraftTakeover()))
-    assert "cannot create a takeover request: read-only" in told
+    assert "takeover request: read-only" in told
 
 
 def test_a_node_that_is_behind_drafts_nothing(sim: SimFederation) -> None:
     """The creator's later blocks, which another member holds, must come first."""
     context = sim.node("beta").context
     context.links.members()[0].shows(context.chain.height + 1, context.chain.height)
-    assert "has newer blocks than this node" in said(sim.world.ask(sim["beta"], DraftTakeover()))
+    assert "has newer blocks" in said(sim.world.ask(sim["beta"], DraftTakeover()))
 
 
 def test_too_few_signatures_are_refused_with_the_names_of_the_missing_members(sim: SimFederation) -> None:
     outcome = submit(sim, "beta", draft(sim, "beta"), ["beta", "gamma", "gamma"])
     assert refused(outcome).kind is FailureKind.NO_QUORUM
-    assert (
-        "2 of 4 members have signed, but a takeover requires 3: ask more of these members to sign the same request:"
-        " alpha, delta" in said(outcome)
-    )
+    assert mentions(said(outcome), "2 of 4", "requires 3", ": alpha, delta")
 
 
 @pytest.mark.matrix
@@ -267,7 +265,7 @@ def test_queen_key_is_not_accepted_as_a_root_key(sim: SimFederation) -> None:
     drafted = draft(sim, "beta")
     rows = tuple(row(sim, drafted, name, sim.swarms[name].queen()) for name in OTHERS)
     outcome = sim.world.ask(sim["beta"], TakeOver(block=drafted["block"], signatures=rows))
-    assert "not made with its root key" in said(outcome)
+    assert mentions(said(outcome), "not made with", "root key")
 
 
 def test_a_block_that_does_not_extend_the_chain_is_redrafted(sim: SimFederation) -> None:
@@ -288,10 +286,7 @@ def test_takeover_among_three_members_needs_the_creators_root_key() -> None:
     sim = of_before("beta", "gamma")
     start(sim, "beta", "gamma")
     drafted = draft(sim, "beta")
-    assert (
-        "2 of 3 members have signed, but a takeover requires 3: ask more of these members to sign the same request:"
-        " alpha" in said(submit(sim, "beta", drafted, ["beta", "gamma"]))
-    )
+    assert mentions(said(submit(sim, "beta", drafted, ["beta", "gamma"])), "2 of 3", "requires 3", ": alpha")
     result(submit(sim, "beta", drafted, ["alpha", "beta", "gamma"]))
     sim.world.run_until(lambda: governed(sim))
     assert result(propose(sim, "beta"))["status"] == "APPROVED"

@@ -11,6 +11,7 @@ import pytest
 from mesh.protocol.commands import GetMembers, Leave
 from mesh.protocol.events import DamageFound
 from tests.support.governed import ask_to_suspend, propose, result, settled, sim_of, status, suspend, voting
+from tests.support.outcomes import mentions
 from tests.support.small_swarms import SimFederation
 from wire.time import SECOND
 from zenmesh.common.version import VERSION
@@ -42,7 +43,7 @@ def test_status_warns_only_while_exactly_a_quorum_runs(size: int, needed: int) -
     sim = settled(size)
     assert not warned(sim)
     close(sim, "beta")
-    assert f"{needed} of {size} voting weight, and these voters are unavailable: beta." in warned(sim)
+    assert mentions(warned(sim), f"{needed} of {size}", "unavailable: beta.")
     assert result(sim.world.ask(sim["alpha"], GetMembers()))["warnings"] == [warned(sim)]
     close(sim, "gamma")
     assert not warned(sim)
@@ -109,7 +110,7 @@ def test_a_suspension_stops_decisions_only_until_the_missing_voter_has_run_once(
     suspend(sim, "gamma")
     close(sim, "beta")
     start(sim, "gamma")
-    assert "A suspended member regains its vote only" in status(sim, "alpha")["quorum"]["remedy"]
+    assert "suspended member regains" in status(sim, "alpha")["quorum"]["remedy"]
     start(sim, "beta")
     close(sim, "beta")
     assert decides(sim)

@@ -13,7 +13,9 @@ from consensus.tickets import parse_ticket
 from mesh.protocol.commands import Admit, GetStatus, Invite, MemoryPut, Propose, Vote
 from mesh.protocol.members.queens_rule import MOST_OPEN
 from tests.support.governed import URGENT, decisions, proposals, propose, refused, result, sim_of, status
+from tests.support.outcomes import failed_with, mentions
 from tests.support.small_swarms import SimFederation, formed
+from wire.errors import FailureKind
 from wire.time import SECOND
 
 STRANGERS = [f"stranger{number}" for number in range(MAX_OPEN_OF_ONE + 2)]
@@ -84,7 +86,7 @@ def test_under_version_1_a_joiner_that_claims_extra_weight_is_refused_and_status
         ),
     }
     (warning,) = result(sim.world.ask(sim["alpha"], GetStatus()))["warnings"]
-    assert "one stolen ticket could take over" in warning
+    assert "stolen ticket" in warning
     assert "--action set_protocol_version --details '{\"version\": 2}'" in warning
     result(propose(sim, "alpha", "set_protocol_version", version=2))
     assert result(sim.world.ask(sim["alpha"], GetStatus()))["warnings"] == []
@@ -98,7 +100,7 @@ def test_a_node_that_does_not_know_the_rules_is_told_so_and_uses_up_no_ticket() 
     sim.config = replace(now, rules=1)
     ask_in(sim, "beta", ticket=ticket)
     told = pending(sim, "beta")
-    assert (told["state"], "up to version 1: install zenmesh 0.2" in told["reason"]) == ("rejected", True)
+    assert (told["state"], mentions(told["reason"], "up to version 1", "zenmesh 0.2")) == ("rejected", True)
     sim.world.stop(sim["beta"])
     sim.config = now
     sim.world.start(sim["beta"])
@@ -113,7 +115,7 @@ def test_a_ticket_states_whether_it_grants_a_vote_immediately() -> None:
     ask_in(sim, "beta", ticket=str(first["ticket"]))
     second = result(sim.world.ask(sim["alpha"], Invite()))
     assert second["votes"] is False
-    assert "but cannot vote: alpha has already invited 1 voting members" in second["note"]
+    assert mentions(second["note"], "cannot vote", "alpha", "invited 1 voting")
 
 
 @pytest.mark.long
@@ -124,7 +126,7 @@ def test_guest_participates_and_can_be_granted_a_vote() -> None:
     result(sim.world.ask(sim[guest], MemoryPut(key="plan", value=b"1", replicated=True)))
     sim.world.run(5 * SECOND)
     refusal = refused(propose(sim, guest, "set_priority"))
-    assert f"{guest} has no vote yet: alpha has already invited 3 voting members" in refusal.message
+    assert failed_with(refusal, FailureKind.REJECTED, f"{guest} has no vote", "alpha", "invited 3 voting")
     assert f"`zenmesh federation admit {guest}`" in refusal.message
     for name in voters[:2]:
         assert result(sim.world.ask(sim[name], Admit(swarm=guest)))["state"] == "approved"

@@ -9,6 +9,7 @@ from bootstrap.identity.identity import intent_fields
 from mesh.protocol.commands import Join
 from mesh.protocol.members.intent import parse_intent
 from tests.support.chain_builder import ChainBuilder, peer
+from tests.support.outcomes import raises
 from wire.errors import UsageError
 
 TICKET = ChainBuilder().ticket().text
@@ -32,10 +33,10 @@ def test_a_stored_join_intent_parses_to_the_same_join(operation: Join) -> None:
 @pytest.mark.parametrize("text", [f"/ip4/10.0.0.1\n{PEER}", f"{PEER}\n", f"\u202e{PEER}"])
 def test_multiline_address_is_refused(text: str) -> None:
     for operation in (Join(peer=text), Join(ask=(PEER, text))):
-        with pytest.raises(UsageError, match="copy one from `zenmesh status`"):
+        with raises(UsageError, "invalid address", "`zenmesh status`"):
             parse_intent(operation)
 
 
 def test_ticket_request_cannot_be_combined_with_other_join_methods() -> None:
-    with pytest.raises(UsageError, match="`ask` cannot be used with `ticket`"):
+    with raises(UsageError, "`ask` cannot", "`ticket`"):
         parse_intent(Join(ticket=TICKET, ask=(PEER,)))

@@ -11,6 +11,7 @@ from mesh.protocol.events import Command, MessageReceived
 from mesh.protocol.governance.replica_driver import ReplicaDriver
 from mesh.protocol.messages import BlockRecord, ChainBlocks
 from tests.support.governed import propose, refused, result, sim_of, swarm_hex
+from tests.support.outcomes import failed_with
 from tests.support.small_swarms import CREATORS_RULE, SimFederation, formed
 from wire import cbor
 from wire.frame import pack_message
@@ -100,7 +101,7 @@ def test_the_last_voter_cannot_leave() -> None:
     sim = sim_of(1)
     failure = refused(sim.world.ask(sim["alpha"], Leave()))
     assert failure.kind is FailureKind.REJECTED
-    assert "no voter would be left" in failure.message
+    assert failed_with(failure, FailureKind.REJECTED, "no voter would")
 
 
 def test_an_expelled_member_learns_of_its_expulsion() -> None:

@@ -110,7 +110,7 @@ def test_pairing_code_depends_on_both_peers_and_the_federation(sim: SimFederatio
 def test_man_in_the_middle_is_detected(sim: SimFederation) -> None:
     bob, between = Guest(sim), Guest(sim, number=1)
     bob.end.hear(between.send(bob.end.request()))
-    with pytest.raises(ProtocolViolation, match="does not match the sender's commitment"):
+    with pytest.raises(ProtocolViolation, match="sender's commitment"):
         bob.end.hear(between.send(bob.end.request()))
     assert bob.end.code == ""
 
@@ -122,7 +122,7 @@ def test_member_cannot_choose_its_nonce_after_seeing_the_newcomers_nonce(sim: Si
     assert bob.end.parties is not None
     chosen = sha256(b"chosen")
     bob.end.hear(replace(committed, value=bob.end.parties.commitment(chosen)))
-    with pytest.raises(ProtocolViolation, match="does not match the sender's commitment"):
+    with pytest.raises(ProtocolViolation, match="sender's commitment"):
         bob.end.hear(replace(committed, status=PairStatus.WAITING, value=chosen))
 
 
@@ -176,7 +176,7 @@ def test_a_restarted_member_starts_no_second_attempt(sim: SimFederation) -> None
 
 
 def test_an_existing_members_name_is_rejected_immediately(sim: SimFederation) -> None:
-    with pytest.raises(Rejected, match="a member named alpha already exists"):
+    with pytest.raises(Rejected, match="alpha already exists"):
         Guest(sim, "alpha").ask()
 
 

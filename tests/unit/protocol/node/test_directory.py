@@ -18,6 +18,7 @@ from mesh.protocol.work.directory.catalog import COLLECTION, KEY, MAX_POOLS, cat
 from mesh.protocol.work.directory.known_pools import SAVE_AFTER
 from tests.support.borrower import ask, batch, pool, refused, running, sim_of, submit, wait
 from tests.support.governed import propose, swarm_hex
+from tests.support.outcomes import mentions
 from tests.support.simulated_agents import SimulatedAgents
 from tests.support.small_swarms import SimFederation
 from wire.time import SECOND
@@ -228,7 +229,7 @@ def test_a_task_of_a_forbidden_type_names_the_policy_and_runs_once_that_is_lifte
     sim, _ = governed
     set_policy(sim, allowed_types=["secret"])
     message = refused(sim, "alpha", TaskSubmit(type="indexer")).message
-    assert "indexer is not allowed: the federation's policy lets this swarm borrow only secret" in message
+    assert mentions(message, "indexer is not allowed", "policy", "only secret")
     assert ask(sim, "alpha", GetAgents())["allowed_types"] == ["secret"]
     assert {row["type"]: row["allowed"] for row in beta(sim, "alpha")["pools"]} == {"indexer": False, "secret": True}
     set_policy(sim)

@@ -25,6 +25,7 @@ from mesh.protocol.lifecycle import Lifecycle
 from mesh.protocol.members.intent import JoinIntent
 from mesh.protocol.members.joiner import Joiner
 from tests.support.governed import refused, result, status
+from tests.support.outcomes import failed_with, mentions
 from tests.support.small_swarms import CREATORS_RULE, SimFederation, formed
 from wire.time import SECOND
 
@@ -115,7 +116,7 @@ def test_under_version_1_a_fourth_member_waits_while_one_of_three_is_offline() -
     sim = a_fourth_asks_while_gamma_is_away(version=1)
     pending = status(sim, "delta")["pending_join"]
     assert pending["state"] == "pending"
-    assert "with one more member, a decision would require 3 of 3 voting weight" in pending["reason"]
+    assert mentions(pending["reason"], "one more member", "3 of 3")
     assert "waiting for gamma" in pending["reason"]
     assert status(sim, "alpha")["quorum"]["state"] == "QUORATE"
     sim.world.start(sim["gamma"])
@@ -130,10 +131,7 @@ def test_admitting_a_fourth_member_is_refused_while_one_of_three_is_away() -> No
     sim.world.crash(sim["gamma"])
     sim.world.run(10 * SECOND)
     outcome = refused(sim.world.ask(sim["alpha"], fourth))
-    assert (
-        "cannot create the proposal: with one more member, a decision would require 3 of 3 voting weight"
-        in outcome.message
-    )
+    assert failed_with(outcome, FailureKind.REJECTED, "the proposal", "one more member", "3 of 3")
     sim.world.start(sim["gamma"])
     sim.settle()
     context, gamma = sim.node("alpha").context, sim.node("gamma").context.me.swarm

@@ -13,8 +13,10 @@ from mesh.protocol.effects import RecordKind, Send
 from mesh.protocol.events import PeerFound
 from mesh.protocol.lifecycle import Lifecycle
 from tests.support.governed import put, read_only, refused, result
+from tests.support.outcomes import failed_with, mentions
 from tests.support.small_swarms import SimFederation, formed
 from tests.support.small_world import Host
+from wire.errors import FailureKind
 from wire.frame import unpack_message
 from wire.ids import PeerId
 from wire.keys import SigningKey
@@ -140,7 +142,7 @@ def test_a_marker_that_names_a_lost_batch_makes_the_node_wait_for_a_majority(sim
     sim.world.partition([sim["beta"]], [sim["alpha"], sim["gamma"]])
     sim.world.start(sim["beta"])
     sim.world.run(30 * SECOND)
-    assert "a majority must confirm it" in read_only(sim, "beta")
+    assert "majority must confirm" in read_only(sim, "beta")
     sim.world.heal()
     sim.settle()
     put(sim, "beta", "next")
@@ -188,7 +190,7 @@ def test_a_term_that_was_prepared_and_never_ordered_is_skipped(sim: SimFederatio
 def test_a_home_with_another_key_of_the_same_term_is_read_only(sim: SimFederation) -> None:
     me = sim.node("beta").context.me
     sim.node("beta").context.me = replace(me, queen_key=SigningKey(bytes(32)))
-    assert "queen key does not match the federation's record for term 1" in read_only(sim, "beta")
+    assert mentions(read_only(sim, "beta"), "key does not match", "term 1")
 
 
 def test_two_live_copies_of_one_home_make_a_fork_that_everyone_sees(sim: SimFederation) -> None:
@@ -265,7 +267,7 @@ def test_writes_are_refused_once_the_own_log_has_forked() -> None:
     context = sim.node("alpha").context
     context.replica.logs[context.me.author].flag = Flag.FORKED
     outcome = refused(sim.world.ask(sim["alpha"], MemoryPut(key="k", value=b"1")))
-    assert "this swarm's log has forked" in outcome.message
+    assert failed_with(outcome, FailureKind.REJECTED, "log has forked")
 
 
 def test_own_batches_after_a_gap_on_disk_are_applied_once_peers_fill_the_gap(sim: SimFederation) -> None:

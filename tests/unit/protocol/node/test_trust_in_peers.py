@@ -17,6 +17,7 @@ from mesh.protocol.members.intent import JoinIntent
 from mesh.protocol.members.joiner import Joiner
 from mesh.protocol.messages import PROTOCOL_VERSION, Hello, Refusal
 from tests.support.governed import read_only, result, status
+from tests.support.outcomes import mentions
 from tests.support.small_swarms import SimFederation, formed
 from tests.support.small_world import Host
 from wire import cbor
@@ -175,7 +176,7 @@ def test_member_refuses_a_chain_that_conflicts_with_its_tickets_anchor() -> None
 
 def test_member_signs_nothing_until_its_chain_reaches_the_tickets_anchor() -> None:
     sim = start_over_with(Anchor(9, 9, b"\1" * 32))
-    assert "has not reached the ticket's anchor block" in read_only(sim, "gamma")
+    assert mentions(read_only(sim, "gamma"), "not reached", "anchor block")
     assert sim.node("gamma").context.chain.height > 0
     assert not sim.node("gamma").context.signing
 

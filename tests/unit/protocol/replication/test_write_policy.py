@@ -13,6 +13,7 @@ from mesh.protocol.outbox import Outbox
 from mesh.protocol.replication.shared import SharedIncrement, SharedList, SharedPut, SharedRemove
 from mesh.protocol.replication.writer import Write, Writer
 from tests.support.governed import propose, refused, result, sim_of, swarm_hex, voting
+from tests.support.outcomes import failed_with
 from tests.support.small_swarms import SimFederation
 from wire.time import SECOND
 
@@ -53,7 +54,7 @@ def test_shared_writes_are_refused_and_own_entries_are_not(sim: SimFederation) -
     decide(sim, "gamma", write=False)
     for command in (SharedPut(key="k", value=b"1"), SharedIncrement(key="n"), SharedRemove(key="before")):
         failure = refused(sim.world.ask(sim["gamma"], command))
-        assert (failure.kind, "only allows this swarm to write its own entries" in failure.message) == (
+        assert (failure.kind, failed_with(failure, FailureKind.REJECTED, "policy", "its own entries")) == (
             FailureKind.REJECTED,
             True,
         )

@@ -46,8 +46,10 @@ from tests.support.lenders import (
     submit,
     tell,
 )
+from tests.support.outcomes import ended_with, failed_with, warns
 from tests.support.simulated_agents import NOWHERE, SimulatedAgents
 from tests.support.small_swarms import SimFederation
+from wire.errors import FailureKind
 from wire.time import SECOND
 from wire.types import MIB, MessageType
 
@@ -186,7 +188,7 @@ def test_the_next_attempt_starts_from_the_lost_one(end: Row) -> None:
     agents.ends = lambda run: {"value": None, "error": "no", "lost": True, **end} if run.host == "beta" else {}
     task = ended(sim, task)
     assert (task["state"], task["swarm"]) == ("DONE", "gamma")
-    assert "resume from its checkpoint at another lender" in task["warnings"][0]
+    assert warns(task, "conversation_moved", "checkpoint")
     assert_goes_on(agents)
 
 
@@ -306,7 +308,7 @@ def test_a_checkpoint_that_no_agent_can_read_ends_its_task() -> None:
     lost = TaskResult(name_of(agents.runs[0]), None, "no", lost=True, trouble=True, checkpoint=lie)
     forge(sim, "beta", "alpha", MessageType.TASK_RESULT, lost)
     sim.world.run(125 * SECOND)
-    assert "it was started with unheard-of" in shown(sim, task)["error"]
+    assert ended_with(shown(sim, task), "no_lender", "started with unheard-of")
 
 
 def test_a_late_checkpoint_never_replaces_a_newer_one() -> None:
@@ -407,7 +409,7 @@ def test_oldest_history_is_evicted_at_the_quota_and_restored_by_its_borrower() -
     sim, agents, talks = three_conversations(coder(keep_mib=2 * HISTORY_SHARE), coder())
     assert kept_at(sim, "beta") == talks[1:]
     turn = ended(sim, submit(sim, continues=talks[0]))
-    assert "beta no longer has this conversation" in turn["warnings"][0]
+    assert warns(turn, "conversation_moved", "beta no longer has")
     assert start_of(agents, agents.runs[-1])[0] == work_of(agents.runs[0])
 
 
@@ -451,7 +453,7 @@ def test_commands_go_only_to_nodes_that_support_them() -> None:
     forget_feature(sim, "beta", Feature.PROJECT_COMMANDS)
     assert submit(sim, check="make test", **REPO)["swarm"] == "gamma"
     only_beta = TaskSubmit(type="indexer", check="make test", swarm="beta", **REPO)
-    assert "requires zenmesh 0.4 or newer at beta" in refused(sim, "alpha", only_beta).message
+    assert failed_with(refused(sim, "alpha", only_beta), FailureKind.REJECTED, "zenmesh 0.4", "at beta")
     assert [run.host for run in agents.runs] == ["gamma"]
 
 
@@ -462,10 +464,11 @@ def test_services_go_only_to_nodes_that_support_them() -> None:
     assert submit(sim, services=services, **REPO)["swarm"] == "gamma"
     assert agents.runs[0].order.project == Project(services=(Service("db", "redis-server", "redis-cli ping"),))
     only_beta = TaskSubmit(type="indexer", services=services, swarm="beta", **REPO)
-    assert "requires zenmesh 0.5 or newer at beta" in refused(sim, "alpha", only_beta).message
-    assert (
-        "service names must be unique"
-        in refused(sim, "alpha", TaskSubmit(type="indexer", services=services * 2, **REPO)).message
+    assert failed_with(refused(sim, "alpha", only_beta), FailureKind.REJECTED, "zenmesh 0.5", "at beta")
+    assert failed_with(
+        refused(sim, "alpha", TaskSubmit(type="indexer", services=services * 2, **REPO)),
+        FailureKind.USAGE,
+        "names must be unique",
     )
     assert submit(sim, check="make test", **REPO)["swarm"] == "beta"
 
@@ -491,9 +494,13 @@ def test_an_image_goes_only_to_lenders_that_allow_it() -> None:
     assert ended(sim, submit(sim, continues=first["id"], **REPO))["image"] == image
     assert [(run.host, run.order.project) for run in agents.runs] == [("gamma", Project(image=image))] * 2
     only_beta = TaskSubmit(type="indexer", image=image, swarm="beta", **REPO)
-    assert "`zenmesh lend indexer --allow-image ghcr.io/acme/dev`" in refused(sim, "alpha", only_beta).message
+    assert failed_with(
+        refused(sim, "alpha", only_beta),
+        FailureKind.REJECTED,
+        "`zenmesh lend indexer --allow-image ghcr.io/acme/dev`",
+    )
     forget_feature(sim, "beta", Feature.ROOT_IMAGES)
-    assert "of beta requires zenmesh 0.5 or newer" in refused(sim, "alpha", only_beta).message
+    assert failed_with(refused(sim, "alpha", only_beta), FailureKind.REJECTED, "beta requires zenmesh 0.5")
 
 
 def test_a_conversation_leaves_a_lender_who_no_longer_allows_its_image() -> None:

@@ -30,6 +30,7 @@ from mesh.protocol.work.messages import MAX_BOOKINGS
 from tests.support.borrower import ask, pool, refused, running, show, sim_of, submit, wait
 from tests.support.governed import propose, result
 from tests.support.lenders import Row, coder, forget_feature, restart, shown, tell
+from tests.support.outcomes import failed_with, mentions, raises
 from tests.support.simulated_agents import SimulatedAgents
 from tests.support.small_swarms import SimFederation
 from wire.frame import code_of
@@ -85,7 +86,7 @@ def test_a_busy_lender_offers_a_window_and_says_when_to_try_again() -> None:
     sim, _ = sim_of({"beta": (pool(cost_milli=5000),)})
     ask(sim, "gamma", RequestAgents(type="indexer", duration_s=HOUR_S))
     failure = refused(sim, "alpha", RequestAgents(type="indexer"))
-    assert "busy, but offers 1 agent in 1h, for 2h, at 5 an hour" in failure.message
+    assert failed_with(failure, FailureKind.REJECTED, "busy", "1 agent in 1h", "for 2h", "5 an hour")
     assert failure.retry_after_s == pytest.approx(HOUR_S, abs=2)
     assert refused(sim, "alpha", order(sim, None, within_s=600)).retry_after_s == pytest.approx(3000, abs=2)
     assert starts_in_s(sim, book(sim, None, within_s=2 * HOUR_S)) == pytest.approx(HOUR_S, abs=2)
@@ -99,7 +100,7 @@ def test_lender_lists_request_and_booking_contexts() -> None:
     book(sim, 600, context='{"release": "v2"}')
     restart(sim, "beta")
     assert [row["context"] for row in promised(sim)] == ['{"release": "v2"}']
-    with pytest.raises(routes.BadRequest, match="exceeds the limit of 512 bytes: got 513"):
+    with raises(routes.BadRequest, "512 bytes", "513"):
         routes.parse("lease/request", json.dumps({"type": "indexer", "context": longest + "!"}).encode())
 
 
@@ -109,7 +110,9 @@ def test_a_window_lies_within_the_hours_of_its_pool() -> None:
     assert submit(sim)["expected_ms"] % (24 * HOUR_S * 1000) == 13 * HOUR_S * 1000
     starts = [starts_in_s(sim, book(sim, None, within_s=48 * HOUR_S)) / HOUR_S for _ in range(2)]
     assert starts == pytest.approx([5, 29], abs=0.02)
-    assert "no time window of that length" in refused(sim, "alpha", order(sim, None, duration_s=2 * HOUR_S)).message
+    assert failed_with(
+        refused(sim, "alpha", order(sim, None, duration_s=2 * HOUR_S)), FailureKind.REJECTED, "no time window"
+    )
 
 
 def test_pool_hours_follow_daylight_saving_time() -> None:
@@ -136,7 +139,10 @@ def test_window_is_booked_only_once_across_restarts_and_adjacent_ones_stay_free(
     restart(sim, "beta"), restart(sim, "alpha")
     assert held(sim) == [booking]
     failure = refused(sim, "gamma", order(sim, 2 * HOUR_S + 600, "gamma"))
-    assert ("beta offers 1 agent in 3h, for 1h" in failure.message, failure.retry_after_s) == (True, None)
+    assert (
+        failed_with(failure, FailureKind.REJECTED, "beta offers 1 agent", "in 3h", "for 1h"),
+        failure.retry_after_s,
+    ) == (True, None)
     for at_ms in (booking["starts_ms"] - HOUR_S * 1000, booking["ends_ms"]):
         assert book(sim, None, "gamma", at_ms=at_ms)["starts_ms"] == pytest.approx(at_ms, abs=100)
 
@@ -171,7 +177,7 @@ def test_a_task_is_warned_of_the_booking_of_another_swarm_only() -> None:
     book(sim, 900, "gamma")
     task, _ = running(sim, agents, 5)
     (warning,) = show(sim, task)["warnings"]
-    assert "if this attempt takes longer than 15m, it may be restarted" in warning
+    assert mentions(warning, "longer than 15m", "restarted")
     assert [row["text"] for row in ask(sim, "alpha", TaskEvents(task=task["id"]))["events"]][:1] == [warning]
     assert wait(sim, task)["warnings"] == []
     own = submit(sim, "gamma", wait_s=1)
@@ -254,7 +260,7 @@ def test_a_booking_whose_answer_was_lost_is_released() -> None:
     sim.world.tamper = lambda host, peer, send: (
         send.message if code_of(send.message) != MessageType.BOOKING_ANSWER or next(answers) else None
     )
-    assert "beta: the request timed out" in refused(sim, "alpha", order(sim, 10)).message
+    assert failed_with(refused(sim, "alpha", order(sim, 10)), FailureKind.REJECTED, "beta", "timed out")
     sim.world.run(6 * SECOND)
     assert promised(sim) == []
 
@@ -278,7 +284,7 @@ def test_bookings_count_towards_the_policy() -> None:
     result(propose(sim, "beta", "set_policy", max_agents=2, max_duration_ms=600_000))
     booking = book(sim, None, count=3)
     assert (booking["count"], booking["ends_ms"] - booking["starts_ms"]) == (2, 600_000)
-    assert "offers 1 agent in 10m" in refused(sim, "alpha", order(sim, None)).message
+    assert failed_with(refused(sim, "alpha", order(sim, None)), FailureKind.REJECTED, "offers 1 agent", "in 10m")
     assert len(ask(sim, "alpha", RequestAgents(type="indexer", count=4))["leases"]) == 2
     result(propose(sim, "beta", "set_policy", max_agents=1))
     assert (promised(sim), held(sim)[0]["state"]) == ([], "ended")

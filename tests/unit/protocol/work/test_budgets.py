@@ -23,6 +23,8 @@ from tests.support.lenders import (
     submit,
     tell,
 )
+from tests.support.outcomes import failed_with, warns
+from wire.errors import FailureKind
 from wire.time import SECOND
 
 METERED = pool(model_api="anthropic")
@@ -135,7 +137,9 @@ def test_all_turns_share_the_limit_of_their_conversation():
     spend(sim, agents.runs[2], 10, 0.3)
     assert [run.order.max_micro_usd for run in agents.runs] == [1_000_000, 600_000, 200_000]
     last = ended(sim, third)["id"]
-    assert "reached its limit of $1.00" in refused(sim, "alpha", TaskSubmit(continues=last)).message
+    assert failed_with(
+        refused(sim, "alpha", TaskSubmit(continues=last)), FailureKind.REJECTED, "$1.00", code="conversation_limit"
+    )
     submit(sim, continues=last, conversation_usd=2)
     assert agents.runs[3].order.max_micro_usd == 900_000
 
@@ -188,7 +192,12 @@ def test_removing_the_newest_turn_does_not_refill_the_budget():
         ask(sim, "alpha", TaskRemove(tasks=(ended(sim, turn)["id"],)))
     assert [run.order.max_micro_usd for run in agents.runs[1:]] == [900_000, 600_000, 300_000]
     restart(sim, "alpha")
-    assert "reached its limit of $1.00" in refused(sim, "alpha", TaskSubmit(continues=first["id"])).message
+    assert failed_with(
+        refused(sim, "alpha", TaskSubmit(continues=first["id"])),
+        FailureKind.REJECTED,
+        "$1.00",
+        code="conversation_limit",
+    )
 
 
 def test_a_failed_turn_names_the_limit_that_it_has_reached():
@@ -226,7 +235,7 @@ def test_a_plan_that_runs_again_keeps_its_reservations_until_the_lender_reports(
         sim.world.run(2 * SECOND)
         assert run_plan(sim, agents, "gamma") == 2_000_000
     restart(sim, "alpha")
-    assert "may have spent up to $2.00 more" in ask(sim, "alpha", ShowPlan(name="p"))["warnings"][0]
+    assert warns(ask(sim, "alpha", ShowPlan(name="p")), "limit_reserved", "$2.00")
     spend(sim, agents.runs[0], 10, 1)
     sim.world.heal()
     sim.world.run_until(lambda: not ask(sim, "alpha", ShowPlan(name="p"))["warnings"], 120 * SECOND)
@@ -263,10 +272,17 @@ def test_drafts_count_toward_the_cost_and_the_budget_of_their_conversation_after
         ask(sim, "alpha", TaskRemove(tasks=(ended(sim, draft)["id"],)))
     restart(sim, "alpha")
     assert shown(sim, turn)["cost"]["usd"] == 1
-    assert "reached its limit of $1.00" in refused(sim, "alpha", TaskSubmit(continues=turn["id"])).message
-    assert (
-        "reached its limit of $1.00"
-        in refused(sim, "alpha", TaskSubmit(type="indexer", settings_of=turn["id"])).message
+    assert failed_with(
+        refused(sim, "alpha", TaskSubmit(continues=turn["id"])),
+        FailureKind.REJECTED,
+        "$1.00",
+        code="conversation_limit",
+    )
+    assert failed_with(
+        refused(sim, "alpha", TaskSubmit(type="indexer", settings_of=turn["id"])),
+        FailureKind.REJECTED,
+        "$1.00",
+        code="conversation_limit",
     )
     assert [run.order.max_micro_usd for run in agents.runs[1:]] == [500_000, 250_000]
 

@@ -23,6 +23,7 @@ from mesh.protocol.work.messages import DeleteCopies
 from mesh.protocol.work.plan_commands import PlanStep, RunPlan, ShowPlan
 from mesh.protocol.work.review_commands import ListReviews, RejectReview
 from tests.support.borrower import ask, pool, refused, running, sim_of, status, submit
+from tests.support.outcomes import ended_with, warns
 from wire.frame import unpack_message
 from wire.time import SECOND
 from wire.types import MIB, Channel, MessageType
@@ -130,7 +131,7 @@ def test_an_offline_lender_is_asked_on_its_return_even_after_a_restart():
     assert remove(sim, task)["lenders"] == [{"swarm": "beta", "copies": "unreachable"}]
     sim.restart("alpha")
     sim.world.run(61 * SECOND)
-    assert "not yet been deleted at beta" in str(status(sim)["warnings"])
+    assert warns(status(sim), "copies_remain", "at beta")
     sim.world.start(sim["beta"])
     sim.world.run_until(lambda: "not yet been deleted" not in str(status(sim)["warnings"]))
     assert not has_decoy(sim, "beta")
@@ -230,7 +231,7 @@ def test_rejected_changes_beyond_the_quota_are_deleted_oldest_first():
 def test_pending_changes_are_kept_and_block_new_ones_until_one_is_withdrawn():
     sim = changing(6)
     first, _ = change(sim), change(sim)
-    assert "exceed your disk quota of 10.0 MiB at beta" in change(sim)["error"]
+    assert ended_with(change(sim), "run_failed", "disk quota", "10.0 MiB", "at beta")
     assert change(sim, continues=first["id"])["state"] == "DONE"
     remove(sim, first)
     assert len(ask(sim, "beta", ListReviews())["reviews"]) == 1

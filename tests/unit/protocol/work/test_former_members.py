@@ -16,8 +16,10 @@ from mesh.protocol.work.review_commands import AcceptReview, ListReviews, Reject
 from tests.support.borrower import ask, pool, refused, restart, show, sim_of, submit, wait
 from tests.support.governed import propose, result, swarm_hex
 from tests.support.lenders import tell
+from tests.support.outcomes import failed_with
 from tests.support.simulated_agents import SimulatedAgents
 from tests.support.small_swarms import SimFederation
+from wire.errors import FailureKind
 from wire.time import SECOND
 
 APPROVE = VotingPolicy(default=Choice.APPROVE)
@@ -159,8 +161,11 @@ def test_a_leaving_lender_keeps_its_own_work_and_pending_reviews(sim):
     assert askers(sim) == ["alpha", "beta"]
     assert {files in one.keep for one in given if isinstance(one, DeleteChunks)} == {True}
     assert not list(kept_for_former_members(sim.node("beta")))
-    assert (
-        "accept or reject the change" in refused(sim, "beta", SendReviewBack(review=waiting, comment="again")).message
+    assert failed_with(
+        refused(sim, "beta", SendReviewBack(review=waiting, comment="again")),
+        FailureKind.REJECTED,
+        "no longer in a federation",
+        "accept or reject",
     )
     assert ask(sim, "beta", AcceptReview(review=waiting))["state"] == "accepted"
     assert askers(sim) == ["beta"]

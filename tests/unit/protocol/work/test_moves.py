@@ -27,8 +27,10 @@ from mesh.protocol.work.migration.target import Arrivals
 from mesh.protocol.work.transfers import Transfers
 from tests.support.borrower import ask, refused, show, sim_of, submit, wait
 from tests.support.lenders import start_at
+from tests.support.outcomes import failed_with
 from tests.support.simulated_agents import SimulatedAgents
 from tests.support.small_swarms import SimFederation
+from wire.errors import FailureKind
 from wire.ids import PeerId
 from wire.time import SECOND
 from wire.types import MessageType
@@ -75,9 +77,11 @@ def test_refused_move_reports_the_reason() -> None:
         "alpha": "alpha offers no agents of type 'indexer'",
     }.items():
         assert why in refused(sim, "beta", MoveAgent(agent="indexer-1", swarm=swarm)).message
-    assert "no such agent (only its lender can" in refused(sim, "beta", MoveAgent(agent="a7")).message
+    assert failed_with(
+        refused(sim, "beta", MoveAgent(agent="a7")), FailureKind.REJECTED, "no such agent", "only its lender"
+    )
     sim.world.run(10 * SECOND)
-    assert "it is not running a task" in refused(sim, "beta", MoveAgent(agent="indexer-1")).message
+    assert failed_with(refused(sim, "beta", MoveAgent(agent="indexer-1")), FailureKind.REJECTED, "not running a task")
     assert len(agents.runs) == 1
 
 

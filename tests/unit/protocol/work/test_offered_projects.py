@@ -13,6 +13,8 @@ from mesh.protocol.work.lender.audit.history import LentShow
 from mesh.protocol.work.lender.project import drafts, reviews
 from mesh.protocol.work.review_commands import ListReviews, RejectReview
 from tests.support.borrower import ask, pool, refused, restart, show, sim_of, submit
+from tests.support.outcomes import failed_with
+from wire.errors import FailureKind
 from wire.time import SECOND
 
 API = replace(MAINTAINER, type="api-dev", project="api")
@@ -61,9 +63,11 @@ def test_a_question_opens_no_review_and_waits_for_none(sim, monkeypatch):
     further = question(sim, continues=first["id"])
     assert [(one["state"], one["read_only"], one["review"]) for one in (first, further)] == [("DONE", True, None)] * 2
     assert [review["id"] for review in ask(sim, "beta", ListReviews())["reviews"]] == [change["review"]["id"]]
-    assert (
-        "in the middle of a conversation"
-        in refused(sim, "alpha", TaskSubmit(continues=change["id"], read_only=True)).message
+    assert failed_with(
+        refused(sim, "alpha", TaskSubmit(continues=change["id"], read_only=True)),
+        FailureKind.USAGE,
+        "--read-only",
+        "middle of a conversation",
     )
 
 
@@ -74,7 +78,7 @@ def test_the_first_question_of_an_agent_warns_of_no_lost_changes(sim):
 
 def test_a_question_takes_no_files(sim):
     with_files = TaskSubmit(type=pool().type, files="ab" * 32, read_only=True)
-    assert "cannot be used with files" in refused(sim, "alpha", with_files).message
+    assert failed_with(refused(sim, "alpha", with_files), FailureKind.USAGE, "--read-only", "with files")
 
 
 def test_the_owner_reads_the_whole_question_also_after_a_restart():

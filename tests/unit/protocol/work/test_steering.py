@@ -44,8 +44,10 @@ from tests.support.lenders import (
     submit,
     tell,
 )
+from tests.support.outcomes import failed_with, mentions
 from tests.support.simulated_agents import NOWHERE, SimulatedAgents
 from tests.support.small_swarms import SimFederation
+from wire.errors import FailureKind
 from wire.time import SECOND
 from wire.types import MessageType
 
@@ -211,9 +213,10 @@ def test_a_message_that_no_agent_could_accept_is_rejected() -> None:
         ask(sim, "alpha", pictures)
     assert "25 attachments" in refused(sim, "alpha", pictures).message
     forget_feature(sim, "beta", Feature.STEERING)
-    assert (
-        "does not accept messages while it is running"
-        in refused(sim, "alpha", TaskSay(task=task["id"], text="hello")).message
+    assert failed_with(
+        refused(sim, "alpha", TaskSay(task=task["id"], text="hello")),
+        FailureKind.REJECTED,
+        "does not accept messages",
     )
 
 
@@ -369,7 +372,7 @@ def test_a_conversation_goes_to_the_lender_that_has_the_new_model() -> None:
     sim, agents = lenders(beta=coder(models=("small",)), gamma=coder(models=("large",)))
     task = ended(sim, submit(sim, model="small"))
     why = refused(sim, "alpha", TaskSubmit(continues=task["id"], model="huge")).message
-    assert "of beta does not offer the model 'huge' (available: small)" in why
+    assert mentions(why, "beta does not offer", "'huge' (available: small)")
     assert ended(sim, submit(sim, continues=task["id"], model="large"))["swarm"] == "gamma"
     assert agents.runs[-1].order.state is not None
 
@@ -405,7 +408,7 @@ def test_a_run_moves_only_where_its_model_is_offered() -> None:
     sim, _ = lenders(beta=coder(), gamma=coder(models=("small",)))
     submit(sim, model="large")
     outcome = sim.world.ask(sim["beta"], MoveAgent(agent="indexer-1", wait=True), 20 * SECOND)
-    assert "does not offer the model 'large' (available: small)" in outcome.result["cause"]
+    assert mentions(outcome.result["cause"], "does not offer", "'large' (available: small)")
 
 
 def test_only_the_borrower_steers_and_answers_also_after_a_move() -> None:

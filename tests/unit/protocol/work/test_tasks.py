@@ -30,6 +30,7 @@ from mesh.protocol.work.commands import (
 )
 from tests.support.borrower import ask, pool, refused, show, sim_of, submit, wait
 from tests.support.cases import in_soak
+from tests.support.outcomes import failed_with, mentions
 from tests.support.simulated_agents import SimulatedAgents
 from tests.support.small_swarms import SimFederation
 from tests.unit.protocol.members.test_absences import close, set_day, start
@@ -280,7 +281,7 @@ def test_every_waiting_task_reports_a_reason() -> None:
     sim.world.run(3 * SECOND)
     reasons = {show(sim, task)["reason"] for task in tasks}
     assert len(reasons - {None}) == 1
-    assert "beta: you have reached the per-member limit" in str(*(reasons - {None}))
+    assert mentions(str(*(reasons - {None})), "beta", "per-member limit")
 
 
 def test_restarted_task_reports_the_reason() -> None:
@@ -305,8 +306,13 @@ def test_a_task_waits_for_a_restarting_lender() -> None:
     sim.world.run(SECOND)
     task = submit(sim, wait_s=1)
     assert task["reason"] == "no swarm with indexer agents is reachable: beta"
-    assert "beta offers no agents of type 'x' to this swarm; its node is currently unreachable" in (
-        refused(sim, "alpha", TaskSubmit(type="x", swarm="beta")).message
+    assert failed_with(
+        refused(sim, "alpha", TaskSubmit(type="x", swarm="beta")),
+        FailureKind.REJECTED,
+        "beta",
+        "'x'",
+        "unreachable",
+        code="unknown_agent_type",
     )
     sim.world.start(sim["beta"])
     assert ask(sim, "alpha", TaskWait(task=task["id"], wait_s=30))["state"] == "DONE"
@@ -317,7 +323,12 @@ def test_a_local_only_pool_is_not_lent() -> None:
     sim, _ = sim_of({"beta": (pool(lend_to=("gamma",)),)})
     sim.world.run(5 * SECOND)
     assert submit(sim, "gamma", wait_s=30)["state"] == "DONE"
-    assert "no agents of any type are offered" in refused(sim, "alpha", TaskSubmit(type="indexer")).message
+    assert failed_with(
+        refused(sim, "alpha", TaskSubmit(type="indexer")),
+        FailureKind.REJECTED,
+        "of any type",
+        code="unknown_agent_type",
+    )
 
 
 def test_budget_is_enforced() -> None:

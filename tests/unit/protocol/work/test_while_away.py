@@ -10,6 +10,7 @@ from mesh.protocol.work.borrower.conversations.listing import DismissConversatio
 from mesh.protocol.work.commands import GetAgents, TaskAnswer, TaskEvents, TaskSubmit
 from tests.support.borrower import refused
 from tests.support.lenders import ask, coder, ended, lenders, restart, shown, start_at, submit, tell
+from tests.support.outcomes import mentions, warns
 from wire.time import SECOND
 
 REPO = {"repo": True, "files": "ab" * 32}
@@ -93,7 +94,7 @@ def test_a_conversation_continues_at_the_lender_with_its_tools():
     agents.ends = lambda run: unfit if run.host == "beta" else {}
     turn = ended(sim, submit(sim, continues=first["id"], tools=("uv",), **REPO))
     assert (turn["state"], turn["swarm"]) == ("DONE", "gamma")
-    assert "beta does not meet the project's requirements" in turn["warnings"][0]
+    assert warns(turn, "conversation_moved", "beta", "project's requirements")
     assert agents.runs[-1].order.state is not None, "it has the history"
     agents.ends = lambda run: unfit
     assert "it lacks uv" in ended(sim, submit(sim, continues=turn["id"], **REPO))["error"]
@@ -110,7 +111,7 @@ def test_a_missing_command_points_to_project_init_unless_the_project_has_setting
         emit(sim, agents, step("test", output))
         warnings.append(ended(sim, task)["warnings"])
     (warning,), with_settings = warnings
-    assert "not found in the sandbox: uv, pnpm." in warning
+    assert mentions(warning, "not found", "uv, pnpm.")
     assert "`zenmesh project init`" in warning
     assert with_settings == []
 

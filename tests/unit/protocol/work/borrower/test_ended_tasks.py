@@ -24,6 +24,7 @@ from mesh.protocol.work.commands import (
 )
 from mesh.storage.task_archive import _with_checksum
 from tests.support.borrower import ask, batch, pool, refused, restart, running, show, sim_of, status, submit, wait
+from tests.support.outcomes import mentions, warns
 from tests.support.simulated_agents import SimulatedAgents
 from tests.support.small_swarms import SimFederation
 from wire.time import SECOND
@@ -200,7 +201,7 @@ def test_fetched_results_are_evicted_first_and_status_warns_about_the_rest() -> 
     kept, warning = add("ef")
     assert (kept, "task rm" in warning, "were removed" in warning) == ("aef", True, False)
     kept, warning = add("g")
-    assert (kept, "1 unfetched result(s) were removed" in warning) == ("efg", True)
+    assert (kept, mentions(warning, "1 unfetched result(s)", "removed")) == ("efg", True)
 
 
 def test_a_batch_waits_rather_than_lose_a_result() -> None:
@@ -245,4 +246,4 @@ def test_reusing_a_key_for_a_different_task_is_reported() -> None:
     assert submit(sim, **work)["warnings"] == []
     for other in ({"input": b"2"}, {"type": "painter"}, {"input": b"null", "data": b"1"}, {"files": "ab" * 32}):
         row = submit(sim, **(work | other))
-        assert (row["id"], "has the same key but" in str(row["warnings"])) == (first["id"], True), other
+        assert (row["id"], warns(row, "key_reused")) == (first["id"], True), other

@@ -20,6 +20,7 @@ from mesh.protocol.work.messages import (
 )
 from mesh.protocol.work.usage import GetUsage
 from tests.support.borrower import ask, overhear, pool, refused, restart, running, says, show, sim_of, submit, wait
+from tests.support.outcomes import ended_with
 from tests.support.simulated_agents import SimulatedAgents
 from tests.support.small_swarms import SimFederation
 from tests.unit.protocol.members.test_departures import leave
@@ -229,7 +230,7 @@ def test_an_expired_conversation_never_starts_empty() -> None:
     for name in ("alpha", "beta", "gamma"):
         sim[name].clock_skew_ms = 8 * 24 * 3600 * 1000
     restart(sim, "beta")
-    assert "the conversation is no longer available at beta" in submit(sim, continues=first["id"], wait_s=30)["error"]
+    assert ended_with(submit(sim, continues=first["id"], wait_s=30), "conversation_lost", "at beta")
     assert len(agents.runs) == 1
 
 

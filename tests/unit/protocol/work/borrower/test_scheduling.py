@@ -23,8 +23,10 @@ from mesh.protocol.work.commands import (
 )
 from mesh.protocol.work.messages import LeaseRequest
 from tests.support.borrower import ask, batch, overhear, pool, refused, restart, running, show, sim_of, submit, wait
+from tests.support.outcomes import failed_with, mentions, warns
 from tests.support.small_swarms import SimFederation
 from wire import cbor
+from wire.errors import FailureKind
 from wire.time import SECOND
 from wire.types import MessageType
 from zenmesh.client.submission import new_key
@@ -63,7 +65,7 @@ def test_a_retry_waits_for_the_busy_lender_but_not_for_ever() -> None:
     running(sim, agents, 1000, swarm="beta")
     agents.takes, agents.fails = SECOND // 10, lambda run: "no credit"
     task = submit(sim, retries=1, wait_s=30)
-    assert (task["attempt"], "skipped after repeated failures: gamma" in task["reason"]) == (1, True)
+    assert (task["attempt"], "repeated failures: gamma" in task["reason"]) == (1, True)
     agents.fails = lambda run: ""
     assert wait(sim, task)["state"] == "DONE"
 
@@ -277,12 +279,17 @@ def test_old_lender_gets_no_new_features_and_causes_a_warning() -> None:
         *("beta", "gamma", "gamma")
     ]
     assert submit(sim, wait_s=30, max_usd=1)["swarm"] == "gamma"
-    assert "0.3 or newer at beta" in refused(sim, "alpha", TaskSubmit(type="indexer", swarm="beta", data=b"")).message
-    assert "beta is too old to honour --to" in submit(sim, swarm="beta")["warnings"][0]
+    assert failed_with(
+        refused(sim, "alpha", TaskSubmit(type="indexer", swarm="beta", data=b"")),
+        FailureKind.REJECTED,
+        "0.3",
+        "at beta",
+    )
+    assert warns(submit(sim, swarm="beta"), "lender_too_old", "beta", "--to")
     assert submit(sim, swarm="gamma")["warnings"] == []
     for swarm, old in (("beta", True), ("gamma", False)):
         output = ask(sim, "alpha", TaskGetOutput(task=submit(sim, swarm=swarm, wait_s=30)["id"]))
-        assert ("exact output requires zenmesh 0.3" in str(output["warnings"])) == old
+        assert mentions(str(output["warnings"]), "exact output", "zenmesh 0.3") == old
         assert ("to report deleted files" in str(submit(sim, swarm=swarm, files="ab" * 32)["warnings"])) == old
 
 

@@ -42,6 +42,7 @@ from tests.support.borrower import (
     submit,
 )
 from tests.support.lenders import Tap, tell
+from tests.support.outcomes import mentions, warns
 from tests.support.small_swarms import SimFederation
 from wire.time import SECOND
 from wire.types import MessageType
@@ -66,10 +67,10 @@ def test_task_can_access_only_memory_under_its_prefix() -> None:
     call(sim, run, SharedPut(key="job/a", value=b"2"))
     assert call(sim, run, SharedList(prefix="job/"))["keys"]["value"] == ["job/a"]
     for operation in (SharedGet(key="secret"), SharedList(), SharedRemove(key="secret"), SharedGet(key="job")):
-        assert "keys that begin with 'job/'" in denied(sim, run, operation)
+        assert "begin with 'job/'" in denied(sim, run, operation)
     for operation in (Invite(), GetStatus(), Drain(), TaskRemove(all=True), MemoryPut(key="job/a", value=b"1")):
         assert "may only use" in denied(sim, run, operation)
-    assert "not allowed to submit subtasks" in denied(sim, run, subtask())
+    assert mentions(denied(sim, run, subtask()), "not allowed", "subtasks")
     ask(sim, "alpha", TaskStop(task=task["id"]))
     assert "has ended" in denied(sim, run, SharedGet(key="job/a"))
 
@@ -79,7 +80,7 @@ def test_a_task_in_plan_mode_reads_the_memory_but_does_not_write_it() -> None:
     task, run = running(sim, agents, memory_prefix="job/", plan=True)
     assert agents.runs[0].order.options.memory_prefix == "job/"
     call(sim, run, SharedList(prefix="job/"))
-    assert "until the plan is approved" in denied(sim, run, SharedPut(key="job/a", value=b"1"))
+    assert mentions(denied(sim, run, SharedPut(key="job/a", value=b"1")), "cannot write", "plan is approved")
     plan = Plan(id="p1", text="Write a note.")
     tell(sim, "beta", RunOutput(run=agents.runs[0].order.run, lines=(encode(plan),)))
     sim.world.run(SECOND // 4)
@@ -93,7 +94,7 @@ def test_task_warns_if_the_lenders_coding_agent_has_no_memory_tools() -> None:
     link = sim.node("alpha").context.links.get(sim["beta"].peer)
     link.features = frozenset(link.features) - {Feature.MEMORY_TOOLS}
     assert submit(sim, memory_prefix="job/")["warnings"] == submit(sim, type="coder")["warnings"] == []
-    assert "at beta is too old to provide" in submit(sim, type="coder", memory_prefix="job/")["warnings"][0]
+    assert warns(submit(sim, type="coder", memory_prefix="job/"), "lender_too_old", "beta", "shared memory")
 
 
 def test_a_subtask_gets_no_more_than_its_parent() -> None:
@@ -110,7 +111,7 @@ def test_a_subtask_gets_no_more_than_its_parent() -> None:
     assert "budget" in call(sim, run, subtask(swarm="gamma", budget=9.0, wait_s=1))["reason"]
     child = call(sim, run, subtask(priority="critical", wait_s=1))
     assert (child["swarm"], child["priority"], child["parent"]) == ("beta", "normal", parent["id"])
-    assert "not allowed to submit subtasks" in denied(sim, name_of(agents.runs[-1]), subtask())
+    assert mentions(denied(sim, name_of(agents.runs[-1]), subtask()), "not allowed", "subtasks")
 
 
 def test_a_subtask_is_never_the_last_conversation_of_a_directory() -> None:
@@ -133,7 +134,7 @@ def test_task_can_see_only_its_own_subtasks() -> None:
         TaskWaitMany(tasks=(other,)),
         subtask(continues=other),
     ):
-        assert "specify the full ID of one of this task's subtasks" in denied(sim, run, operation)
+        assert mentions(denied(sim, run, operation), "full ID", "subtasks")
     child = call(sim, run, subtask(key="report"))["id"]
     assert call(sim, run, subtask(key="report"))["id"] == child != other
     assert [row["id"] for row in call(sim, run, TaskList())["tasks"]] == [child]
@@ -168,7 +169,7 @@ def test_subtasks_spend_the_tokens_of_their_parent(limit: dict[str, float], name
             MessageType.TASK_PROGRESS,
             TaskProgress(name_of(child), 0, "", Usage(60, 0, micro_usd=600_000)),
         )
-    assert f"reached the limit of {named}" in show(sim, parent)["error"]
+    assert f"limit of {named}" in show(sim, parent)["error"]
 
 
 @pytest.mark.parametrize(("count", "parents"), [(1, 1), (2, 2), (8, 5)])

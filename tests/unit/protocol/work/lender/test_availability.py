@@ -27,6 +27,7 @@ from tests.support.lenders import (
     submit,
     tell,
 )
+from tests.support.outcomes import mentions
 from wire.time import SECOND
 
 MONDAY_S = 4 * DAY_S
@@ -53,7 +54,7 @@ def test_schedule_opening_hours(text: str, day: int, hour: int, is_open: bool, f
 
 @pytest.mark.parametrize("text", ["nights", "Mon 19-7", "Mon-", "25:00-03:00", "10:60-11:00", "Mo"])
 def test_a_bad_schedule_is_refused_with_an_example(text: str) -> None:
-    with pytest.raises(ValueError, match="use a format such as"):
+    with pytest.raises(ValueError, match="format such as"):
         parse_schedule(text)
 
 
@@ -93,7 +94,7 @@ def test_a_task_waits_for_the_window_and_moves_at_its_end() -> None:
     agents.takes = 90 * SECOND
     task = submit(sim)
     sim.world.run(5 * SECOND)
-    assert "the next window opens Fri 10:01 UTC+02:00, at a cost of 0.5 an hour" in shown(sim, task)["reason"]
+    assert mentions(shown(sim, task)["reason"], "opens Fri 10:01 UTC+02:00", "0.5 an hour")
     sim.world.run_until(lambda: len(agents.runs) == 2)
     ask(sim, "gamma", Drain(undo=True))
     sim.world.run(65 * SECOND)

@@ -9,6 +9,7 @@ from mesh.protocol.work.commands import GetAgents, MoveAgent, TaskSay, TaskSubmi
 from tests.support.borrower import refused
 from tests.support.governed import swarm_hex
 from tests.support.lenders import ask, ended, lenders, pool, restart, shown, start_at, submit, tell
+from tests.support.outcomes import mentions, warns
 from tests.support.simulated_agents import SimulatedAgents
 from tests.support.small_swarms import SimFederation
 from wire.time import SECOND
@@ -66,7 +67,7 @@ def test_a_blocked_swarm_gains_nothing_by_inviting_others_and_leaving():
         return [name for name in ("alpha", "delta", "epsilon") if ask(sim, name, GetAgents())["offers"]]
 
     assert borrowers() == ["alpha"]
-    assert "`zenmesh lend indexer --add epsilon`" in str(ask(sim, "beta", GetStatus())["warnings"])
+    assert warns(ask(sim, "beta", GetStatus()), "guest_distrusted", "`zenmesh lend indexer --add epsilon`")
     tell(sim, "beta", PoolsChanged(pools=(pool(lend_to=("*", "epsilon"), blocked=("gamma",)),)))
     assert borrowers() == ["alpha", "epsilon"]
 
@@ -136,8 +137,7 @@ def test_no_lender_moves_a_task_to_a_swarm_that_its_borrower_has_blocked():
     sim, _ = lenders(beta=pool(), gamma=pool())
     tell(sim, "alpha", PoolsChanged(pools=(), blocked=("gamma",)))
     task = submit(sim)
-    assert (
-        "does not allow its work to move"
-        in ask(sim, "beta", MoveAgent(agent="indexer-1", swarm="gamma", wait=True))["cause"]
+    assert mentions(
+        ask(sim, "beta", MoveAgent(agent="indexer-1", swarm="gamma", wait=True))["cause"], "does not allow", "to move"
     )
     assert ended(sim, task)["result"] == {"by": "beta"}

@@ -27,6 +27,7 @@ from tests.support.lenders import (
     submit,
     traced,
 )
+from tests.support.outcomes import ended_with
 from tests.support.simulated_agents import SimulatedAgents
 from tests.support.small_swarms import SimFederation
 from wire.ids import sha256
@@ -68,7 +69,7 @@ def test_an_expired_conversation_is_deleted_and_never_starts_empty() -> None:
     restart(sim, "beta")
     turn = ended(sim, submit(sim, continues=first["id"]))
     assert (turn["state"], len(agents.runs), needed(sim, "beta")) == ("FAILED", 1, set())
-    assert "conversation is no longer available at beta" in turn["error"]
+    assert ended_with(turn, "conversation_lost", "at beta")
 
 
 def test_drain_moves_a_conversation_while_its_borrower_is_offline() -> None:

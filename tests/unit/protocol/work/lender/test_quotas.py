@@ -27,6 +27,7 @@ from tests.support.lenders import (
     submit,
     tell,
 )
+from tests.support.outcomes import mentions
 from tests.support.small_swarms import SimFederation
 from wire.time import SECOND
 
@@ -65,7 +66,7 @@ def test_dollar_quota_falls_back_to_tokens_for_models_without_a_price(use, amoun
     sim.world.run(12 * SECOND)
     restart(sim, "beta")
     sim.world.run(20 * SECOND)
-    assert f"the daily quota of {named} is used up" in shown(sim, task)["reason"]
+    assert mentions(shown(sim, task)["reason"], f"quota of {named}", "used up")
     (lent,), (borrowed,) = ask(sim, "beta", GetUsage())["lent"], ask(sim, "alpha", GetUsage())["borrowed"]
     assert (lent["usd_per_day"], lent["cost"]["usd"]) == (2.5, 2.5 if use is pay else None)
     assert lent["cost"] == borrowed["cost"] == shown(sim, task)["cost"]
@@ -92,7 +93,7 @@ def test_exhausted_quota_survives_a_restart_and_resets_the_next_day() -> None:
     sim.world.run(12 * SECOND)
     restart(sim, "beta")
     sim.world.run(20 * SECOND)
-    assert "the daily quota of 1,000 tokens is used up until Sat 00:00 UTC" in shown(sim, task)["reason"]
+    assert mentions(shown(sim, task)["reason"], "quota of 1,000 tokens", "until Sat 00:00 UTC")
     (lent,), (borrowed,) = ask(sim, "beta", GetUsage())["lent"], ask(sim, "alpha", GetUsage())["borrowed"]
     assert (lent["swarm"], lent["input_tokens"], lent["output_tokens"]) == ("alpha", 999, 1)
     assert borrowed == lent | {"swarm": "beta", "tokens_per_day": None}
@@ -153,7 +154,7 @@ def test_a_permanent_lender_error_is_not_retried_until_a_reload() -> None:
     task = submit(sim)
     sim.world.run(60 * SECOND)
     assert (shown(sim, task)["state"], len(agents.runs)) == ("QUEUED", 1)
-    assert "no such model; the lender must fix this" in shown(sim, task)["reason"]
+    assert mentions(shown(sim, task)["reason"], "no such model", "lender must fix")
     agents.ends = lambda run: {}
     tell(sim, "beta", PoolsChanged(pools=(METERED,)))
     assert ended(sim, task)["state"] == "DONE"
