@@ -1,9 +1,9 @@
-# zenmesh: every target sets up what it needs (venv, locked dependencies). `make` alone lists them.
+# Each target installs what it needs into a virtual environment. Run `make` to list the targets.
 PYTHON ?= python3
 VENV := .venv
 BIN := $(VENV)/bin
 INSTALL := $(BIN)/python packaging/install_locked.py
-# An environment has its path in its scripts, so a moved or copied clone needs a new one.
+# A virtual environment's scripts contain its path, so it must be recreated if the clone is moved or copied.
 INSTALLED := $(VENV)/.installed-$(firstword $(shell pwd -P | cksum))
 SHIMS := $(wildcard ./packaging/*-shim)
 READY := $(VENV)/.ready
@@ -14,52 +14,52 @@ SEED ?= 1
 SAMPLE ?= 150
 MINUTES ?= 45
 
-# These tests take every branch of wire/, crdt/ and consensus/.
+# These tests cover every branch of wire/, crdt/ and consensus/.
 CORE := $(addprefix tests/unit/,wire crdt crdt_types sync consensus) tests/golden \
 	$(patsubst %,tests/laws/test_%.py,directory_laws shared_laws sync_quiet transfer_laws wire_statements)
-# These wait for processes and sockets. Of the tests of whole federations, only files with a smoke test are collected.
+# Tests that wait for processes and sockets. In FEDERATIONS, only the files with a smoke test are collected.
 REAL_TIME = $(sort $(shell grep -rl --include='test_*.py' mark.smoke $(FEDERATIONS))) tests/unit/agents tests/runtime
 FEDERATIONS := tests/processes tests/simulation tests/web
 INTEROP := tests/interop tests/model
 PROTOCOL := tests/unit/protocol tests/unit/chaos
 UNIT := tests $(addprefix --ignore=,$(CORE) $(PROTOCOL) $(FEDERATIONS) $(INTEROP) tests/unit/agents tests/runtime tests/code)
-# Without the unit tests that start processes or simulate whole federations.
+# Excludes the unit tests that start processes or simulate whole federations.
 FAST := tests/unit tests/laws tests/golden tests/code $(addprefix --ignore=tests/unit/,agents chaos cli files protocol pulls)
 ANY_USER := not (soak or root or netns)
 SHORT := $(ANY_USER) and not long
 
-# Python's settings are for the developer's own programs. Without byte code, each node would compile its modules again.
+# Ignore the developer's PYTHON* variables. For example, disabling bytecode would make each node recompile its modules.
 unexport $(filter-out PYTHON,$(filter PYTHON%,$(.VARIABLES))) MYPYPATH
 
 STAGE := @$(BIN)/python -m tests.support.stages
 TOGETHER := $(MAKE) --no-print-directory --keep-going --jobs=4
 # A test that hangs prints its stack and fails.
 PYTEST := $(BIN)/pytest -q -rN -o faulthandler_timeout=900 -o faulthandler_exit_on_timeout=true
-# The order of files is that of tests/conftest.py: xdist would run those with few, slow tests last.
+# Keep the file order from tests/conftest.py. By default, xdist runs files with a few slow tests last.
 BY_FILE := --dist loadfile --no-loadscope-reorder
 
 .PHONY: help run lint check test test-all test-fast test-nodes test-unit test-protocol test-code test-core test-long \
 	test-root downloads interop bench bench-long targets pictures soak mutants docs wheels clean
 
 help:
-	@echo "make run        the main job on this machine: a failing test goes to a lent coding agent, and a branch comes back"
-	@echo "make check      lint, types, import contract, and the fast tests with few examples"
-	@echo "make test       lint, types, import contract, unit tests, and each feature on real nodes"
-	@echo "make test-all   the same, then long simulations, matrices of kills, and the coverage of wire/, crdt/ and consensus/"
-	@echo "make test-root  the tests that need root: network namespaces, files of other users"
-	@echo "make interop    tests against other programs: coding agents, MCP, Hive Mind, LangGraph, Ray, a peer in JavaScript, TLC, old nodes"
-	@echo "make bench      speed, as ratios against baselines of the same run; fails on a regression"
-	@echo "make bench-long the benchmarks that take minutes each: a hundred nodes, long runs, the simulator"
-	@echo "make targets    one table: does a federation of real nodes meet its targets for speed, cost and size?"
-	@echo "make pictures   makes the pictures of the manual anew"
-	@echo "make soak       the tests with their full counts"
-	@echo "make mutants    small changes to crdt/ and the machines that replicate it: which of them does no test notice?"
-	@echo "make docs       the manual as a site with search, in build/site; fails on a broken link"
-	@echo "make wheels     the wheels of a release, in dist"
-	@echo "make clean      removes what the other targets made"
+	@echo "make run        run the demo on this machine: a borrowed coding agent fixes a failing test and returns a branch"
+	@echo "make check      run the linter, type checker, import contracts and fast tests (with fewer generated examples)"
+	@echo "make test       run the linter, type checker, import contracts, unit tests and a smoke test of each feature on real nodes"
+	@echo "make test-all   run make test, long simulations and crash tests, and check the coverage of wire/, crdt/ and consensus/"
+	@echo "make test-root  run the tests that require root (network namespaces, files owned by other users)"
+	@echo "make interop    test against other programs: coding agents, MCP, Hive Mind, LangGraph, Ray, a JavaScript peer, TLC, old nodes"
+	@echo "make bench      run the benchmarks, relative to baselines measured in the same run; fails on a regression"
+	@echo "make bench-long run the benchmarks that take minutes each: 100 nodes, long runs, the simulator"
+	@echo "make targets    report whether a federation of real nodes meets the targets for speed, cost and size"
+	@echo "make pictures   regenerate the manual's screenshots"
+	@echo "make soak       run the tests with their full number of seeds and iterations"
+	@echo "make mutants    run mutation tests on crdt/ and the replication code, and list the mutants that survive"
+	@echo "make docs       build the manual as a searchable site in build/site; fails on a broken link"
+	@echo "make wheels     build the release wheels in dist"
+	@echo "make clean      remove the virtual environment, caches and build output"
 
-# An environment that works keeps its Python: `venv` of another Python would leave a mix of both.
-# The import saves the adapter's byte code. A sandbox cannot, so each agent would compile it again.
+# Reuse a working environment. Running `venv` over it with a different Python would mix the two versions.
+# The import caches the adapter's bytecode. A sandbox cannot write that cache, so each agent would recompile it.
 $(INSTALLED): requirements.lock pyproject.toml $(SHIMS:=/pyproject.toml)
 	test -f $@ && $(BIN)/python -I -c 'import pip' 2>/dev/null || $(PYTHON) -I -m venv --clear $(VENV)
 	$(INSTALL) --require-hashes -r requirements.lock
@@ -67,7 +67,7 @@ $(INSTALLED): requirements.lock pyproject.toml $(SHIMS:=/pyproject.toml)
 	$(BIN)/python -c 'import mesh.agents.acp.adapter'
 	@touch $@
 
-# The stages of a test run would each compile the source, and a sandbox at each start.
+# Compile the source once. Otherwise each test stage would compile it, and so would each sandbox when it starts.
 $(READY): $(INSTALLED) requirements-dev.lock
 	$(INSTALL) --require-hashes -r requirements-dev.lock
 	$(BIN)/python -m compileall -q -j $(JOBS) wire crdt consensus mesh bootstrap frontends chaos zenmesh
@@ -91,14 +91,14 @@ test-fast: $(READY)
 test: $(READY)
 	$(STAGE) "make test" $(TOGETHER) test-nodes test-unit test-protocol lint test-core test-code \
 		TRACE=$(filter test-all,$(MAKECMDGOALS))
-	@echo "Not in this run: long tests (make test-all), root's (make test-root), those of other programs (make interop)."
+	@echo "Not run: long tests (make test-all), tests that require root (make test-root), interop tests (make interop)."
 
-# Collecting once fills the caches of byte code, which each worker would otherwise compute again.
+# Collect the tests once first, so that the workers share the cached bytecode.
 test-nodes: $(READY)
 	@$(PYTEST) --collect-only $(REAL_TIME) >/dev/null || true
 	$(STAGE) nodes $(PYTEST) -n $$(($(JOBS) + 1)) $(BY_FILE) -m "$(SHORT)" $(REAL_TIME)
 
-# The other stages are one process each, because every worker of xdist collects all tests again.
+# The other stages each run in a single process, because every xdist worker collects all the tests again.
 test-unit: $(READY)
 	$(STAGE) unit $(PYTEST) -m "$(SHORT)" $(UNIT)
 
@@ -108,7 +108,8 @@ test-protocol: $(READY)
 test-code: $(READY)
 	$(STAGE) code $(PYTEST) -m "$(SHORT) and not history" tests/code
 
-# Tracing doubles a test's time, so only `make test-all` does it. Tests with random examples take branches by luck.
+# Measuring coverage doubles the run time, so only `make test-all` does it. Hypothesis tests are not counted, because
+# the branches that they reach vary between runs.
 test-core: $(READY)
 ifeq ($(TRACE),test-all)
 	$(STAGE) core $(BIN)/coverage run $(PYTEST) -m "$(SHORT) and not hypothesis" $(CORE)
@@ -132,7 +133,7 @@ test-root: $(READY)
 downloads: $(READY)
 	$(BIN)/python -m tests.support.downloads
 
-# Fifteen nodes that watch each other need both cores, so they run alone.
+# The tests with old nodes run separately, because 15 nodes that monitor each other need both cores.
 interop: $(READY)
 	$(STAGE) "make interop" $(PYTEST) -n $$(($(JOBS) + 1)) $(BY_FILE) --no-skips -m "not soak" \
 		$(INTEROP) --ignore=tests/interop/test_old_nodes.py

@@ -57,7 +57,7 @@ def test_program_uses_a_model_without_the_key_and_survives_reconfiguration(swarm
     bob.wait_offered("ask")
     task = submit(bob, str(key_file_of(alice)), "--type", "ask")
     alice.wait_until(lambda _: model.requests, "the request")
-    assert "no member of the federation is called bobb" in typed(alice, "lend", "ask", "--to", "bobb").err
+    assert "no swarm named bobb" in typed(alice, "lend", "ask", "--to", "bobb").err
     typed(alice, "lend", "ask", "--stop")
     go_on.set()
     task = bob.cli("task", "wait", task["id"]).json

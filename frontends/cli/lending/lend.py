@@ -278,7 +278,7 @@ def lend(
         if not (problem and as_json):
             print_result(lent, as_json, lambda result: _show_pool(pool, result))
         if problem:
-            raise UsageError(f"{pool.type} is now lent, but with its model for hard tasks, {problem}")
+            raise UsageError(f"{pool.type} is now lent, but its model for hard tasks does not work: {problem}")
         if try_ is None and not as_json and pool.model_api and _TRIED & given.keys():
             _offer_trial(home_of(home), pool)
 

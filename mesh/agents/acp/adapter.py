@@ -82,7 +82,7 @@ async def _serve(name: str, session: Session) -> None:
             case "tell" if order["task"] == task:
                 borrower.tell(order)
             case "cancel" if await _interrupt(turn):
-                _say("error", task=order["task"], message="it was stopped")
+                _say("error", task=order["task"], message="the run was stopped before it finished")
             case "check":
                 await _check(session.agent)
             case "drain":

@@ -29,7 +29,7 @@ class RemoteRun(Run):
         self._calls: trio.CancelScope | None = None  # the task socket is served from its first use
         self._serving = trio.Lock()
 
-    def stop(self, reason: str = "it was stopped") -> None:
+    def stop(self, reason: str = "the run was stopped before it finished") -> None:
         """Tell the worker to stop the run."""
         super().stop(reason)
         self._channel.send(StopRun(run=self.order.run, kill_reason=reason if self.aborted else ""))

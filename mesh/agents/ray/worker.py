@@ -174,7 +174,9 @@ class Worker:
             return RunEnded(run=order.run, error="failed to copy its files to the Ray worker", lost=True)
         finally:
             del self._fetching[order.run]
-        return RunEnded(run=order.run, error="it was stopped") if scope.cancel_called else None
+        return (
+            RunEnded(run=order.run, error="the run was stopped before it finished") if scope.cancel_called else None
+        )
 
     async def _send_log(self, path: Path) -> None:
         """Send the agent's log to the node periodically. The file's size limit bounds the rate."""

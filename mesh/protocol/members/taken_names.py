@@ -35,5 +35,5 @@ def name_refusal(context: Context, name: str, swarm: bytes, now: Instant) -> str
         without_key = (
             "it must be expelled, but the members have no quorum: run `zenmesh doctor` on a member for advice"
         )
-    reinstalled = f"If this is the same machine, reinstalled, {_RECOVER}. Without that key, {without_key}"
+    reinstalled = f"If you reinstalled that member's machine, {_RECOVER}. Without that key, {without_key}"
     return f"{taken}. {reinstalled}. If this is a different machine, {_RENAME}"

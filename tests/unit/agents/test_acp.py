@@ -105,7 +105,7 @@ def test_model_selection_defers_the_notes_to_the_next_prompt(adapter, tmp_path):
 @pytest.mark.long
 def test_a_first_turn_that_saved_nothing_starts_again(adapter, tmp_path):
     adapter.turn(tmp_path, "wait")
-    assert adapter.order(op="cancel", task="wait") == "error: it was stopped"
+    assert adapter.order(op="cancel", task="wait") == "error: the run was stopped before it finished"
     (tmp_path / "history").unlink()
     assert adapter.turn(tmp_path, "next") == f"{UNKNOWN_OUTCOME}\n\nnext"
 

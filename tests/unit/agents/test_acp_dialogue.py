@@ -117,7 +117,7 @@ def test_retry_sends_only_the_messages_missing_from_the_history(adapter, tmp_pat
     adapter.tell(words=words)
     adapter.until("said")
     adapter.send(op="cancel", task="moved")
-    assert adapter.answer() == "error: it was stopped"
+    assert adapter.answer() == "error: the run was stopped before it finished"
     if not saved:
         (tmp_path / "history").write_text("wait\n")
     all_words = [words, {"id": "2", "text": "CYAN"}]

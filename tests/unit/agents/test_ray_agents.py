@@ -123,7 +123,7 @@ async def test_the_agent_is_free_again_after_files_that_never_arrive(on_workers)
         assert (await driver.script("true", files=bytes(32))).lost
         await driver.heard(AgentReady)
         driver.stop(run := driver.begin("test-1", files=bytes(32)))
-        assert (await driver.ended(run)).error == "it was stopped"
+        assert (await driver.ended(run)).error == "the run was stopped before it finished"
         await driver.heard(AgentReady)
 
 
@@ -291,7 +291,7 @@ async def test_a_worker_that_does_not_stop_a_task_is_replaced(on_workers, monkey
     monkeypatch.setattr(worker.Worker, "_take", lambda *_: None)
     async with on_workers(shell()) as driver:
         driver.stop(run := await driver.start("test-1"))
-        assert (await driver.ended(run)).error == "it was stopped"
+        assert (await driver.ended(run)).error == "the run was stopped before it finished"
         await driver.heard(AgentReady)
         assert len(driver.actors) == 2
 

@@ -75,9 +75,7 @@ def test_a_trial_that_fails_says_why_and_changes_nothing(home, model, answer, sa
 def test_a_trial_does_not_pass_if_only_the_model_for_easy_tasks_answers(home, model, monkeypatch):
     monkeypatch.setattr(model_trial, "model_for_hard_work", lambda pool: "pro")
     ran = command("lend", "x", "--try", "--model-url", model.url, *AGENT)
-    assert (ran.code, "x is now lent, but with its model for hard tasks, the test failed" in ran.err) == (2, True), (
-        ran
-    )
+    assert (ran.code, mentions(ran.err, "x is now lent", "hard tasks", "test failed")) == (2, True), ran
     assert [pool.type for pool in home.config().agents] == ["x"]
 
 

@@ -288,7 +288,7 @@ def test_user_lines_staged_by_a_hook_are_reported(talk):
     gone = LINES.splitlines()[2]
     talk.work("echo theirs >> a; echo new > n")
     talk.commit(own=hook(talk, "git add a b; git rm -q --cached n"))
-    hooks = "was committed as a hook staged it. These lines are not the agent's:"
+    hooks = "was staged by a git hook, and that version was committed. These lines are not the agent's:"
     assert talk.told == [
         f"a {hooks} `+debug`, `-{gone}`",
         f"b {hooks} `+mine`",

@@ -58,7 +58,7 @@ class CommitNotes:
             if path in by_hook and not lines and old == new:
                 report(path, "was removed from the commit by a hook: not committed")
             elif path in by_hook:
-                report(path, f"was committed as a hook staged it{lines}")
+                report(path, f"was staged by a git hook, and that version was committed{lines}")
             elif old == new:  # its commit was not made
                 continue
             elif path in whole:

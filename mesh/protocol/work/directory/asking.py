@@ -176,8 +176,8 @@ class Asking(Service):
         if self._projects.is_named(project, only if requester is None else requester.askable):
             return True
         text = (
-            f"Allow the agent to ask {project.name} questions in this conversation? Only text is sent. Its first"
-            " question:"
+            f"Allow the agent to send questions to {project.name} for the rest of this conversation? No files are"
+            " sent. Its first question:"
         )
         allowed = requester is not None and self._consents.ask(
             requester, text + words.quoted, now, out, _subject(project)

@@ -116,7 +116,7 @@ class Entitlement:
             remedy = f": run `zenmesh lend {pool.type} --remove {name}`" if name in pool.lend_to else ""
             return f"that swarm is no longer a member{remedy}"
         others = [one for one in map(self._context.name_of, self._context.others()) if one not in pool.lend_to]
-        return f"no member of the federation is called {name} yet{near_miss(name, others)}"
+        return f"no swarm named {name} has joined the federation yet{near_miss(name, others)}"
 
     def cost_milli(self, peer: PeerId, pool: Pool) -> int:
         """Return the hourly cost of an agent for `peer`."""
