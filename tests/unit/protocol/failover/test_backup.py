@@ -69,7 +69,6 @@ def test_backup_replicates_and_refuses_queen_only_operations() -> None:
     assert keys_at(sim, spare, "plan")
     outcome = put(sim, spare, "mine")
     assert isinstance(outcome, Failure)
-    assert outcome.kind is FailureKind.REJECTED
     assert failed_with(outcome, FailureKind.REJECTED, "NotLeader", "is a backup")
     assert sim[gone].address in outcome.message, "where to ask instead"
     assert "NotLeader" in refused(propose(sim, spare)).message

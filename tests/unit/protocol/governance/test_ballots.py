@@ -152,7 +152,6 @@ def test_proposal_that_reaches_nobody_fails() -> None:
     sim.world.tamper = lambda host, peer, send: None if host is sim["beta"] else send.message
     command = Propose(subject="PRIORITY_CHANGE", action="set_priority", details=URGENT, deadline_s=600)
     failure = refused(sim.world.ask(sim["beta"], command, limit=90 * SECOND))
-    assert failure.kind is FailureKind.NO_QUORUM
     assert failed_with(failure, FailureKind.NO_QUORUM, "too few members", "timeout")
 
 
@@ -168,10 +167,7 @@ def test_a_node_that_has_no_vote_is_told_so() -> None:
     assert member.state is MemberState.LEARNER
     for outcome in (sim.world.ask(sim["zeta"], Vote(proposal=proposal, choice="reject")), propose(sim, "zeta")):
         failure = refused(outcome)
-        assert (failure.kind, failed_with(failure, FailureKind.REJECTED, "zeta cannot vote", "LEARNER")) == (
-            FailureKind.REJECTED,
-            True,
-        )
+        assert failed_with(failure, FailureKind.REJECTED, "zeta cannot vote", "LEARNER")
 
 
 def test_operator_is_asked_once_about_proposals_that_no_policy_decides() -> None:
@@ -196,10 +192,7 @@ def test_operator_is_asked_once_about_proposals_that_no_policy_decides() -> None
 def test_waiting_requests_are_answered_in_the_step_that_brings_the_decision() -> None:
     sim, proposal = undecided()
     early = refused(sim.world.ask(sim["beta"], GetDecisions(proposal=proposal, wait_s=1)))
-    assert (early.kind, failed_with(early, FailureKind.NO_QUORUM, "too few members", "voted")) == (
-        FailureKind.NO_QUORUM,
-        True,
-    )
+    assert failed_with(early, FailureKind.NO_QUORUM, "too few members", "voted")
     for request in (-1, -2):
         sim.world.deliver(
             sim["beta"], Command(request_id=request, operation=GetDecisions(proposal=proposal[:6], wait_s=30))

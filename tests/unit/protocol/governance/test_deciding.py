@@ -170,7 +170,6 @@ def test_a_node_that_is_to_be_expelled_neither_votes_on_that_nor_counts() -> Non
     asked = str(result(sim.world.ask(sim["alpha"], command))["proposal"])
     sim.world.run_until(lambda: all(len(node.context.chain.standing.open) == 1 for node in sim.nodes()))
     failure = refused(sim.world.ask(sim["delta"], Vote(proposal=asked, choice="reject")))
-    assert failure.kind is FailureKind.REJECTED
     assert failed_with(failure, FailureKind.REJECTED, "its own expulsion")
     result(sim.world.ask(sim["beta"], Vote(proposal=asked, choice="approve")))
     sim.world.run_until(lambda: bool(opened(sim)["ballots"]))

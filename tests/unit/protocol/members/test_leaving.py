@@ -100,7 +100,6 @@ def decided_alone(sim: SimFederation, name: str) -> None:
 def test_the_last_voter_cannot_leave() -> None:
     sim = sim_of(1)
     failure = refused(sim.world.ask(sim["alpha"], Leave()))
-    assert failure.kind is FailureKind.REJECTED
     assert failed_with(failure, FailureKind.REJECTED, "no voter would")
 
 

@@ -54,10 +54,7 @@ def test_shared_writes_are_refused_and_own_entries_are_not(sim: SimFederation) -
     decide(sim, "gamma", write=False)
     for command in (SharedPut(key="k", value=b"1"), SharedIncrement(key="n"), SharedRemove(key="before")):
         failure = refused(sim.world.ask(sim["gamma"], command))
-        assert (failure.kind, failed_with(failure, FailureKind.REJECTED, "policy", "its own entries")) == (
-            FailureKind.REJECTED,
-            True,
-        )
+        assert failed_with(failure, FailureKind.REJECTED, "policy", "its own entries")
     result(sim.world.ask(sim["gamma"], MemoryPut(key="own", value=b"2")))
     result(put(sim, "beta", "others"))
     assert shown(sim) == ["before", "others"]

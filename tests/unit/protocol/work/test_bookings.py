@@ -139,10 +139,8 @@ def test_window_is_booked_only_once_across_restarts_and_adjacent_ones_stay_free(
     restart(sim, "beta"), restart(sim, "alpha")
     assert held(sim) == [booking]
     failure = refused(sim, "gamma", order(sim, 2 * HOUR_S + 600, "gamma"))
-    assert (
-        failed_with(failure, FailureKind.REJECTED, "beta offers 1 agent", "in 3h", "for 1h"),
-        failure.retry_after_s,
-    ) == (True, None)
+    assert failed_with(failure, FailureKind.REJECTED, "beta offers 1 agent", "in 3h", "for 1h")
+    assert failure.retry_after_s is None
     for at_ms in (booking["starts_ms"] - HOUR_S * 1000, booking["ends_ms"]):
         assert book(sim, None, "gamma", at_ms=at_ms)["starts_ms"] == pytest.approx(at_ms, abs=100)
 
