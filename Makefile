@@ -38,8 +38,8 @@ PYTEST := $(BIN)/pytest -q -rN -o faulthandler_timeout=900 -o faulthandler_exit_
 # Keep the file order from tests/conftest.py. By default, xdist runs files with a few slow tests last.
 BY_FILE := --dist loadfile --no-loadscope-reorder
 
-.PHONY: help run lint check test test-all test-fast test-nodes test-unit test-protocol test-code test-core test-long \
-	test-root downloads interop bench bench-long targets pictures soak mutants docs wheels clean
+.PHONY: help run lint check test test-all test-fast test-nodes test-unit test-protocol test-code test-core test-examples \
+	test-long test-root downloads interop bench bench-long targets pictures soak mutants docs wheels clean
 
 help:
 	@echo "make run        run the demo on this machine: a borrowed coding agent fixes a failing test and returns a branch"
@@ -89,7 +89,7 @@ test-fast: $(READY)
 	$(STAGE) fast $(PYTEST) -n $(JOBS) --dist worksteal --hypothesis-profile quick -m "$(SHORT) and not history" $(FAST)
 
 test: $(READY)
-	$(STAGE) "make test" $(TOGETHER) test-nodes test-unit test-protocol lint test-core test-code \
+	$(STAGE) "make test" $(TOGETHER) test-nodes test-unit test-protocol lint test-core test-code test-examples \
 		TRACE=$(filter test-all,$(MAKECMDGOALS))
 	@echo "Not run: long tests (make test-all), tests that require root (make test-root), interop tests (make interop)."
 
@@ -108,6 +108,10 @@ test-protocol: $(READY)
 test-code: $(READY)
 	$(STAGE) code $(PYTEST) -m "$(SHORT) and not history" tests/code
 
+# The example application is tested as a user would test it, with its own pytest.ini and without tests/conftest.py.
+test-examples: $(READY)
+	$(STAGE) examples $(PYTEST) -m "not long" examples
+
 # Measuring coverage doubles the run time, so only `make test-all` does it. Hypothesis tests are not counted, because
 # the branches that they reach vary between runs.
 test-core: $(READY)
@@ -125,6 +129,7 @@ test-all: test
 test-long: $(READY)
 	$(STAGE) "make test-long" $(PYTEST) -n $$((2 * $(JOBS))) $(BY_FILE) -m "$(ANY_USER) and long" \
 		tests $(addprefix --ignore=,$(INTEROP))
+	$(STAGE) examples $(PYTEST) -n $$(($(JOBS) + 1)) -m long examples
 
 test-root: $(READY)
 	$(STAGE) "make test-root" $(PYTEST) -n $$((2 * $(JOBS))) --dist worksteal --no-skips \

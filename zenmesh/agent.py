@@ -31,7 +31,7 @@ import threading
 import traceback
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager, suppress
 from functools import partial
 from pathlib import Path
 from typing import Any, Literal
@@ -256,7 +256,7 @@ class Task:
                 before = self._take_answer(key)
                 if before == "done":
                     return False
-                with _watchdog(limit if key in self._granted else None):
+                with self._enforce(limit if key in self._granted else None):
                     if before and happened is not None and await resolve(happened()):
                         self._report("done", key)
                         return False
@@ -269,6 +269,10 @@ class Task:
                 await wait(lambda: self._interrupted, _POLL_S)
         finally:
             self._unclaim(key)
+
+    def _enforce(self, timeout: float | None) -> AbstractContextManager[None]:
+        """Return a context manager that enforces an action's timeout. `zenmesh.testing` overrides this."""
+        return _watchdog(timeout)
 
     def _claim(self, key: str) -> bool:
         """Mark a `once` call with this key as in progress. Return False if such a call is already in progress."""

@@ -38,6 +38,8 @@ class LocalFederation:
     - `config`: fields of config.toml for every node, for example `{"voting": {"default": "approve"}}`.
     """
 
+    _has_faults = False  # whether the nodes write traces and are connected through relays that can inject faults
+
     def __init__(
         self, *swarms: str, directory: StrPath | None = None, config: Mapping[str, object] | None = None
     ) -> None:
@@ -73,7 +75,9 @@ class LocalFederation:
         try:
             from zenmesh.client.client import Client  # loads while the helper is starting
 
-            started = helper.call("start", swarms=self._swarms, directory=self._directory, config=self._config)
+            started = helper.call(
+                "start", swarms=self._swarms, directory=self._directory, config=self._config, faults=self._has_faults
+            )
             self._path = Path(started["directory"])
             self._clients = {swarm: Client(self._path / swarm) for swarm in self._swarms}
             for client in self._clients.values():

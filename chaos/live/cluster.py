@@ -10,7 +10,7 @@ import signal
 import time
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 from bootstrap.home.home import Home
 from bootstrap.identity.founding import found_federation, found_home
@@ -33,6 +33,14 @@ STARTUP_POLL_S = 0.02
 Tell = Callable[[str], None]
 
 
+class LinkFault(NamedTuple):
+    """Links that are cut or degraded together."""
+
+    pairs: list[tuple[str, str]]  # the source and the target of each link
+    way: LinkConditions
+    text: str  # the description of the step that injects the fault
+
+
 class Stuck(ZenmeshError):
     """Raised when a condition that the run is waiting for is not met in time."""
 
@@ -47,6 +55,7 @@ class LiveCluster:
         self.writers: list[Writer] = []
         self.evidence = Evidence(swarms=names)
         self._network = ground
+        self.link_faults: list[LinkFault] = []
         self.directory = directory
         self._tell = tell
         self.submitters: list[Submitter] = []
@@ -178,8 +187,26 @@ class LiveCluster:
         for name in names:
             self.evidence.isolated.append((name, self._isolated.pop(name), time.time_ns() // 1_000_000))
 
+    def add_link_fault(self, fault: LinkFault, **step: Any) -> None:
+        """Cut or degrade links, in addition to the current link faults. `step` has further `StoryStep` fields."""
+        self.say(fault.text, **step)
+        self.link_faults.append(fault)
+        self._apply_link_faults()
+
+    def repair(self, fault: LinkFault, text: str) -> None:
+        """End one link fault. `text` describes the step."""
+        self.link_faults.remove(fault)
+        self.say(text, healed=not self.link_faults, repairs=fault.text)
+        self._apply_link_faults()
+
+    def _apply_link_faults(self) -> None:
+        """Apply all link faults. A cut overrides degraded conditions, and later conditions replace earlier ones."""
+        in_order = sorted(self.link_faults, key=lambda fault: fault.way == CUT)
+        self.set_links({pair: fault.way for fault in in_order for pair in fault.pairs})
+
     def heal(self) -> None:
         """Remove the faults from all links."""
+        self.link_faults.clear()
         self.say("all links are repaired", healed=True)
         self._end_isolation(set(self._isolated))
         self._network.heal()
@@ -228,11 +255,14 @@ class LiveCluster:
             lambda looks: not self._uncaught(looks), "every honest node has detected the Byzantine node", self.honest
         )
 
-    def agree(self) -> None:
-        """Wait until all honest nodes are operational, are linked to each other, and hold the same state."""
+    def agree(self) -> dict[str, Status]:
+        """Wait until all honest nodes are operational, linked to each other and in sync. Return their statuses."""
         honest = [swarm.name for swarm in self.honest]
-        self.until(lambda looks: _agreed(looks, honest, len(self.swarms)), "all nodes have converged", self.honest)
+        agreed = self.until(
+            lambda looks: _agreed(looks, honest, len(self.swarms)), "all nodes have converged", self.honest
+        )
         self.say(f"all{' honest' if self.evidence.hostile else ''} nodes are operational and have converged")
+        return agreed
 
     @property
     def honest(self) -> list[Swarm]:
@@ -281,28 +311,29 @@ class LiveCluster:
         swarms: Sequence[Swarm] | None = None,
         *,
         poll_s: float = POLL_S,
-    ) -> None:
+    ) -> dict[str, Status]:
         """Wait until all `swarms` respond and the predicate `holds` accepts their statuses.
 
-        Raises Stuck on timeout.
+        Return those statuses. Raises Stuck on timeout.
         """
         asked = swarms or self.swarms
         end = time.monotonic() + PATIENCE_S
         while len(looks := self.look(asked)) < len(asked) or not holds(looks):
-            ended = [f"{name} {what} ({self.swarm(name).last_log_line()})" for name, what in self._ended()]
+            ended = [f"{name} {what} ({self.swarm(name).last_log_line()})" for name, what in self.exited()]
             if ended or time.monotonic() > end:
                 raise Stuck(
                     f"failed while waiting until {what}: "
                     + (", ".join(ended) or f"timed out after {PATIENCE_S:.0f} s")
                 )
             time.sleep(poll_s)
+        return looks
 
     def close(self, stuck: str | None) -> Evidence:
         """Stop the writers, collect the final state, stop all processes, and return the run's evidence."""
         self.finish_writing()
         self.finish_working()
         self.evidence.stuck = [] if stuck is None else [("", stuck)]
-        self.evidence.ended = self._ended()
+        self.evidence.ended = self.exited()
         self.evidence.final = self.look()
         self.evidence.tasks = [*self.evidence.tasks, *(task for one in self.submitters for task in one.tasks)]
         self.evidence.worked = [key for swarm in self.swarms for key in swarm.worked()]
@@ -317,9 +348,13 @@ class LiveCluster:
             if swarm.name in self.evidence.final
         }
         self.end_all()
-        files = {name: self.trace_file(name) for name in self.evidence.swarms}
-        self.evidence.traced = {name: list(lines_of(file)) if file.exists() else [] for name, file in files.items()}
+        self.evidence.traced = self.read_traces()
         return self.evidence
+
+    def read_traces(self) -> dict[str, list[Mapping[str, Any]]]:
+        """Return the records that each node has written to its trace file so far."""
+        files = {name: self.trace_file(name) for name in self.evidence.swarms}
+        return {name: list(lines_of(file)) if file.exists() else [] for name, file in files.items()}
 
     def end_all(self) -> None:
         """End every process; safe to call twice."""
@@ -342,7 +377,8 @@ class LiveCluster:
         hostile = set(self.evidence.hostile)
         return [name for name, look in looks.items() if hostile - caught(look)]
 
-    def _ended(self) -> list[Finding]:
+    def exited(self) -> list[Finding]:
+        """Return a finding for each honest node that has exited by itself."""
         ended = [(swarm.name, swarm.process.poll()) for swarm in self.honest if swarm.process is not None]
         return [(name, f"exited with code {code}") for name, code in ended if code is not None]
 

@@ -14,7 +14,7 @@ from typing import Any
 
 from bootstrap.home.config import check_config
 from chaos.live.cluster import PATIENCE_S, STARTUP_POLL_S, LiveCluster, Stuck, has_its_agents
-from chaos.live.networks import DirectNetwork
+from chaos.live.networks import DirectNetwork, LoopbackNetwork
 from chaos.live.settings import MAX_SWARMS, RESERVED
 from chaos.live.swarm import Launch
 from mesh.protocol.agent_io import Pool
@@ -27,11 +27,12 @@ REPLACE_S = 10.0  # how long a replaced agent may still show the failure of its 
 
 @contextmanager
 def local_cluster(
-    names: Sequence[str], directory: Path | None, config: Mapping[str, Any], launch: Launch
+    names: Sequence[str], directory: Path | None, config: Mapping[str, Any], launch: Launch, *, faults: bool = False
 ) -> Iterator[LiveCluster]:
     """Start a federation in `directory`, or resume an existing one, and stop it when the block exits.
 
-    If `directory` is None, a temporary directory is used. Raises UsageError, Busy or Stuck.
+    If `directory` is None, a temporary directory is used. With `faults`, the nodes write traces and connect through
+    relays, which requires Linux and slows them down. Raises UsageError, Busy or Stuck.
     """
     if not 1 <= len(names) <= MAX_SWARMS:
         raise UsageError(f'specify 1 to {MAX_SWARMS} swarm names, for example LocalFederation("search", "shop")')
@@ -46,9 +47,11 @@ def local_cluster(
             directory = Path(tempfile.mkdtemp(prefix="zenmesh-local-")).resolve()
             stack.callback(shutil.rmtree, directory, ignore_errors=True)
         stack.enter_context(_claimed(directory, names))
-        cluster = LiveCluster(names, DirectNetwork(launch), directory, lambda step: None)
+        network = LoopbackNetwork(len(names), launch) if faults else DirectNetwork(launch)
+        stack.callback(network.close)
+        cluster = LiveCluster(names, network, directory, lambda step: None)
         stack.callback(cluster.end_all)
-        cluster.form(settings={name: {"project": name, **config} for name in names}, name="local", observed=False)
+        cluster.form(settings={name: {"project": name, **config} for name in names}, name="local", observed=faults)
         yield cluster
 
 

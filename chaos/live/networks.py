@@ -147,8 +147,10 @@ class LoopbackNetwork:
 
     name = "loopback relays"
 
-    def __init__(self, count: int) -> None:
-        self._relays = Relays(count)
+    def __init__(self, count: int, launch: Launch | None = None) -> None:
+        self._count = count
+        self._launch = launch or subprocess.Popen
+        self._relays = Relays(count, serve=False)
         self.partition, self.worsen, self.heal = self._relays.partition, self._relays.worsen, self._relays.heal
         self.set_links, self.close = self._relays.set_links, self._relays.close
 
@@ -157,15 +159,17 @@ class LoopbackNetwork:
 
     def settle(self, number: int, swarm: Swarm) -> None:
         """Make the node listen behind its relay and announce the relay's address."""
-        swarm.configure({"announce": [self._relays.announce(number)]})
-        swarm.arguments += ("--no-mdns", "--listen", self._relays.listen(number))
+        relays = self._relays
+        swarm.configure({"listen": [relays.listen(number)], "announce": [relays.announce(number)], "mdns": False})
 
     def launch(self, number: int) -> Launch:
         """Return a function that starts the node and registers its process ID with the relays."""
 
         def start(command: Sequence[str], **options: Any) -> subprocess.Popen[bytes]:
-            process: subprocess.Popen[bytes] = subprocess.Popen(command, **options)
+            process: subprocess.Popen[bytes] = self._launch(command, **options)
             self._relays.pids[number] = process.pid
+            if len(self._relays.pids) == self._count:  # only a process without threads can fork its nodes
+                self._relays.serve()
             return process
 
         return start

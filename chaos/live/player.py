@@ -18,7 +18,7 @@ from msgspec import UNSET
 
 from chaos.faults.network import sides
 from chaos.live import worker
-from chaos.live.cluster import POLL_S, LiveCluster
+from chaos.live.cluster import POLL_S, LinkFault, LiveCluster
 from chaos.live.conditions import CLEAR, CUT, LinkConditions
 from chaos.live.swarm import Swarm
 from chaos.live.users import REQUESTS, NoEffect, Users
@@ -43,8 +43,6 @@ from chaos.scenarios.summary import NO_LINK, TOO_LATE, Summary
 
 LOOK_S = 1.0  # the interval between status polls of all nodes
 
-Pairs = list[tuple[str, str]]  # the source and the target of each link
-
 
 class Player:
     """Plays one scenario on a federation that is already running. The scenario's files are in `folder`."""
@@ -58,7 +56,6 @@ class Player:
         self._users = Users(cluster, scenario, summary, folder)
         self._began = time.monotonic()
         self._agenda = sched.scheduler(self._now, time.sleep)
-        self._bad_links: list[tuple[Pairs, LinkConditions]] = []
 
     def play(self) -> None:
         """Play the faults and the liveness phase. Raises Stuck."""
@@ -137,7 +134,7 @@ class Player:
 
     def _settle(self) -> None:
         cluster = self._cluster
-        if self._bad_links:
+        if cluster.link_faults:
             cluster.heal()
         for swarm in cluster.swarms:
             if swarm.process is None:
@@ -249,21 +246,9 @@ class Player:
         pairs = [(source, target) for source in action.sources for target in action.targets if source != target]
         if not pairs:
             raise NoEffect(NO_LINK)
-        fault = pairs + [(target, source) for source, target in pairs if both], step.get("way", CUT)
-        self._cluster.say(text, **step)
-        self._bad_links.append(fault)
-        self._show_links()
-        self._later(action.for_ms / 1_000, self._repair, fault, f"repaired: {sides(action)}", text)
-
-    def _repair(self, fault: tuple[Pairs, LinkConditions], text: str, repairs: str) -> None:
-        self._bad_links.remove(fault)
-        self._cluster.say(text, healed=not self._bad_links, repairs=repairs)
-        self._show_links()
-
-    def _show_links(self) -> None:
-        """Apply all link faults. A cut overrides degraded conditions, and later conditions replace earlier ones."""
-        in_order = sorted(self._bad_links, key=lambda fault: fault[1] == CUT)
-        self._cluster.set_links({pair: way for pairs, way in in_order for pair in pairs})
+        pairs += [(target, source) for source, target in pairs if both]
+        self._cluster.add_link_fault(fault := LinkFault(pairs, step.get("way", CUT), text), **step)
+        self._later(action.for_ms / 1_000, self._cluster.repair, fault, f"repaired: {sides(action)}")
 
 
 def _conditions(action: Link) -> LinkConditions:

@@ -28,16 +28,25 @@ _LOOKS = 5  # tries to read the kernel's socket table; a read may skip a row whi
 
 
 class Relays:
-    """Relays for `count` nodes. The caller keeps each node's process ID up to date in `pids`."""
+    """Relays for `count` nodes. The caller keeps each node's process ID up to date in `pids`.
 
-    def __init__(self, count: int) -> None:
+    With `serve=False`, no thread is started, and connections wait until the caller calls `serve`.
+    """
+
+    def __init__(self, count: int, *, serve: bool = True) -> None:
         self.pids: dict[int, int] = {}
         self._listeners = [socket.create_server((RELAY_HOST, 0)) for _ in range(count)]
         self._node_ports = [free_port(NODE_HOST) for _ in range(count)]
         self._board = Board()
         self._closed = False
-        for number in range(count):
-            threading.Thread(target=self._accept, args=(number,), daemon=True).start()
+        self._unserved = list(range(count))
+        if serve:
+            self.serve()
+
+    def serve(self) -> None:
+        """Start accepting connections. This method is idempotent."""
+        while self._unserved:
+            threading.Thread(target=self._accept, args=(self._unserved.pop(),), daemon=True).start()
 
     def listen(self, number: int) -> str:
         return f"/ip4/{NODE_HOST}/tcp/{self._node_ports[number]}"

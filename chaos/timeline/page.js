@@ -759,7 +759,8 @@
       by("command").parentElement.remove();
       return;
     }
-    const [className, textContent] = broken ? ["broken", "failed: an invariant was violated"]
+    const isTest = violations.every((mark) => valueOf(records[mark.index], "checker") === "test");
+    const [className, textContent] = broken ? ["broken", isTest ? "the test failed" : "failed: an invariant was violated"]
       : data.inconclusive.length ? ["inconclusive", "inconclusive: part of the scenario was not tested"]
       : ["held", "passed: no invariant was violated"];
     Object.assign(by("verdict"), { className, textContent });

@@ -145,4 +145,4 @@ def test_a_wheel_holds_every_file_of_the_packages(tmp_path: Path) -> None:
     assert any(path.endswith(".json") for path in ours), "the schemas"
     assert ours <= wheel
     top = {PurePosixPath(name).parts[0] for name in wheel if ".dist-info/" not in name}
-    assert top == {*PACKAGES, "zenmesh_launcher.py"}
+    assert top == {*PACKAGES, "zenmesh_launcher.py", "zenmesh_pytest.py"}

@@ -14,6 +14,8 @@ from collections.abc import Sequence
 from importlib import import_module
 from typing import Any
 
+from zenmesh.common import launch
+
 _PR_SET_PDEATHSIG = 1
 
 
@@ -38,7 +40,9 @@ def launch_node(command: Sequence[str], **options: Any) -> subprocess.Popen[byte
     if sys.platform != "linux":  # the system libraries of macOS are not safe to use after a fork
         return subprocess.Popen(command, **options)
     helper, prctl = os.getpid(), ctypes.CDLL(None).prctl
-    can_fork = command[-3:-1] == ["run", "--home"] and threading.active_count() == 1
+    arguments = command[len(launch.command("frontends.cli", "run")) :]
+    given = dict(zip(arguments[::2], arguments[1::2], strict=False))
+    can_fork = list(arguments[::2]) in (["--home"], ["--home", "--trace"]) and threading.active_count() == 1
 
     def in_child() -> None:
         prctl(_PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)
@@ -46,14 +50,14 @@ def launch_node(command: Sequence[str], **options: Any) -> subprocess.Popen[byte
             os._exit(1)
         if can_fork:
             try:
-                os._exit(_run_node(command[-1]))
+                os._exit(_run_node(given["--home"], given.get("--trace")))
             finally:
                 os._exit(1)
 
     return subprocess.Popen(command, preexec_fn=in_child, **options)
 
 
-def _run_node(home: str) -> int:
+def _run_node(home: str, trace: str | None) -> int:
     """Run the node directly in the process that `Popen` has forked, without executing a new program."""
     from frontends.cli.node_process import main
 
@@ -62,4 +66,4 @@ def _run_node(home: str) -> int:
     gc.freeze()  # objects that own the helper's file descriptors must never be finalized
     os.closerange(3, os.sysconf("SC_OPEN_MAX"))  # as after an exec, this makes `Popen` return
     gc.enable()
-    return main(json.dumps({"home": home, "options": {}, "log_format": "text", "as_json": False}))
+    return main(json.dumps({"home": home, "options": {"trace": trace}, "log_format": "text", "as_json": False}))

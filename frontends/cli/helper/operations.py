@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
     from chaos.live.cluster import LiveCluster
+    from chaos.live.controller import Controller
     from frontends.cli.lending.lend_change import Lent
 
 _PATHS = ("key_file", "knows", "works_on")
@@ -24,17 +25,26 @@ class Operations:
     def __init__(self, cleanup: ExitStack) -> None:
         self._cleanup = cleanup
         self._cluster: LiveCluster | None = None
+        self._controller: Controller | None = None
 
-    def start(self, swarms: list[str], directory: str | None, config: dict[str, Any]) -> dict[str, str]:
-        """Start a local federation, and return its directory."""
+    def start(self, swarms: list[str], directory: str | None, config: dict[str, Any], faults: bool) -> dict[str, str]:
+        """Start a local federation, and return its directory. `faults` enables the `test` operation."""
         from frontends.cli.helper.forking import launch_node, preload_node
 
         preload_node()
         from chaos.live.local import local_cluster
 
-        cluster = local_cluster(swarms, Path(directory) if directory else None, config, launch_node)
+        cluster = local_cluster(swarms, Path(directory) if directory else None, config, launch_node, faults=faults)
         self._cluster = self._cleanup.enter_context(cluster)
+        if faults:
+            from chaos.live.controller import Controller
+
+            self._controller = Controller(self._cluster)
         return {"directory": str(self._cluster.directory)}
+
+    def test(self, method: str, arguments: dict[str, Any]) -> dict[str, object]:
+        """Call a method of the federation's `Controller`, for example to inject a fault."""
+        return {"value": getattr(self._controller, method)(**arguments)}
 
     def lend(self, home: str, type_: str, given: dict[str, Any], cwd: str, search: list[str]) -> Lent:
         """Add or update a pool, as `zenmesh lend` does in the directory `cwd`."""

@@ -1,0 +1,227 @@
+"""`run_worker` and `run_with_crashes` run workers without a node, and find their resume bugs."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import os
+import subprocess
+import sys
+import threading
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any
+
+import pytest
+import trio
+
+from zenmesh import UsageError
+from zenmesh.agent import Failed, Task, UnknownOutcome, agent
+from zenmesh.testing import (
+    Crash,
+    CrashTestFailed,
+    run_with_crashes,
+    run_with_crashes_async,
+    run_worker,
+    run_worker_async,
+)
+
+
+def failed_crashes(worker: Any, **options: Any) -> list[Crash]:
+    with pytest.raises(CrashTestFailed) as caught:
+        run_with_crashes(worker, **options)
+    return list(caught.value.failures)
+
+
+def test_a_run_records_what_the_worker_did() -> None:
+    def worker(task: Task) -> object:
+        assert isinstance(task, Task)
+        task.sleep(3600)
+        task.save((task.saved, task.input))
+        task.progress(0.5, "half")
+        task.say("hello")
+        task.event("todo", items=[])
+        (task.out / "copy").write_bytes((task.dir / "sub/file").read_bytes())
+        return task.once("mail", list, timeout=5), task.once("mail", list, timeout=5), task.resumed, task.after
+
+    run = run_worker(worker, (1,), saved=0, files={"sub/file": "text"}, after=[{"answer": "a"}])
+    assert run.result == [True, False, True, [{"answer": "a"}]]
+    assert (run.saves, run.saved, run.resumed_from) == ([[0, [1]]], [0, [1]], 0)
+    assert (run.progress, run.output, run.events) == ([(0.5, "half")], ["hello"], [("todo", {"items": []})])
+    assert (run.actions, run.action_timeouts, run.files, run.slept_s) == (
+        ["mail"],
+        {"mail": 5},
+        {"copy": b"text"},
+        3600,
+    )
+
+
+def test_errors_are_raised_unless_they_are_allowed() -> None:
+    def worker(task: Task) -> None:
+        task.say("trying")
+        raise Failed("no")
+
+    with pytest.raises(Failed):
+        run_worker(worker)
+    run = run_worker(worker, allow=Failed)
+    assert (type(run.error), run.output) == (Failed, ["trying"])
+    with pytest.raises(TypeError):
+        run_worker(lambda task: {1, 2})
+
+
+@pytest.mark.parametrize("arguments", [{"worker": 3}, {"worker": "name"}, {"files": {"../x": ""}}])
+def test_invalid_arguments_are_rejected(arguments: dict[str, Any]) -> None:
+    with pytest.raises(UsageError):
+        run_worker(**{"worker": repr, **arguments})
+
+
+def test_a_worker_that_never_finishes_is_stopped() -> None:
+    def worker(task: Task) -> None:
+        while True:
+            with suppress(Exception):
+                task.sleep(1)
+
+    with pytest.raises(AssertionError, match="max_steps"):
+        run_worker(worker, max_steps=10)
+
+
+def test_an_action_timeout_cannot_end_the_test_process() -> None:
+    timers: list[object] = []
+
+    def find_timers() -> None:
+        timers.extend(thread for thread in threading.enumerate() if isinstance(thread, threading.Timer))
+
+    assert run_worker(lambda task: task.once("find", find_timers, timeout=1)).result is True
+    assert [timer for timer in timers if timer.function is os._exit] == []
+
+
+def paying_worker(kind: str, bank: list[str]) -> Any:
+    def blocking(task: Task) -> str:
+        if not task.saved:
+            task.save("priced")
+        task.once("pay", lambda: bank.append(task.idempotency_key("pay")), happened=lambda: bool(bank))
+        return task.saved
+
+    async def awaiting(task: Task) -> str:
+        async def pay() -> None:
+            await (trio if kind == "trio" else asyncio).sleep(0)
+            bank.append(task.idempotency_key("pay"))
+
+        await task.sleep_async(3600)
+        if not task.saved:
+            task.save("priced")
+        await task.once_async("pay", pay, happened=lambda: bool(bank))
+        return task.saved
+
+    return {"sync": blocking, "asyncio": awaiting, "trio": agent(loop="trio")(awaiting)}[kind]
+
+
+@pytest.mark.parametrize("kind", ["sync", "asyncio", "trio"])
+def test_every_crash_point_is_tested_with_and_without_the_state(kind: str) -> None:
+    bank: list[str] = []
+    runs = run_with_crashes(paying_worker(kind, bank), reset=bank.clear, check=lambda run: len(bank) == 1)
+    assert [(run.crash, run.resumed_from) for run in runs] == [
+        (None, None),
+        (("before_save", 1, False), None),
+        (("after_save", 1, False), "priced"),
+        (("after_save", 1, True), None),
+        *(
+            ((point, "pay", lost), None if lost else "priced")
+            for point in ("before_action", "after_action", "after_once")
+            for lost in (False, True)
+        ),
+    ]
+    assert {(run.result, *run.actions) for run in runs} == {("priced", "pay")}
+
+
+async def test_async_tests_run_the_worker_in_their_own_loop() -> None:
+    bank: list[str] = []
+    token = trio.lowlevel.current_trio_token()
+
+    async def worker(task: Task) -> bool:
+        return trio.lowlevel.current_trio_token() is token
+
+    async def reset() -> None:
+        bank.clear()
+
+    assert (await run_worker_async(worker)).result is True
+    assert len(await run_with_crashes_async(paying_worker("trio", bank), reset=reset)) == 10
+    with pytest.raises(UsageError):
+        run_worker(worker)
+
+
+@pytest.mark.parametrize(
+    ("happened", "points"),
+    [(lambda: False, ["after_action"]), (lambda: True, ["before_action"]), (None, ["before_action", "after_action"])],
+)
+def test_a_wrong_or_missing_happened_is_found(happened: Callable[[], bool] | None, points: list[str]) -> None:
+    bank: list[int] = []
+
+    def worker(task: Task) -> int:
+        task.once("pay", lambda: bank.append(5), happened=happened)
+        return sum(bank)
+
+    assert failed_crashes(worker, reset=bank.clear) == [Crash(point, "pay") for point in points]
+
+
+def test_an_unknown_outcome_can_be_allowed() -> None:
+    def worker(task: Task) -> None:
+        task.once("pay", list)
+
+    runs = run_with_crashes(worker, allow=UnknownOutcome)
+    assert [run.crash.point for run in runs if run.error] == ["before_action", "after_action"]
+
+
+def test_saving_before_the_work_is_found() -> None:
+    def worker(task: Task) -> None:
+        if not task.saved:
+            task.save("written")
+            (task.out / "file").write_text("text")
+
+    assert failed_crashes(worker) == [Crash("after_save", 1)]
+
+
+def test_relying_on_a_checkpoint_is_found() -> None:
+    numbers, bank = itertools.count(1), []
+
+    def worker(task: Task) -> None:
+        task.save(task.saved or next(numbers))
+        task.once("pay", lambda: bank.append(task.saved), happened=lambda: task.saved in bank)
+
+    assert failed_crashes(worker, reset=bank.clear) == [Crash("after_action", "pay", state_lost=True)]
+
+
+def test_a_crashed_attempt_cannot_save_or_return() -> None:
+    async def worker(task: Task) -> object:
+        async def step() -> None:
+            task.save("step")
+
+        found = task.saved
+        try:
+            with suppress(BaseException):
+                async with asyncio.TaskGroup() as group:
+                    group.create_task(step())
+            return found
+        finally:
+            (task.state / "zenmesh-saved.json").write_text('"cleanup"')
+
+    runs = run_with_crashes(worker, check=lambda run: None)
+    assert [run.result for run in runs] == [None, None, "step", None]
+
+
+def test_a_crash_test_that_tests_nothing_fails() -> None:
+    cache: list[int] = []
+
+    def cached(task: Task) -> None:
+        if not cache:
+            cache.append(1)
+            task.save(1)
+
+    assert failed_crashes(lambda task: 1) == []
+    assert len(failed_crashes(cached)) == 3
+
+
+@pytest.mark.long
+def test_the_pytest_plugin_does_not_import_zenmesh() -> None:
+    script = "import sys, zenmesh_pytest; print([name for name in sys.modules if name.startswith('zenmesh')])"
+    assert subprocess.check_output([sys.executable, "-c", script], text=True) == "['zenmesh_pytest']\n"

@@ -1,0 +1,34 @@
+"""Test your own workers and applications, from pytest or any other test runner.
+
+- `run_worker` and `run_with_crashes` test a worker function without a node.
+- `Federation` runs real nodes and injects faults. In pytest, use it through the `federation` fixture.
+- `run_scenario` runs a scenario file on real nodes.
+"""
+
+from zenmesh.testing.attempts import Crash, WorkerRun
+from zenmesh.testing.federation import AsyncFault, AsyncFederation, Fault, Federation, InvariantViolated
+from zenmesh.testing.scenarios import ScenarioFailed, run_scenario
+from zenmesh.testing.workers import (
+    CrashTestFailed,
+    run_with_crashes,
+    run_with_crashes_async,
+    run_worker,
+    run_worker_async,
+)
+
+__all__ = [
+    "AsyncFault",
+    "AsyncFederation",
+    "Crash",
+    "CrashTestFailed",
+    "Fault",
+    "Federation",
+    "InvariantViolated",
+    "ScenarioFailed",
+    "WorkerRun",
+    "run_scenario",
+    "run_with_crashes",
+    "run_with_crashes_async",
+    "run_worker",
+    "run_worker_async",
+]

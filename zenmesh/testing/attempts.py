@@ -1,0 +1,310 @@
+"""Runs attempts at one task in this process, with the real `Task` and a simulated node."""
+
+from __future__ import annotations
+
+import hashlib
+import inspect
+import json
+import os
+import tempfile
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import AbstractContextManager, nullcontext
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any, Literal, NamedTuple, NoReturn, cast
+
+from zenmesh.agent import _SAVED, Agent, Task, _Changes, _leaves, _Node, _run_cancellable, _running_trio
+from zenmesh.common.waiting import pause, resolve, run_in_loop
+from zenmesh.errors import UsageError
+
+Point = Literal["before_save", "after_save", "before_action", "after_action", "after_once"]
+Allowed = type[Exception] | tuple[type[Exception], ...]
+
+_MEMORY = "/dev/shm"
+_DESCRIPTIONS = {
+    "before_save": "before save {}",
+    "after_save": "after save {}",
+    "before_action": "in once({!r}), before its action",
+    "after_action": "in once({!r}), after its action",
+    "after_once": "after once({!r})",
+}
+
+
+class Crash(NamedTuple):
+    """The moment at which `run_with_crashes` crashes a worker."""
+
+    point: Point
+    """The kind of moment. "after_action" is before the node learns that the action has finished, and "after_once"
+    is after that."""
+    name: int | str
+    """The number of the `save` call, starting at 1, or the key of the once-only action."""
+    state_lost: bool = False
+    """Whether the retry starts without the crashed attempt's state, as it does if no checkpoint was delivered."""
+
+    def __str__(self) -> str:
+        lost = ", with the saved state lost" if self.state_lost else ""
+        return f"a crash {_DESCRIPTIONS[self.point].format(self.name)}{lost}"
+
+
+@dataclass(kw_only=True)
+class WorkerRun:
+    """What a worker did during one task. After a crash, the lists cover both the crashed attempt and the retry."""
+
+    task_id: str
+    """The value of `task.id`."""
+    result: Any = None
+    """The return value, converted to JSON and back, as the borrower would receive it."""
+    error: Exception | None = None
+    """The exception that failed the task, if it is one of those in `allow`."""
+    saved: Any = None
+    """The value of `task.saved` when the task ended."""
+    saves: list[Any] = field(default_factory=list)
+    """Each value that `task.save` stored."""
+    progress: list[tuple[float, str]] = field(default_factory=list)
+    """The fraction and the note of each `task.progress` call."""
+    output: list[str] = field(default_factory=list)
+    """The text of each `task.say` call."""
+    events: list[tuple[str, dict[str, Any]]] = field(default_factory=list)
+    """The kind and the fields of each `task.event` call."""
+    actions: list[str] = field(default_factory=list)
+    """The key of a once-only action, for each time that the action was called."""
+    action_timeouts: dict[str, float | None] = field(default_factory=dict)
+    """The `timeout` of each once-only action, by key."""
+    files: dict[str, bytes] = field(default_factory=dict)
+    """The contents of the files in `task.out`, by relative path."""
+    slept_s: float = 0
+    """The total time that the worker passed to `task.sleep` and `task.sleep_async`, which do not really wait."""
+    crash: Crash | None = None
+    """The crash that interrupted the first attempt, or None if there was none."""
+    resumed_from: Any = None
+    """The value of `task.saved` when the last attempt started."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class Submission:
+    """A task and the worker that performs it. `run_worker` describes the fields."""
+
+    agent: Agent
+    input: object
+    saved: object
+    files: Mapping[str, str | bytes]
+    after: Sequence[Mapping[str, Any]]
+    key: str
+    allow: Allowed
+    max_steps: int
+
+
+class _Killed(BaseException):
+    """Unwinds an attempt whose process a real crash would have ended."""
+
+
+class Execution:
+    """Runs a task to its end: one attempt, and a retry if the attempt reaches `crash`."""
+
+    def __init__(self, submission: Submission, crash: Crash | None = None) -> None:
+        self.submission = submission
+        self.crash = crash
+        self.run = WorkerRun(task_id=hashlib.sha256(submission.key.encode()).hexdigest()[:32])
+        self.possible_crashes: list[Crash] = []
+        self.permits: dict[str, str] = {}  # the borrower's record of each once-only action: "unknown" or "done"
+        self.initial = {} if submission.saved is None else {f"state/{_SAVED}": json.dumps(submission.saved).encode()}
+
+    def execute(self) -> WorkerRun:
+        """Return what the worker did. Raises the worker's exception, unless the submission allows it."""
+        __tracebackhide__ = True
+        checkpoint = self._attempt(self.initial, resumed=bool(self.initial))
+        if checkpoint is not None and self.crash is not None:
+            self.run.crash, lost = self.crash, self.crash.state_lost
+            self._attempt(self.initial if lost else checkpoint, resumed=bool(self.initial) or not lost)
+        return self.run
+
+    def _attempt(self, checkpoint: Mapping[str, bytes], *, resumed: bool) -> dict[str, bytes] | None:
+        """Run one attempt in new directories. If it crashes, return the checkpoint from the moment of the crash."""
+        __tracebackhide__ = True
+        pause()  # raises if an asynchronous caller was cancelled
+        with tempfile.TemporaryDirectory(prefix="zenmesh-worker-", dir=_fast_directory()) as directory:
+            sent = {f"dir/{name}": content for name, content in self.submission.files.items()}
+            _write_files(Path(directory), {**sent, **checkpoint})
+            node = _SimulatedNode(self, Path(directory), resumed=resumed)
+            self.run.resumed_from = node.task.saved
+            try:
+                value = _call(self.submission.agent, node.task)
+                node.send("result", value=value)
+            except (KeyboardInterrupt, SystemExit):
+                raise
+            except BaseException as error:
+                if node.checkpoint is None:
+                    if not all(isinstance(one, self.submission.allow) for one in _leaves(error)):
+                        raise
+                    self.run.error = cast("Exception", _leaves(error)[0])
+            finally:
+                node.task._end()
+            if node.steps > self.submission.max_steps:
+                raise AssertionError(
+                    f"the worker did not finish within {self.submission.max_steps} calls of save and sleep: it may"
+                    " be in an infinite loop. If it is not, increase max_steps"
+                )
+            self.run.saved, self.run.files = node.task.saved, _read_files(node.task.out)
+            return node.checkpoint
+
+
+class _SimulatedNode:
+    """Replaces an agent's connection to its node, for one attempt."""
+
+    def __init__(self, execution: Execution, directory: Path, *, resumed: bool) -> None:
+        self.changes = _Changes()
+        self.execution = execution
+        self.checkpoint: dict[str, bytes] | None = None  # set when the attempt is killed
+        self.steps = 0
+        self._directory = directory
+        submission, task_id = execution.submission, execution.run.task_id
+        message = {"id": task_id, "key": submission.key, "idempotency_key": task_id}
+        message |= {name: str(directory / name) for name in ("dir", "out", "state")}
+        self.task = _ObservedTask(self, {**message, "input": _through_json(submission.input)}, resumed=resumed)
+
+    def send(self, op: str, **members: object) -> None:
+        """Process one message of the JSON-lines contract. A killed attempt's messages are dropped."""
+        if self.checkpoint is not None:
+            return
+        message, run, permits = _through_json(members), self.execution.run, self.execution.permits
+        key = message.get("key")
+        match op:
+            case "result":
+                run.result = message["value"]
+            case "progress":
+                run.progress.append((message["value"], message["note"]))
+            case "output":
+                run.output.append(message["text"])
+            case "event":
+                run.events.append((message["kind"], message["value"]))
+            case "effect":
+                before = permits.get(key)
+                run.action_timeouts[key] = message["timeout_s"]
+                if before is None:
+                    permits[key] = "unknown"
+                    self.reach("before_action", key)
+                self.task._on_answer({"key": key, "granted": before is None, "before": before})
+            case "done":
+                self.reach("after_action", key)
+                permits[key] = "done"
+                self.reach("after_once", key)
+
+    def reach(self, point: Point, name: int | str) -> None:
+        """Record that a crash is possible here, and kill the attempt if this is the planned crash."""
+        execution = self.execution
+        if execution.crash is None:
+            execution.possible_crashes.append(Crash(point, name))
+            if self._take_checkpoint() != execution.initial:
+                execution.possible_crashes.append(Crash(point, name, state_lost=True))
+        elif execution.run.crash is None and execution.crash[:2] == (point, name):
+            self._kill()
+
+    def count_step(self) -> None:
+        """Count a call of `save` or `sleep`. Raises if the attempt was killed, or has exceeded `max_steps`."""
+        if self.checkpoint is not None:
+            raise _Killed
+        self.steps += 1
+        if self.steps > self.execution.submission.max_steps:
+            self._kill()
+
+    def _kill(self) -> NoReturn:
+        self.checkpoint = self._take_checkpoint()  # before the worker's `finally` blocks can change the files
+        self.task._interrupt()  # also stops the worker's other threads and coroutines
+        raise _Killed
+
+    def _take_checkpoint(self) -> dict[str, bytes]:
+        return {
+            f"{name}/{path}": content
+            for name in ("state", "out")
+            for path, content in _read_files(self._directory / name).items()
+        }
+
+
+class _ObservedTask(Task):
+    """The real `Task`, except that it records saves and actions, and never waits for the clock."""
+
+    def __init__(self, node: _SimulatedNode, message: dict[str, Any], *, resumed: bool) -> None:
+        super().__init__(cast("_Node", node), message, resumed=resumed)
+        self._simulated = node
+        self._run = node.execution.run
+
+    @property
+    def after(self) -> list[dict[str, Any]]:
+        return list(_through_json(self._simulated.execution.submission.after))
+
+    def save(self, value: object) -> None:
+        self._simulated.count_step()
+        number = len(self._run.saves) + 1
+        self._simulated.reach("before_save", number)
+        super().save(value)
+        self._run.saves.append(self.saved)
+        self._simulated.reach("after_save", number)
+
+    def sleep(self, seconds: float) -> None:
+        self._simulated.count_step()
+        self._run.slept_s += seconds
+        super().sleep(0)
+
+    async def sleep_async(self, seconds: float) -> None:
+        self._simulated.count_step()
+        self._run.slept_s += seconds
+        await super().sleep_async(0)
+
+    async def _once(self, key: str, action: Callable[[], object], *rest: Any, **named: Any) -> bool:
+        def record_and_run() -> object:
+            self._run.actions.append(key)
+            return action()
+
+        return await super()._once(key, record_and_run, *rest, **named)
+
+    def _enforce(self, timeout: float | None) -> AbstractContextManager[None]:
+        return nullcontext()  # the real watchdog would end the test process, for example at a breakpoint
+
+
+def _call(agent: Agent, task: Task) -> object:
+    """Call the agent's function and return its result, running an event loop if the function is async."""
+    __tracebackhide__ = True
+    value = agent.work(task)
+    if not inspect.isawaitable(value):
+        return value
+    if run_in_loop.get(None) is not None:
+        return resolve(_run_cancellable(task, lambda task: value))()
+    import asyncio
+
+    if _running_trio() or asyncio._get_running_loop():
+        getattr(value, "close", lambda: None)()
+        raise UsageError("an event loop is already running: use run_worker_async or run_with_crashes_async")
+    if agent._loop == "trio":
+        import trio
+
+        return trio.run(_run_cancellable, task, lambda task: value)()
+    return asyncio.run(_run_cancellable(task, lambda task: value))()
+
+
+def _fast_directory() -> str | None:
+    """Return a directory in memory, if there is one that can replace the default temporary directory.
+
+    On a disk, each `save` takes milliseconds, and a crash test makes thousands. In a container, the directory is
+    often too small for a worker's files, or does not allow running them.
+    """
+    if not os.access(_MEMORY, os.W_OK):
+        return None
+    found = os.statvfs(_MEMORY)
+    return _MEMORY if found.f_bavail * found.f_frsize >= 1 << 30 and not found.f_flag & os.ST_NOEXEC else None
+
+
+def _through_json(value: object) -> Any:
+    return json.loads(json.dumps(value, allow_nan=False))
+
+
+def _read_files(directory: Path) -> dict[str, bytes]:
+    files = sorted(path for path in directory.rglob("*") if path.is_file())
+    return {path.relative_to(directory).as_posix(): path.read_bytes() for path in files}
+
+
+def _write_files(directory: Path, files: Mapping[str, str | bytes]) -> None:
+    for name in ("dir", "out", "state"):
+        (directory / name).mkdir()
+    for name, content in files.items():
+        (directory / name).parent.mkdir(parents=True, exist_ok=True)
+        (directory / name).write_bytes(content.encode() if isinstance(content, str) else content)

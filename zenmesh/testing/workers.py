@@ -1,0 +1,192 @@
+"""Unit tests for worker functions, without a node: one plain run, or one run for each possible crash."""
+
+from __future__ import annotations
+
+import reprlib
+from collections import Counter
+from collections.abc import Callable, Mapping, Sequence
+from pathlib import PurePosixPath
+from typing import Any
+
+from zenmesh.agent import Agent, Task, agent
+from zenmesh.common.waiting import resolve
+from zenmesh.errors import UsageError
+from zenmesh.function_agent import load
+from zenmesh.testing.attempts import Allowed, Crash, Execution, Submission, WorkerRun
+
+MAX_STEPS = 5_000
+MAX_CRASHES = 2_000  # the time is quadratic in the number of saves
+_SHOWN = 10  # the number of failures that a message lists
+
+Worker = str | Callable[[Task], object] | Agent
+
+
+class CrashTestFailed(AssertionError):
+    """Raised by `run_with_crashes` if the worker does not recover from a crash, or if no crash could be tested.
+
+    `failures` maps each such `Crash` to the exception that the worker or the check raised.
+    """
+
+    def __init__(self, message: str, failures: Mapping[Crash, BaseException]) -> None:
+        super().__init__(message)
+        self.failures = dict(failures)
+
+
+def run_worker(
+    worker: Worker,
+    input: object = None,
+    *,
+    saved: object = None,
+    files: Mapping[str, str | bytes] | None = None,
+    after: Sequence[Mapping[str, Any]] = (),
+    key: str = "test",
+    allow: Allowed = (),
+    max_steps: int = MAX_STEPS,
+) -> WorkerRun:
+    """Run a worker on one task in this process, and return what it did.
+
+    The worker receives a real `Task`, whose `sleep` and `sleep_async` return immediately. If the worker raises an
+    exception, so does this function.
+
+    Args:
+        worker: A plain or async function, an `Agent`, or "module:function".
+        input: The task's input, which must be JSON-serializable.
+        saved: The value of `task.saved`, as if an earlier attempt had saved it.
+        files: The contents of the files in `task.dir`, by relative path.
+        after: The value of `task.after`.
+        key: The task's key. The task ID and the idempotency keys are derived from it.
+        allow: The exception types to return in `WorkerRun.error` instead of raising them.
+        max_steps: The most calls of `save` and `sleep` in one attempt. This stops a worker that never finishes.
+    """
+    __tracebackhide__ = True
+    return Execution(_submission(worker, input, saved, files, after, key, allow, max_steps)).execute()
+
+
+def run_with_crashes(
+    worker: Worker,
+    input: object = None,
+    *,
+    reset: Callable[[], object] | None = None,
+    check: Callable[[WorkerRun], object] | None = None,
+    saved: object = None,
+    files: Mapping[str, str | bytes] | None = None,
+    after: Sequence[Mapping[str, Any]] = (),
+    key: str = "test",
+    allow: Allowed = (),
+    max_steps: int = MAX_STEPS,
+) -> list[WorkerRun]:
+    """Run a worker without a crash, and then once for each possible crash. Return the runs in that order.
+
+    The crashes are before and after each `save`, and before and after each once-only action. Each crashed attempt is
+    retried with the state that it left. If it left any, another run retries it without that state, because a
+    checkpoint can be lost. The arguments that are not listed here are those of `run_worker`.
+
+    Args:
+        reset: Called before each run, to restore whatever the worker changes, such as a fake payment service.
+        check: Called after each run. It fails the run by raising an exception or by returning False. By default, a
+            run must produce the same result and files as the run without a crash, and must not repeat an action.
+
+    Raises:
+        CrashTestFailed: A run with a crash failed, or the worker called neither `save` nor `once`. If the run
+            without a crash fails, its exception is raised unchanged.
+    """
+    __tracebackhide__ = True
+    submission = _submission(worker, input, saved, files, after, key, allow, max_steps)
+    runs: list[WorkerRun] = []
+
+    def run_and_check(execution: Execution) -> None:
+        __tracebackhide__ = True
+        if reset is not None:
+            resolve(reset())
+        runs.append(run := execution.execute())
+        if run.crash != execution.crash:
+            raise AssertionError("this run did not reach the crash: does `reset` restore all that the worker uses?")
+        if check is None:
+            _compare(run, runs[0])
+        elif resolve(check(run)) is False:
+            raise AssertionError("the check returned False")
+
+    run_and_check(first := Execution(submission))
+    crashes = list(dict.fromkeys(first.possible_crashes))
+    if not crashes:
+        raise CrashTestFailed("no crash was tested, because the worker called neither task.save nor task.once", {})
+    if len(crashes) > MAX_CRASHES:
+        raise UsageError(f"there are {len(crashes)} possible crashes, and the limit is {MAX_CRASHES}: use less input")
+    failures: dict[Crash, BaseException] = {}
+    for crash in crashes:
+        try:
+            run_and_check(Execution(submission, crash))
+        except Exception as error:
+            failures[crash] = error
+        except BaseException as error:  # for example, from `pytest.fail`
+            error.add_note(f"in the run with {crash}")
+            raise
+    if failures:
+        raise CrashTestFailed(_describe(failures, len(crashes)), failures) from next(iter(failures.values()))
+    return runs
+
+
+async def run_worker_async(worker: Worker, input: object = None, **options: Any) -> WorkerRun:
+    """Like `run_worker`, but for an async test. An async worker runs in the caller's asyncio or trio event loop."""
+    from zenmesh.client.async_client import in_thread
+
+    return await in_thread(lambda: run_worker(worker, input, **options))
+
+
+async def run_with_crashes_async(worker: Worker, input: object = None, **options: Any) -> list[WorkerRun]:
+    """Like `run_with_crashes`, but for an async test. The worker, `reset` and `check` may all be async."""
+    from zenmesh.client.async_client import in_thread
+
+    return await in_thread(lambda: run_with_crashes(worker, input, **options))
+
+
+def _submission(
+    worker: Worker,
+    input: object,
+    saved: object,
+    files: Mapping[str, str | bytes] | None,
+    after: Sequence[Mapping[str, Any]],
+    key: str,
+    allow: Allowed,
+    max_steps: int,
+) -> Submission:
+    if isinstance(worker, str) and ":" in worker:
+        worker = load(worker)
+    elif callable(worker):
+        worker = agent()(worker)
+    elif not isinstance(worker, Agent):
+        raise UsageError(f'expected a function, an Agent or "module:function", got {worker!r}')
+    for name in files or ():
+        if (path := PurePosixPath(name)).is_absolute() or ".." in path.parts or not path.parts:
+            raise UsageError(f"files: {name!r} must be a relative path inside the task's directory")
+    return Submission(
+        agent=worker,
+        input=input,
+        saved=saved,
+        files=files or {},
+        after=after,
+        key=key,
+        allow=allow,
+        max_steps=max_steps,
+    )
+
+
+def _compare(run: WorkerRun, expected: WorkerRun) -> None:
+    """Raise AssertionError if `run` repeated an action, or its outcome differs from that of the run `expected`."""
+    __tracebackhide__ = True
+    for key in Counter(run.actions) - Counter(expected.actions):
+        times, normally = run.actions.count(key), expected.actions.count(key)
+        raise AssertionError(f"calls of the action {key!r}: got {times}, but {normally} without a crash")
+    for name in ("result", "files") if run.error is None else ():
+        if (actual := getattr(run, name)) != (wanted := getattr(expected, name)):
+            raise AssertionError(f"{name}: got {reprlib.repr(actual)}, but {reprlib.repr(wanted)} without a crash")
+
+
+def _describe(failures: Mapping[Crash, BaseException], total: int) -> str:
+    lines = [f"the worker did not recover from {len(failures)} of {total} crashes:"]
+    for crash, error in list(failures.items())[:_SHOWN]:
+        summary = str(error).partition("\n")[0]
+        lines.append(f"  {crash}: {type(error).__name__}: {summary}")
+    if len(failures) > _SHOWN:
+        lines.append(f"  and {len(failures) - _SHOWN} more")
+    return "\n".join(lines)
