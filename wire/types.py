@@ -122,6 +122,9 @@ class MessageType(IntEnum):
     COPIES_DELETED = 138
     WORK_COPY = 140
     WORK_COPIED = 141
+    REQUEST_REPORT = 150
+    REQUEST_ACK = 151
+    REQUEST_CANCEL = 152
 
 
 class ContentType(StrEnum):
@@ -253,6 +256,9 @@ REGISTRY: dict[MessageType, Spec] = {
     MessageType.TASK_STEER: Spec((Channel.MESH,), 260 * KIB, _LINK),
     MessageType.REVIEW_DECISION: Spec((Channel.MESH,), 72 * KIB, _LINK),
     MessageType.REVIEW_ACK: Spec((Channel.MESH,), 4 * KIB, _LINK),
+    MessageType.REQUEST_REPORT: Spec((Channel.MESH,), 1 * MIB, _LINK),
+    MessageType.REQUEST_ACK: Spec((Channel.MESH,), 4 * KIB, _LINK),
+    MessageType.REQUEST_CANCEL: Spec((Channel.MESH,), 4 * KIB, _LINK),
     MessageType.DELETE_COPIES: Spec((Channel.MESH,), 260 * KIB, _LINK),
     MessageType.COPIES_DELETED: Spec((Channel.MESH,), 36 * KIB, _LINK),
     MessageType.WORK_COPY: Spec((Channel.MESH,), 513 * KIB, _LINK),

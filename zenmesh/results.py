@@ -15,7 +15,11 @@ Hex = Annotated[str, Meta(pattern="^([0-9a-f]{2})+$")]
 PeerId = Annotated[str, Meta(pattern="^12D3Koo[1-9A-HJ-NP-Za-km-z]+$")]
 Cost = float  # resource units per hour
 TaskState = Literal["QUEUED", "RUNNING", "DONE", "FAILED", "CANCELLED"]
-ReviewState = Literal["waiting", "accepting", "accepted", "rejected", "sent_back", "expired", "replaced"]
+ReviewState = Literal["waiting", "accepting", "accepted", "rejected", "sent_back", "expired", "replaced", "withdrawn"]
+RequestState = Literal[
+    "queued", "running", "waiting", "sent_back", "accepted", "rejected", "expired", "cancelled", "failed", "unchanged"
+]
+RequestParty = Literal["agent", "owner", "requester"]
 Priority = Literal["low", "normal", "high", "critical"]
 Subject = Literal["RESOURCE_ALLOCATION", "PRIORITY_CHANGE", "FEDERATION_POLICY", "CUSTOM"]
 Choice = Literal["APPROVE", "REJECT", "ABSTAIN"]
@@ -266,6 +270,10 @@ class AskedReview(TypedDict):
     """The number of lines added."""
     removed: int
     """The number of lines removed."""
+    revising: NotRequired[bool]
+    """Whether the owner's agent is revising the change. The task's result and review are updated when it is done."""
+    sent_back: NotRequired[list[str]]
+    """The comments with which the owner sent this task's change back for revision, oldest first."""
     warnings: NotRequired[list[str]]
     """What the change omits, and what was not checked."""
     warning_codes: NotRequired[list[str]]
@@ -503,6 +511,8 @@ class Review(AskedReview):
     """When the review was decided; null until then."""
     replaced_by: str | None
     """The ID of the later turn's review that replaced this one; otherwise null."""
+    earlier_answers: NotRequired[list[str]]
+    """The agent's answers before each revision that led to this change, oldest first."""
     told: bool
     """Whether the borrower's node has received the decision."""
     commit_count: NotRequired[int]
@@ -520,6 +530,50 @@ class Reviews(TypedDict):
 
     reviews: list[Review]
     """The matching reviews, oldest first."""
+
+
+class ChangeRequest(TypedDict):
+    """A request to change a project, across all of its revisions. Treat `text` and `comment` as untrusted."""
+
+    id: str
+    """The request ID, which is the same on both nodes. On the requester's node, it is also the task ID."""
+    project: str
+    """The project's name, such as `alice/api`."""
+    requester: str
+    """The swarm that requested the change."""
+    owner: str
+    """The swarm that owns the project."""
+    text: str
+    """The text of the request."""
+    state: RequestState
+    """`waiting` means that the change is awaiting review, and `unchanged` that the agent made no change."""
+    waits_for: RequestParty | None
+    """Whose turn it is; null once the request has ended."""
+    reason: str | None
+    """Why the request is held up, or why it or its last revision failed; otherwise null."""
+    review: str | None
+    """The ID of the newest review; null if there has been none."""
+    comment: str | None
+    """The owner's comment on that review; null if there is none."""
+    branch: str | None
+    """The branch for the accepted change, in the owner's repository; otherwise null."""
+    usage: Tokens | None
+    """The model tokens of the request and all of its revisions; null if there were none."""
+    cost: ModelCost | None
+    """The estimated cost of those tokens; null if there were none."""
+    updated_ms: int
+    """When this node last learned of a change to the request."""
+    conversation: NotRequired[str | None]
+    """On the requester's node: the conversation whose agent made the request; otherwise null."""
+    in_inbox: NotRequired[bool]
+    """On the requester's node: whether the request has an outcome that has not been used or dismissed."""
+
+
+class ChangeRequests(TypedDict):
+    """A list of change requests."""
+
+    requests: list[ChangeRequest]
+    """The matching requests, oldest first."""
 
 
 class TaskList(TypedDict):
@@ -566,7 +620,7 @@ class ConversationInfo(TypedDict):
     """The git branch of the last turn, or an empty string for a detached HEAD. Added by the client."""
 
 
-WaitingKind = Literal["not_applied", "failed", "decided_alone", "plan"]
+WaitingKind = Literal["not_applied", "failed", "decided_alone", "plan", "request"]
 
 
 class Waiting(TypedDict):
@@ -579,7 +633,8 @@ class Waiting(TypedDict):
     repository: str | None
     """The name of the directory that was sent; null if there was none."""
     kind: WaitingKind
-    """What needs attention: unapplied changes, a failure, unanswered questions, or a plan to approve."""
+    """What needs attention: unapplied changes, a failure, unanswered questions, a plan to approve, or the outcome
+    of a change request."""
     text: str
     """A human-readable description."""
     since_ms: int
@@ -1109,6 +1164,8 @@ class RequestedChange(TypedDict):
     """Why the request failed."""
     diff: NotRequired[str]
     """The beginning of the change's diff."""
+    sent_back: NotRequired[str]
+    """The comments with which the owner sent the change back, oldest first and separated by blank lines."""
 
 
 class Agents(TypedDict):
@@ -2493,6 +2550,8 @@ class Status(Swarm):
 
     waiting_for_you: NotRequired[list[Waiting]]
     """The conversations that need your attention. Added by `zenmesh status`."""
+    requests: NotRequired[list[ChangeRequest]]
+    """The open change requests that this node has sent or received. Added by `zenmesh status`."""
     project: str
     """The project name that this swarm registered with."""
     peer_id: PeerId
@@ -2623,6 +2682,8 @@ RESULTS: dict[str, tuple[type, ...]] = {
     "project/wait": (ProjectAnswer,),
     "project/cancel": (ProjectAnswer,),
     "project/request": (RequestedChange,),
+    "request/sent": (ChangeRequests,),
+    "request/received": (ChangeRequests,),
     "conversation/dismiss": (ConversationInfo,),
     "conversation/rm": (Removed,),
     "agents": (Agents,),

@@ -40,7 +40,7 @@ from chaos.canaries.parties import AnySender, AnySteerer, NoPermit, OpenPermit
 from chaos.canaries.questions import RetryAsksAgain
 from chaos.canaries.relays import PlaceOutlivesMembership, RelayForgetsMembers
 from chaos.canaries.reliance import BlamesUnknownBallot, ClaimsBindForever
-from chaos.canaries.reviews import BranchBeforeRecord, SentBackCounts
+from chaos.canaries.reviews import BranchBeforeRecord, CancellationWins, RevisionPaidTwice, SentBackCounts
 from chaos.canaries.state import DedupeMissing, MergeForgetsRemove
 from chaos.canaries.succession import NoSuccessor, OldTermAfterFailover, WorkLeftBehind
 from chaos.canaries.tallying import BallotAfterDeadline, WeightFromMessage
@@ -176,6 +176,12 @@ REVIEWED: tuple[AnyAction, ...] = (  # a change is sent back; the owner's node i
     Judge(at_ms=11_000, host="s2"),
     Crash(at_ms=11_400, host="s2"),
     Start(at_ms=12_000, host="s2"),
+)
+REVISED: tuple[AnyAction, ...] = (  # a change is sent back twice, and then a cancellation crosses its acceptance
+    Step(at_ms=4_000, host="s1", name="api", other="s2", max_tokens=100_000),
+    Judge(at_ms=7_000, host="s2", verdict=Verdict.SEND_BACK),
+    Judge(at_ms=8_000, host="s2", verdict=Verdict.SEND_BACK),
+    Judge(at_ms=14_000, host="s2", cancel_ms=0),
 )
 ASKER_EXPELLED: tuple[AnyAction, ...] = (  # s4 is expelled while its change waits, and the owner's node is down
     Step(at_ms=4_000, host="s4", name="api", other="s2"),
@@ -500,6 +506,24 @@ CANARIES: dict[str, Canary] = {
             agents=False,
             owners=("s2",),
             plot=REVIEWED,
+            plain=True,
+        ),
+        Canary(
+            name="revision-paid-twice",
+            what="a requester pays for a revision again with each report",
+            rules=RevisionPaidTwice,
+            agents=False,
+            owners=("s2",),
+            plot=REVISED,
+            plain=True,
+        ),
+        Canary(
+            name="cancellation-wins",
+            what="a requester ignores an acceptance that crossed its cancellation",
+            rules=CancellationWins,
+            agents=False,
+            owners=("s2",),
+            plot=REVISED,
             plain=True,
         ),
         Canary(

@@ -2,15 +2,21 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
+
+from msgspec.structs import replace
 
 from chaos.canaries.patching import plant
 from chaos.simulator.rules import Rules
 from mesh.protocol.outbox import Outbox
+from mesh.protocol.spending import NO_USAGE
+from mesh.protocol.work.borrower.request_reports import RequestReports
+from mesh.protocol.work.borrower.reviews import AskedReviews
+from mesh.protocol.work.borrower.sent_requests import SentRequests
 from mesh.protocol.work.borrower.task import Task
 from mesh.protocol.work.lender.project.review import Review
 from mesh.protocol.work.lender.project.reviews import Reviews
-from mesh.protocol.work.messages import ReviewState
+from mesh.protocol.work.messages import ReviewDecision, ReviewState
 from mesh.protocol.work.plans.dependencies import Dependencies
 
 if TYPE_CHECKING:
@@ -23,9 +29,34 @@ class SentBackCounts(Rules):
     def booted(self, process: Running) -> None:
         def outcomes(dependencies: Dependencies, task: Task) -> list[Task]:
             turns = Dependencies._outcomes(dependencies, task)
-            return [dependencies._store.get(id_) or turn for id_, turn in zip(task.after, turns, strict=True)]
+            return [replace(turn, review=None) if turn.review and turn.review.revising else turn for turn in turns]
 
         plant(process.node.services.find(Dependencies)._outcomes, outcomes)
+
+
+class RevisionPaidTwice(Rules):
+    """Injected bug: with each report, a requester pays the total cost of all revisions instead of its increase."""
+
+    def booted(self, process: Running) -> None:
+        def apply(reports: RequestReports, task: Task, *arguments: Any) -> None:
+            task.review = task.review and replace(task.review, revisions_usage=NO_USAGE)
+            RequestReports._apply(reports, task, *arguments)
+
+        plant(process.node.services.find(RequestReports)._apply, apply)
+
+
+class CancellationWins(Rules):
+    """Injected bug: a requester takes its own cancellation for final, and ignores a decision that crossed it."""
+
+    def booted(self, process: Running) -> None:
+        requests = process.node.services.find(SentRequests)
+
+        def take(reviews: AskedReviews, task: Task, decision: ReviewDecision, *arguments: Any) -> None:
+            if requests.is_withdrawn(task):
+                decision = ReviewDecision(decision.review, decision.task, ReviewState.WITHDRAWN)
+            AskedReviews.take(reviews, task, decision, *arguments)
+
+        plant(process.node.services.find(AskedReviews).take, take)
 
 
 class BranchBeforeRecord(Rules):

@@ -65,6 +65,7 @@ from chaos.checkers.parties import Authorized
 from chaos.checkers.progress import Progress
 from chaos.checkers.questions import PaidOnce
 from chaos.checkers.relay_places import RelayPlaces
+from chaos.checkers.requests import RequestsAgree
 from chaos.checkers.reviews import Reviewed
 from chaos.checkers.steering import Heard
 from chaos.checkers.succession import Succession
@@ -109,6 +110,7 @@ ALL: tuple[type[Checker], ...] = (
     Continued,
     Heard,
     Reviewed,
+    RequestsAgree,
     NothingKept,
     Finished,
     Inherited,

@@ -53,6 +53,7 @@ class Reviewed(Checker):
         self._asked: dict[tuple[str, type], bytes | None] = {}  # by (review, command): the files the owner saw
         self._reviews: dict[tuple[PeerId, str], Review] = {}  # by owner and task, as last written
         self._parted: set[tuple[PeerId, PeerId]] = set()  # an owner has deleted the changes of this borrower
+        self._revised: set[bytes] = set()  # the reviews whose revisions have a review
         self._origins = Origins()
         self._ended: dict[str, Task] = {}
         self._given: dict[str, list[str]] = {}  # the turns whose outcomes each task got
@@ -83,6 +84,14 @@ class Reviewed(Checker):
     def _of_owner(self, world: World, host: Host, review: Review) -> Iterator[str]:
         before = self._reviews.get((host.peer, review.draft.task), review)
         self._reviews[host.peer, review.draft.task] = review
+        if before.id == review.revises:
+            if not before.revising:
+                yield "is the revision of a change that was not sent back"
+            self._revised.add(before.id)
+            before = review
+        elif review.id in self._revised:  # a departure has erased a review that a revision replaced
+            self._reviews[host.peer, review.draft.task] = before
+            return
         requesters = world.instances(review.draft.borrower)
         replaced = any(was_replaced(world, one) for one in requesters)
         if before.id != review.id and (replaced or not all(map(honest, requesters))):
@@ -91,7 +100,7 @@ class Reviewed(Checker):
         erased = (host.peer, review.draft.borrower) in self._parted and review.draft.changes is None
         if before.id != review.id or (before.draft != review.draft and not erased):
             yield "is a second change for the same task"
-        if not before.is_open and before.state is not review.state:
+        if not before.is_pending and before.state is not review.state:
             yield f"changed from {before.state} to {review.state}"
         if self._is_unasked(review.id, review.state):
             yield f"is {review.state} without a decision by its owner"
@@ -122,7 +131,9 @@ class Reviewed(Checker):
             yield f"is {review.state}, but has a branch"
 
     def _of_borrower(self, world: World, process: Running, task: Task) -> Iterator[str]:
-        if task.ended and _outcome(self._ended.setdefault(task.id, task)) != _outcome(task):
+        first = self._ended.setdefault(task.id, task) if task.ended else task
+        is_revised = task.review is not None and bool(task.review.comments)
+        if first.state is not task.state or (_outcome(first) != _outcome(task) and not is_revised):
             yield "has a second result"
         if (
             task.review is not None
@@ -167,16 +178,26 @@ def undecided(world: World, core: Sequence[Host]) -> list[str]:
     hosts = {host.peer: host for host in core if world.scenario.owners and host.process and honest(host)}
     banned, found = forked(core) if hosts else set(), []
     for owner in hosts.values():
+        revised = {review.revises for review in reviews_of(owner)}
         for review in reviews_of(owner):
             borrower, short = hosts.get(review.draft.borrower), review.id.hex()[:8]
             if review.state is ReviewState.ACCEPTING:
                 found.append(f"{owner.name} never created the branch for review {short}")
-            elif borrower is not None and borrower.process is not None and not review.is_open:
+            elif (
+                borrower is not None
+                and borrower.process is not None
+                and not (review.is_pending or review.id in revised)
+            ):
                 task = borrower.process.node.services.find(TaskStore).get(review.draft.task)
                 speak = all(world.speaks(one) and one.home.swarm not in banned for one in (owner, borrower))
                 if was_replaced(world, borrower):  # the new queen may have run the task again
                     speak &= is_sound(world, borrower) and bool(task and task.review and task.review.id == review.id)
-                if speak and task and task.review and not (task.review.state is review.state or _has_lapsed(task)):
+                if (
+                    speak
+                    and task
+                    and task.review
+                    and not (task.review.shown_state is review.state or _has_lapsed(task))
+                ):
                     found.append(f"{borrower.name} was never notified that review {short} is {review.state}")
     return found
 
@@ -190,7 +211,8 @@ def _has_lapsed(task: Task) -> bool:
 
 
 def _outcome(task: Task) -> tuple[object, ...]:
-    return task.state, task.value, task.review and task.review.id
+    """Return a task's result. A task that was given up may still learn of a review that crossed its cancellation."""
+    return task.value, task.state is TaskState.DONE and task.review and task.review.id
 
 
 def _is_honest(world: World, task: Task) -> bool:

@@ -22,8 +22,10 @@ from chaos.workloads.coding import CODER
 from chaos.workloads.dialogue import question_of
 from chaos.workloads.workers import ONCE, POOL
 from mesh.protocol.agent_io import Reply
+from mesh.protocol.spending import Usage
 from mesh.protocol.work import messages as work
 from mesh.protocol.work.migration.messages import MoveAbort, MoveRequest
+from mesh.protocol.work.request_messages import ReportedReview, RequestCancel, RequestReport
 from wire import cbor
 from wire.frame import pack_message, unpack_message
 from wire.ids import PeerId
@@ -74,6 +76,10 @@ def _false_results(host: Host, victim: _Victim, rng: Rng) -> _Forged:
     run = victim.order.run
     yield victim.borrower, MessageType.TASK_PROGRESS, work.TaskProgress(run=run, permille=999)
     yield victim.borrower, MessageType.TASK_RESULT, work.TaskResult(run=run, value=false_result(host.name))
+    if (order := victim.order).works_on:
+        decision = work.ReviewDecision(bytes(16), order.task, work.ReviewState.ACCEPTED)
+        review = ReportedReview(decision, work.Proposal(bytes(16), 0, 1, 1, 0, ""), usage=Usage(10**9))
+        yield victim.borrower, MessageType.REQUEST_REPORT, RequestReport(order.conversation, 99, review=review)
 
 
 def _stolen_effects(host: Host, victim: _Victim, rng: Rng) -> _Forged:
@@ -85,6 +91,8 @@ def _foreign_leases(host: Host, victim: _Victim, rng: Rng) -> _Forged:
     order = victim.order
     yield victim.lender, MessageType.EFFECT_ANSWER, work.EffectAnswer(order.run, ONCE, 1, granted=True)
     yield victim.lender, MessageType.TASK_CANCEL, work.TaskCancel(order.run)
+    if order.works_on:
+        yield victim.lender, MessageType.REQUEST_CANCEL, RequestCancel(order.conversation, (order.task,))
     yield victim.lender, MessageType.TASK_ACK, work.TaskAck(order.run)
     yield victim.lender, MessageType.TASK, replace(order, run=f"{FORGED}.{rng.bytes(4).hex()}", task=FORGED)
     yield victim.lender, MessageType.LEASE_RELEASE, work.LeaseRelease(order.lease)

@@ -344,13 +344,15 @@ class MoveConversations(Action, frozen=True, kw_only=True, tag="hand-on"):
 class Step(Action, frozen=True, kw_only=True, tag="step"):
     """A user submits a task that depends on the steps in `after`.
 
-    If `other` is set, the task makes a change to that host's project.
+    If `other` is set, the task makes a change to that host's project. An agent spends tokens only in a task with
+    `max_tokens`.
     """
 
     host: str
     name: Name = "step"
     other: str | None = None
     after: tuple[Name, ...] = ()
+    max_tokens: int | None = None
 
 
 class Amend(Action, frozen=True, kw_only=True, tag="amend"):
@@ -369,10 +371,15 @@ class Verdict(StrEnum):
 
 
 class Judge(Action, frozen=True, kw_only=True, tag="judge"):
-    """A project's owner decides on the oldest pending review, waiting a few seconds if none is pending yet."""
+    """A project's owner decides on the oldest pending review, waiting a few seconds if none is pending yet.
+
+    If `cancel_ms` is set, the requester cancels the request that many milliseconds after the decision. A negative
+    value makes the cancellation come first.
+    """
 
     host: str
     verdict: Verdict = Verdict.ACCEPT
+    cancel_ms: int | None = None
 
 
 class Book(Action, frozen=True, kw_only=True, tag="book"):

@@ -26,6 +26,7 @@ from chaos.checkers.lending import unfinished
 from chaos.checkers.moves import moving
 from chaos.checkers.one_federation import FleetPanel, OneFederation, unfinished_founding
 from chaos.checkers.progress import calm
+from chaos.checkers.requests import disagreements
 from chaos.checkers.reviews import undecided
 from chaos.checkers.rollout import SafeRollout, unfinished_rollout
 from chaos.checkers.statements import promised
@@ -246,6 +247,7 @@ def _is_settled(world: World, core: list[Host]) -> bool:
         and not unfinished(world, core)
         and not moving(world, core)
         and not undecided(world, core)
+        and not disagreements(world, core)
         and not undeleted(core)
         and not unsettled(world, core)
         and caught_up(world, core)

@@ -6,15 +6,18 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any
 
+from msgspec.structs import replace
+
 from chaos.faults.network import MILLISECOND
 from chaos.scenarios.actions import Action, Amend, AnyAction, Judge, Step, Verdict
 from chaos.simulator.host import Host
 from chaos.simulator.world import World
 from chaos.workloads.coding import MAINTAINER
 from chaos.workloads.workers import POOL
+from mesh.protocol.commands import Operation
 from mesh.protocol.work.borrower.store import TaskStore
 from mesh.protocol.work.borrower.task import Task
-from mesh.protocol.work.commands import TaskSay, TaskSubmit
+from mesh.protocol.work.commands import TaskSay, TaskStop, TaskSubmit
 from mesh.protocol.work.lender.project.review import Review
 from mesh.protocol.work.lender.project.reviews import Reviews
 from mesh.protocol.work.messages import ReviewState
@@ -24,6 +27,9 @@ from wire.rng import Rng
 MOST_STEPS = 6
 CHANGES = 0.6  # the share of steps that change an owner's project
 AMENDED = 0.2  # the share of those changing steps that the user amends
+CANCELLED = 0.25  # the share of verdicts that a cancellation crosses
+CROSSING_MS = (-50, -1, 0, 0, 300, 1_500)  # the possible times from such a verdict to the cancellation
+MAX_TOKENS = 1_000_000  # high enough that several lost attempts do not exhaust it
 BEFORE_FAULT_MS = 600  # the longest time by which a verdict precedes a fault; git needs 500 ms
 _LOOK_MS, _PATIENCE_MS = 200, 5_000  # the poll interval and timeout of an owner who waits for a change
 
@@ -40,7 +46,9 @@ def steps(rng: Rng, hosts: Sequence[str], owners: Sequence[str], faults: Sequenc
         at, name = at + 1 + rng.randbelow(1_500), f"step{number}"
         owner = rng.choice(owners) if not names or rng.random() < CHANGES else None
         after = tuple(rng.sample(names, min(len(names), rng.randbelow(3))))
-        actions.append(Step(at_ms=at, host=host, name=name, other=owner, after=after))
+        actions.append(
+            Step(at_ms=at, host=host, name=name, other=owner, after=after, max_tokens=MAX_TOKENS if owner else None)
+        )
         names.append(name)
         if owner is None:
             continue
@@ -50,7 +58,13 @@ def steps(rng: Rng, hosts: Sequence[str], owners: Sequence[str], faults: Sequenc
             near = rng.choice(faults) - rng.randbelow(BEFORE_FAULT_MS) if faults and rng.random() < 0.5 else 0
             verdict = rng.choice([*Verdict, Verdict.ACCEPT, Verdict.ACCEPT])
             actions.append(Judge(at_ms=near if near > at else at + rng.randbelow(end), host=owner, verdict=verdict))
-    return [action for action in actions if action.at_ms < end]
+    return [_crossed(rng, action) for action in actions if action.at_ms < end]
+
+
+def _crossed(rng: Rng, action: AnyAction) -> AnyAction:
+    if isinstance(action, Judge) and rng.random() < CANCELLED:
+        return replace(action, cancel_ms=rng.choice(CROSSING_MS))
+    return action
 
 
 def reviews_of(host: Host) -> list[Review]:
@@ -69,6 +83,7 @@ def _step(world: World, action: Step) -> None:
             swarm=action.other,
             data=action.name.encode(),
             key=f"step/{action.name}",
+            max_tokens=action.max_tokens,
             after=tuple(task.id for name in action.after if (task := _task_of(host, name))),
         )
         world.ask_for(action, host, submit)
@@ -87,14 +102,30 @@ def _amend(world: World, action: Amend) -> None:
 def _judge(world: World, action: Judge) -> None:
     if (host := world.hosts.get(action.host)) is None:
         return
-    id_ = next((review.id.hex() for review in reviews_of(host) if review.state is ReviewState.WAITING), None)
-    if id_ is not None:
+    review = next((review for review in reviews_of(host) if review.state is ReviewState.WAITING), None)
+    if review is not None:
         ask = {Verdict.ACCEPT: AcceptReview, Verdict.REJECT: RejectReview, Verdict.SEND_BACK: SendReviewBack}
-        world.ask_for(action, host, ask[action.verdict](review=id_, comment=f"{action.verdict} at {action.at_ms}"))
+        verdict = ask[action.verdict](review=review.id.hex(), comment=f"{action.verdict} at {action.at_ms}")
+        _decide(world, action, host, verdict, review)
         return
     world.summary.skip(action, f"no change is waiting for review on {host.name}")
     if world.now < (action.at_ms + _PATIENCE_MS) * MILLISECOND:
         world.later(_LOOK_MS * MILLISECOND, partial(_judge, world, action))
+
+
+def _decide(world: World, action: Judge, owner: Host, verdict: Operation, review: Review) -> None:
+    """Send a verdict to the owner's node and, if the action says so, a cancellation to the requester's node."""
+
+    def ask(host: Host | None, operation: Operation) -> None:
+        if host is not None and host.process is not None:
+            world.ask_for(action, host, operation)
+
+    if action.cancel_ms is None:
+        ask(owner, verdict)
+        return
+    cancel = partial(ask, world.host_of(review.draft.borrower), TaskStop(task=review.draft.conversation))
+    world.later(max(0, action.cancel_ms) * MILLISECOND, cancel)
+    world.later(max(0, -action.cancel_ms) * MILLISECOND, partial(ask, owner, verdict))
 
 
 REVIEWING: dict[type[Action], Callable[[World, Any], None]] = {Step: _step, Amend: _amend, Judge: _judge}

@@ -12,6 +12,7 @@ from frontends.chat.drawing import BLANK, Marked, note, plain
 from frontends.chat.slash import as_typed
 from frontends.chat.talk import ChatController, branch_in
 from frontends.chat.waits import wait_of_turn
+from frontends.text.change_requests import request_line
 from frontends.text.costs import cost_text, usd_cell, usd_text
 from wire.text import counted, shortened
 from zenmesh.client.async_client import in_thread
@@ -20,6 +21,7 @@ from zenmesh.client.submission import as_list
 from zenmesh.common.manifest import shown
 from zenmesh.conversation.conversation import limits_after
 from zenmesh.conversation.offers import offline_members
+from zenmesh.conversation.requested import current_requests
 from zenmesh.files.borrower.switching import branch_text
 
 if TYPE_CHECKING:
@@ -40,6 +42,7 @@ async def show_status(talk: ChatController, _: str) -> None:
         if info is not None and not follower.runs:
             await follower.look_at_changes()
         branch = await in_thread(lambda: _branch(talk))
+        requests = await in_thread(lambda: current_requests(talk.client))
     lender, offline = info and info["swarm"], ", ".join(offline_members(status))
     facts = {
         "node": f"{status['swarm']}{'; offline: ' * bool(offline)}{offline}",
@@ -59,7 +62,8 @@ async def show_status(talk: ChatController, _: str) -> None:
         "cost": info and _spent(info),
         "limits": _limits(talk, info),
     }
-    talk.view.print(BLANK, _table([(name, str(value)) for name, value in facts.items() if value]))
+    rows = [(name, str(value)) for name, value in facts.items() if value]
+    talk.view.print(BLANK, _table([*rows, *(("request", request_line(row)) for row in requests)]))
 
 
 async def show_cost(talk: ChatController, _: str) -> None:

@@ -26,7 +26,7 @@ from zenmesh import Busy, Client, Conversation, NotRunning, Task, ZenmeshError
 from zenmesh.client.async_client import in_thread
 from zenmesh.client.submission import is_rewind
 from zenmesh.conversation.conversation import has_own_check
-from zenmesh.conversation.requested import OPEN, RequestWatch, stage_of
+from zenmesh.conversation.requested import OPEN, RequestWatch, progress_of, stage_of
 
 if TYPE_CHECKING:
     from zenmesh.files import Change
@@ -56,6 +56,7 @@ class Follower:
         self._spent: dict[str, tuple[int, float | None]] = {}  # tokens and dollars, by turn
         self._seq = 0
         self._in_review: str | None = None  # the turn whose change is awaiting the project owner's review
+        self._review_shown = "", 0  # the progress of that turn when it was last shown
         self._asked: tuple[str, asyncio.Task[None]] | None = None
         self._news = asyncio.Event()
         self._resumes = conversation.id is not None
@@ -163,13 +164,14 @@ class Follower:
         turns = await self._later_turns()
         if (asked := self._in_review) is not None:
             turn = await in_thread(lambda: self._client.task(asked).info)
-            if turn["review"] and turn["review"]["state"] != "waiting":
+            if progress_of(turn) != self._review_shown:
                 self._show_review(turn)
         return turns
 
     def _show_review(self, turn: TaskInfo) -> None:
         if (review := turn.get("review")) and (lines := review_lines(turn)):
-            self._in_review = turn["id"] if review["state"] == "waiting" else None
+            self._in_review = turn["id"] if stage_of(turn) in OPEN else None
+            self._review_shown = progress_of(turn)
             colour = "green" if review["state"] == "accepted" else "yellow"
             self._view.print(BLANK, Marked("◆ ", plain("\n".join(lines)), colour))
 

@@ -23,9 +23,9 @@ NOT_APPROVED = (
 )
 FOLLOW_UP = (
     "You will not be notified of the owner's decision. Before continuing with work that depends on it, call wait_task"
-    " with the `task` below and `seconds` 0. Its `review` contains the state, the owner's comment and the branch, and"
-    " task_diff shows the change. If it has a `next_turn`, the owner sent the change back: use that task instead."
-    " Give the user the task ID for a later session."
+    " with the `task` below and `seconds` 0. Its `request` contains the state, whose turn it is, the owner's comment"
+    " and the branch, and task_diff shows the change. If it has a `next_turn`, use that task instead. Give the user"
+    " the task ID for a later session."
 )
 # What fits Claude Code's dialog in a terminal with 80 columns. It truncates an option's title at 48 columns.
 _MESSAGE_LINES, _COLUMNS, _FIELD_COLUMNS = 4, 66, 46

@@ -64,7 +64,9 @@ def make_server(target: str | None, credentials: str | None, root: Path, no_sett
     if is_home(target):
         git_variables.restore(home_named(target))
     tools = Tools(node, root)
-    call = QuestionHeartbeat(functools.partial(_call_for_user, node, new_key(), no_settings))
+    place = sha256(os.fsencode(root.resolve())).hexdigest()  # a request outlives this server
+    session = f"{place}#{new_key()}"  # its questions see the accepted changes of those requests
+    call = QuestionHeartbeat(functools.partial(_call_for_user, node, session, no_settings))
 
     @asynccontextmanager
     async def lifespan(_: MCPServer) -> AsyncIterator[None]:
@@ -74,7 +76,6 @@ def make_server(target: str | None, credentials: str | None, root: Path, no_sett
             call.close()
 
     server = MCPServer("zenmesh", version=VERSION, instructions=_INSTRUCTIONS, log_level="WARNING", lifespan=lifespan)
-    place = sha256(os.fsencode(root.resolve())).hexdigest()  # a request outlives this server
     of_requests = functools.partial(_call_for_user, node, place, no_settings)
     for name, method in (tools_of(tools) | tools_of(ProjectTools(call))).items():
         tool = request_change(of_requests, _tool) if name == "request_change" else _tool(method)

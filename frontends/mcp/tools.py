@@ -16,6 +16,7 @@ from zenmesh import Client, Task, UsageError, WaitTimeout
 from zenmesh.common.consent import CONSENT
 from zenmesh.common.quoting import MAX_BYTES, quoted
 from zenmesh.conversation.conversation import next_turn
+from zenmesh.conversation.requested import current_requests
 from zenmesh.files.borrower import origins
 from zenmesh.files.git import git
 from zenmesh.files.git.visible import files_of
@@ -26,6 +27,7 @@ MAX_WAIT_S = 40  # clients time out tool calls after 45 to 60 s
 ANSWER_S = 300  # how long the model has to answer, since it may ask its user first
 _NAMES_BYTES = 2000  # size limit for the list of files remaining after a page of a diff
 _MISSING = object()
+_REQUEST_CHARS = 300  # of a change request's text, and of the owner's comment
 
 
 class Tools:
@@ -36,11 +38,13 @@ class Tools:
         self._root = root.resolve()
 
     def status(self) -> str:
-        """Show this swarm, the members of its federation, and its ten newest tasks."""
+        """Show this swarm, the members of its federation, its ten newest tasks, and its change requests."""
         status = self._node.status()
         tasks = self._node.call("task/list", {"limit": 10, "results": False})["tasks"]
         shown = _only(status, "swarm", "federation_name", "lifecycle", "work", "warnings")
         shown["tasks"] = [_only(task, "id", "type", "state", "summary") for task in tasks]
+        if requests := current_requests(self._node):
+            shown["requests"] = [_request_of(row) for row in requests]
         shown["members"] = [_only(member, "swarm", "project", "connected") for member in status["members"]]
         return quoted(shown)
 
@@ -174,11 +178,13 @@ class Tools:
         info = found.info
         head = f"Task {found.id} is {info['state']}."
         compared = _only(info, "comparison", "warnings") if info.get("comparison") else {}
+        if info.get("works_on") and (request := self._request(found.id)):
+            compared = {"request": request}
         if info["state"] == "DONE":
             changes = " task_diff shows its changes." if info.get("repo") else ""
             if review := info.get("review"):
                 changes = " task_diff shows its change to the lender's project. Only the owner can accept it."
-                compared = {"review": _only(review, "state", "comment", "branch"), **_only(info, "next_turn")}
+                compared |= {"review": _only(review, "state", "comment", "branch"), **_only(info, "next_turn")}
             elif later := info.get("next_turn"):
                 changes += f" Your last message arrived too late for it, and became task {later}."
             elif info.get("plan"):
@@ -189,6 +195,16 @@ class Tools:
             report = {**_only(info, "swarm", "error", "exit_status", "output"), **compared, "log": found.logs()}
             return f"{head}\n{quoted(report, max(0, offset))}"
         return f"{head} Call wait_task again.\n{quoted(_only(info, 'swarm', 'reason', 'progress', 'note'))}"
+
+    def _request(self, task: str) -> dict[str, Any] | None:
+        """Return the change request of a task, if any. Its outcome leaves the inbox, since the model now has it."""
+        try:
+            (row,) = self._node.call("request/sent", {"request": task})["requests"]
+        except UsageError:  # the task is a question, or the node is older
+            return None
+        if row["in_inbox"] and not row["conversation"]:
+            self._node.call("conversation/dismiss", {"conversation": row["id"]})
+        return _request_of(row)
 
     def task_events(self, task: str, after: int = 0) -> str:
         """Show the agent's activity on a task so far: messages, tool calls with output, diffs and to-do lists."""
@@ -356,6 +372,11 @@ def _page_of(patch: bytes, offset: int) -> str:
     later = "\n".join(name for (name, _), its_end in zip(files, ends, strict=True) if its_end > end)
     rest = f"\nThese files have not been shown in full yet:\n{quoted(later, max_bytes=_NAMES_BYTES)}"
     return quoted(whole, offset) + rest * bool(later)
+
+
+def _request_of(row: Any) -> dict[str, Any]:
+    shown = _only(row, "id", "project", "requester", "state", "waits_for", "reason", "branch")
+    return shown | {name: row[name][:_REQUEST_CHARS] for name in ("text", "comment") if row[name]}
 
 
 def _only(row: Any, *names: str) -> dict[str, Any]:

@@ -6,8 +6,9 @@ import time
 from collections.abc import Iterator, Mapping
 from typing import Any
 
+from frontends.text.change_requests import BRIEF
 from frontends.text.times import ago, duration_text
-from wire.text import counted
+from wire.text import counted, shortened
 
 _APPLIED = {True: "applied", False: "not applied", None: None}
 
@@ -48,12 +49,13 @@ def review_text(task: Mapping[str, Any]) -> str | None:
     """Describe the state of a task's review, or return None if it has no review."""
     if not (review := task.get("review")):
         return None
-    owner = task["swarm"]
+    owner, is_revising = task["swarm"], bool(review.get("revising"))
     return {
         "accepted": f"{owner} accepted the change as branch {review['branch']}",
         "rejected": f"{owner} rejected the change",
-        "sent_back": f"{owner} sent the change back for more work",
+        "sent_back": f"{owner} sent the change back for more work{', and the agent is revising it' * is_revising}",
         "expired": f"{owner} did not review the change in time",
+        "withdrawn": "you cancelled the request",
         "replaced": "a later turn replaced the change",
     }.get(review["state"], f"the change is awaiting review by {owner}")
 
@@ -69,9 +71,15 @@ def review_lines(task: Mapping[str, Any]) -> list[str] | None:
     if review["state"] == "waiting":
         left_s = max(0, review["expires_ms"] / 1000 - time.time())
         text += f" (expires in {duration_text(left_s)}): {size_text(review)}"
-    words = (review["comment"] or "").expandtabs().strip().splitlines()
     warnings = (f"warning: {' '.join(warning.split())}" for warning in review.get("warnings", ()))
-    return [text, *(f"  | {line}".rstrip() for line in words), *filter(None, [review.get("note")]), *warnings]
+    lines = [text, *_quoted(review["comment"] or ""), *filter(None, [review.get("note")])]
+    if not review.get("revising") and (comments := review.get("sent_back")):
+        lines += [f"it was sent back {counted(len(comments), 'time')}, most recently with:", *_quoted(comments[-1])]
+    return [*lines, *warnings]
+
+
+def _quoted(comment: str) -> list[str]:
+    return [f"  | {line}".rstrip() for line in comment.expandtabs().strip().splitlines()]
 
 
 def answered_text(task: Mapping[str, Any]) -> str:
@@ -87,12 +95,13 @@ def commit_text(commit: str) -> str:
 
 def request_lines(turn: Mapping[str, Any]) -> list[str]:
     """Describe one turn of a change that the user's agent has requested from another project."""
-    short, head = turn["id"][:8], f"The request to {turn['requested_from']}"
+    short, request = turn["id"][:8], (turn.get("conversation") or turn["id"])[:8]
+    head = f"Request {request} to {turn['requested_from']}"
     if lines := review_lines(turn):
         return [f"{head}: {lines[0]}", *lines[1:]]
     if not turn["ended_ms"]:
-        text = f"{head} {'continues as' if turn['continues'] else 'is'} task {short}"
-        return [": ".join(filter(None, (text, turn["reason"])))]
+        text = shortened(" ".join(turn["summary"].split()), BRIEF)
+        return [": ".join(filter(None, (f'{head}, "{text}", is waiting for the agent', turn["reason"])))]
     if turn["state"] == "DONE":
         return [f"{head} resulted in no change: run `zenmesh task wait {short}` to see the response"]
     why = " ".join(str(turn["error"]).split())

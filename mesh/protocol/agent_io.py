@@ -349,6 +349,7 @@ class Accepted(msgspec.Struct, frozen=True, array_like=True):
     branch: str
     commit: str
     start: str = ""  # empty: the parent of `commit`
+    optional: bool = False  # a task starts without this change if its branch was deleted, or if it conflicts
 
 
 class Start(msgspec.Struct, frozen=True, array_like=True):
@@ -359,6 +360,7 @@ class Start(msgspec.Struct, frozen=True, array_like=True):
     builds_on: tuple[Accepted, ...] = ()  # accepted changes that are not in the base yet, oldest first
     withheld: str = ""  # lists the committed paths that are hidden from agents; visible only to the owner
     image: str = ""  # the project's image, pinned to its digest at that time
+    conflicting: tuple[str, ...] = ()  # the branches of the optional changes that were skipped because of a conflict
 
 
 class Change(msgspec.Struct, frozen=True, array_like=True):

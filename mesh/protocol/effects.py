@@ -68,6 +68,8 @@ class RecordKind(IntEnum):
     TICKET = 70
     FOUNDER = 61
     MOST_VOTERS = 62
+    SENT_REQUEST = 80
+    RECEIVED_REQUEST = 81
 
 
 class Persist(msgspec.Struct, frozen=True, kw_only=True):

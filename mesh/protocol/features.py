@@ -89,6 +89,12 @@ class Feature(StrEnum):
         "0.8",
         "safe use of `task.once` while an earlier attempt is still running",
     )
+    REQUESTS = (
+        "requests",
+        "0.8",
+        "revising a change while its requester is offline, cancelling a change in review, and follow-ups that see"
+        " accepted changes",
+    )
 
 
 FEATURES = tuple(feature.value for feature in Feature)  # the features that this node supports
@@ -98,6 +104,8 @@ NEEDS = {  # unsolicited messages, and the feature that the receiver must suppor
     MessageType.TASK_CALL: Feature.CALLS,
     MessageType.TASK_STEER: Feature.STEERING,
     MessageType.REVIEW_DECISION: Feature.REVIEWS,
+    MessageType.REQUEST_REPORT: Feature.REQUESTS,
+    MessageType.REQUEST_CANCEL: Feature.REQUESTS,
     MessageType.DELETE_COPIES: Feature.DELETION,
     MessageType.BOOKING_REQUEST: Feature.BOOKINGS,
     MessageType.BOOKINGS: Feature.BOOKINGS,

@@ -29,6 +29,7 @@ from mesh.protocol import messages
 from mesh.protocol.members.fleet.messages import FleetAnswer, FleetRequest
 from mesh.protocol.members.pairing.exchange import PairRequest, PairResponse
 from mesh.protocol.work import messages as work_messages
+from mesh.protocol.work import request_messages
 from mesh.protocol.work.backups.messages import WorkCopied, WorkCopy
 from mesh.protocol.work.messages import MoveOffers
 from mesh.protocol.work.migration import messages as migration_messages
@@ -101,6 +102,9 @@ BODIES: dict[int, type[msgspec.Struct]] = {
     MessageType.TASK_STEER: work_messages.TaskSteer,
     MessageType.REVIEW_DECISION: work_messages.ReviewDecision,
     MessageType.REVIEW_ACK: work_messages.ReviewAck,
+    MessageType.REQUEST_REPORT: request_messages.RequestReport,
+    MessageType.REQUEST_ACK: request_messages.RequestAck,
+    MessageType.REQUEST_CANCEL: request_messages.RequestCancel,
     MessageType.DELETE_COPIES: work_messages.DeleteCopies,
     MessageType.COPIES_DELETED: work_messages.CopiesDeleted,
     MessageType.WORK_COPY: WorkCopy,

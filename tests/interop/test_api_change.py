@@ -106,7 +106,7 @@ def test_new_api_field_passes_a_review_and_reaches_two_clients(tmp_path, victim)
 
         ended = typed(bob, "plan", "run", plan, "--wait", "--json").json
         assert [step["state"] for step in ended["steps"]] == ["DONE"] * 3
-        assert [task["state"] for task in bob.call("task/list")["tasks"]] == ["DONE"] * 4
+        assert [task["state"] for task in bob.call("task/list")["tasks"]] == ["DONE"] * 3
         states = [one["state"] for one in alice.call("review/list", {"all": True})["reviews"]]
         assert states == ["sent_back", "accepted"]
     for client in clients:

@@ -58,7 +58,7 @@ def test_an_agent_asks_requests_a_field_and_finishes_its_client(tmp_path):
     assert [run["summary"] for run in story.before_yes["runs"]] == [QUESTION]
     assert [(run["borrower"], run["read_only"]) for run in runs] == [("bob", True), ("bob", False), ("bob", False)]
     assert [review["state"] for review in reviews] == ["sent_back", "accepted"]
-    assert [(task["state"], task["warnings"]) for task in tasks] == [("DONE", [])] * 5
+    assert [(task["state"], task["warnings"]) for task in tasks] == [("DONE", [])] * 4
 
     assert "KeyError: 'currency_code'" in client_tests(story), "her main branch lacks the field"
     git(story.api, "checkout", "-q", reviews[-1]["branch"])

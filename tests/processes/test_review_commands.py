@@ -85,7 +85,7 @@ def test_a_change_is_sent_back_and_then_accepted(lent, tmp_path):
     assert git(repo, "diff", "--name-only", "main^", accepted["branch"]) == "orders.py\ntests/test_orders.py\n"
     assert git(repo, "status", "--porcelain") == ""
     said = typed(bob, "task", "wait", first["id"], "--review").err
-    assert "alice sent the change back for more work\n  | echo '# tested'" in said
+    assert "sent back 1 time, most recently with:\n  | echo '# tested'" in said
     assert f"alice accepted the change as branch {accepted['branch']}\n  | Thanks" in said
     assert "\x1b" not in said
     assert "no longer stored" in typed(alice, "review", "show", second["id"], "--patch", check=False).err
@@ -117,6 +117,31 @@ def test_a_later_task_gets_the_accepted_turn_although_the_borrower_was_killed(le
         (given,) = later.result(60)
         assert given["answer"] == "two\n"
         assert "+# currency\n+# tested\n" in given["diff"]
+
+
+def test_follow_ups_see_an_accepted_change_until_it_conflicts_or_is_deleted(lent):
+    alice, bob, repo, ask = lent
+    typed(alice, "lend", ask("true")["type"], "--project", "follow-ups")
+    bob.wait_until(lambda _: "follow-ups" in typed(bob, "agents").out, "the project's name")
+    project = {"project": "follow-ups"}
+    request = bob.call("project/request", project | {"text": "echo '# currency' >> orders.py", "approved": True})
+    alice.wait_until(lambda status: status["reviews"] == 1, "the review")
+    typed(alice, "review", "accept", request["task"], "--branch", "currency")
+    git(repo, "checkout", "-q", "currency")
+    (repo / "orders.py").write_text("# private\n")
+    git(repo, "commit", "-qam", "The owner's own work")
+    git(repo, "checkout", "-q", "main")
+
+    def last_line(number):
+        answer = bob.call("project/ask", project | {"text": f"tail -1 orders.py # {number}"})
+        return answer["text"], bob.call("task/show", {"task": answer["task"]})["warning_codes"]
+
+    assert last_line(1) == ("# currency", [])
+    (repo / "orders.py").write_text("# rewritten\n")
+    git(repo, "commit", "-qam", "A conflict")
+    assert last_line(2) == ("# rewritten", ["lender_warning"])
+    git(repo, "branch", "-qD", "currency")
+    assert last_line(3) == ("# rewritten", [])
 
 
 def test_a_later_task_starts_from_the_accepted_commits(lent):

@@ -45,7 +45,7 @@ from mesh.protocol.members.fleet import messages as fleet_messages
 from mesh.protocol.members.pairing import exchange
 from mesh.protocol.peers import relay_credentials
 from mesh.protocol.work import messages as work_messages
-from mesh.protocol.work import permits
+from mesh.protocol.work import permits, request_messages
 from mesh.protocol.work.backups import messages as backup_messages
 from mesh.protocol.work.directory import catalog
 from mesh.protocol.work.migration import messages as migration_messages
@@ -66,6 +66,7 @@ TABLES = PROTOCOL_TABLES | CONSENSUS_TABLES | {"details": details, "releases": r
 _SPOKEN = (
     relay_credentials,
     exchange,
+    request_messages,
     fleet_messages,
     delta,
     *(messages, work_messages, migration_messages, manifest, sync, admission, blocks, certificates, genesis),

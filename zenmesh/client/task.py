@@ -303,8 +303,8 @@ class Task:
         """Wait until the project's owner has reviewed this task's change, and return the reviewed turn.
 
         The turn's `info["review"]` contains the decision, or is None if the turn changed nothing. If the owner sends
-        the change back for revision, this follows the new turns until the final decision. With `follow=False`, it
-        waits only for the decision on this turn. Raises `WaitTimeout` after `timeout` seconds.
+        the change back for revision, this keeps waiting until the final decision. With `follow=False`, it
+        also returns when the change is sent back. Raises `WaitTimeout` after `timeout` seconds.
         """
         deadline = Deadline(timeout, f"the change from task {self.id[:8]} was not reviewed")
         answers = self._session.poll("task/review", lambda: {"task": self.id, "follow": follow}, deadline)
@@ -338,7 +338,10 @@ class Task:
         return str(self._session.retry("task/logs", {"task": self.id})["log"])
 
     def cancel(self) -> bool:
-        """Cancel the task and its subtasks. Return False if it had already finished."""
+        """Cancel the task and its subtasks. Return False if it had already finished.
+
+        A change to a lender's project can be cancelled until its owner has decided on it.
+        """
         try:
             self._update(self._session.call("task/cancel", {"task": self.id}))
         except Rejected:

@@ -2,14 +2,28 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from zenmesh.client.client import Client
+from zenmesh.errors import ZenmeshError
 
 if TYPE_CHECKING:
-    from zenmesh.results import TaskInfo
+    from zenmesh.results import ChangeRequest, TaskInfo
 
-OPEN = ("working", "waiting")
+OPEN = ("working", "waiting", "revising")
+
+
+def current_requests(client: Client) -> list[ChangeRequest]:
+    """Return the change requests that a node has sent or received, and that are open or in its inbox.
+
+    A list that the node cannot provide is omitted, for example because the node is older or the login lacks a scope.
+    """
+    rows: list[ChangeRequest] = []
+    for operation in ("request/sent", "request/received"):
+        with suppress(ZenmeshError):
+            rows += client.call(operation)["requests"]
+    return rows
 
 
 class RequestWatch:
@@ -17,12 +31,12 @@ class RequestWatch:
 
     def __init__(self, client: Client) -> None:
         self._client = client
-        self._stages: dict[str, str] = {}  # keyed by the request's turn ID
+        self._stages: dict[str, tuple[str, int]] = {}  # keyed by the request's turn ID
 
     @property
     def has_open(self) -> bool:
         """True if any request is still in progress or awaiting review."""
-        return any(stage in OPEN for stage in self._stages.values())
+        return any(stage in OPEN for stage, _ in self._stages.values())
 
     def news(self, turn: str) -> list[TaskInfo]:
         """Return the turns of the change requests whose stage has changed since the last call.
@@ -31,16 +45,22 @@ class RequestWatch:
         """
         fields = {"conversation": turn, "after": turn, "results": False}
         rows: list[TaskInfo] = self._client.call("conversation/show", fields).get("requested", [])
-        before, self._stages = self._stages, {row["id"]: stage_of(row) for row in rows}
+        before, self._stages = self._stages, {row["id"]: progress_of(row) for row in rows}
         return [row for row in rows if self._stages[row["id"]] != before.get(row["id"])]
+
+
+def progress_of(turn: TaskInfo) -> tuple[str, int]:
+    """Return a turn's stage and how often its change was sent back. Together they change with every update."""
+    review = turn.get("review")
+    return stage_of(turn), len(review.get("sent_back", ())) if review else 0
 
 
 def stage_of(turn: TaskInfo) -> str:
     """Return the stage of a change request's turn.
 
-    This is the review's state if the turn has a review. Otherwise it is the turn's final state, or "working" if the
-    turn has not finished.
+    This is "revising" or the review's state if the turn has a review. Otherwise it is the turn's final state, or
+    "working" if the turn has not finished.
     """
     if review := turn.get("review"):
-        return review["state"]
+        return "revising" if review.get("revising") else review["state"]
     return turn["state"] if turn["ended_ms"] else "working"

@@ -5,6 +5,7 @@
 | changes | they are applied or saved to a branch |
 | a failure, or a question that the agent answered by itself | a chat, an editor or the web UI has shown it |
 | a plan | it is approved or rejected |
+| the outcome of a change request | an agent or a later task has used it |
 
 Only a conversation's last turn counts, so nothing is listed while the conversation continues or after it is
 dismissed.
@@ -21,9 +22,10 @@ from zenmesh.client.client import Client
 from zenmesh.common.checker import CHECKER
 from zenmesh.common.text import shortened
 from zenmesh.conversation import listing
+from zenmesh.errors import ZenmeshError
 
 if TYPE_CHECKING:
-    from zenmesh.results import ConversationInfo, TaskInfo, Waiting, WaitingKind
+    from zenmesh.results import ChangeRequest, ConversationInfo, TaskInfo, Waiting, WaitingKind
 
 SEARCHED = 50  # conversations
 KEPT_S = 30 * 24 * 3600  # the node never keeps changes for longer than this
@@ -31,11 +33,40 @@ BRIEF = 120  # characters of an error or a question
 
 
 def waiting(client: Client) -> list[Waiting]:
-    """Return the items that need attention, newest conversation first. Raises ZenmeshError."""
+    """Return the items that need attention, newest first and starting with change requests. Raises ZenmeshError."""
     oldest_ms = (time.time() - KEPT_S) * 1000
     newest = islice(listing.rows(client._session, None, SEARCHED), SEARCHED)
     recent = takewhile(lambda row: row["updated_ms"] >= oldest_ms, newest)
-    return [item for row in recent for item in _items(client, row)]
+    outcomes = [_outcome_item(row) for row in reversed(_sent_requests(client)) if row.get("in_inbox")]
+    listed = {item["conversation"] for item in outcomes}
+    return [*outcomes, *(item for row in recent if row["id"] not in listed for item in _items(client, row))]
+
+
+def _sent_requests(client: Client) -> list[ChangeRequest]:
+    try:
+        return list(client.call("request/sent")["requests"])
+    except ZenmeshError:  # an older node has no such list
+        return []
+
+
+def _outcome_item(row: ChangeRequest) -> Waiting:
+    request, chat = f"request {row['id'][:8]} to {row['project']}", row.get("conversation")
+    text = {
+        "accepted": f"{row['owner']} accepted {request} as branch {row['branch']}",
+        "rejected": f"{row['owner']} rejected {request}",
+        "expired": f"{request} expired without a review",
+        "unchanged": f"{request} resulted in no change",
+    }.get(row["state"], f"{request} failed")
+    detail = row["comment"] or row["reason"]
+    return {
+        "conversation": row["id"],
+        "title": _brief(row["text"]),
+        "repository": None,
+        "kind": "request",
+        "text": f"{text} ({_brief(detail)})" if detail else text,
+        "since_ms": row["updated_ms"],
+        "command": f"zenmesh chat --resume {chat[:8]}" if chat else f"zenmesh task wait {row['id'][:8]} --review",
+    }
 
 
 def _items(client: Client, row: ConversationInfo) -> Iterator[Waiting]:

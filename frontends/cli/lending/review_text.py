@@ -56,6 +56,7 @@ def show_review(row: Result) -> None:
     facts(
         {
             "review": row["id"],
+            "request": row["conversation"],
             "state": state_text(row) + ("" if left_s is None else f", expires in {duration_text(left_s)}"),
             "requested by": row["swarm"],
             "type": row["type"],

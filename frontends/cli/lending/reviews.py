@@ -23,7 +23,9 @@ from zenmesh.common.coded_rows import warning_fields, warnings_in
 if TYPE_CHECKING:
     from zenmesh.files.project.proposal import Proposal
 
-ReviewArgument = Annotated[str, typer.Argument(metavar="ID", help="The review ID, or a prefix of it.")]
+ReviewArgument = Annotated[
+    str, typer.Argument(metavar="ID", help="The review ID or the request ID, or a prefix of either.")
+]
 CommentOption = Annotated[
     str | None,
     typer.Option(
@@ -45,7 +47,7 @@ def list_(
 def show(
     review: Annotated[
         str | None,
-        typer.Argument(metavar="ID", help="The review ID, or a prefix of it. Default: the oldest pending review."),
+        typer.Argument(metavar="ID", help="The review ID or the request ID. Default: the oldest pending review."),
     ] = None,
     patch: Annotated[bool, typer.Option("--patch", help="Print only the diff, for `git apply`.")] = False,
     home: NodeOption = None,

@@ -16,7 +16,7 @@ from frontends.cli.console import facts, on_terminal, say, table
 from frontends.cli.node.health_text import health_text, quorum_facts
 from frontends.cli.node.status_text import Activity, activity_of, attention, summary, waiting_for_user
 from frontends.cli.options import CredentialsOption, HomeOption, JsonOption, MapPortOption, NodeOption
-from frontends.cli.work.waiting import waiting_at
+from frontends.cli.work.waiting import open_requests_at, request_lines, waiting_at
 from frontends.text.times import duration_text
 from wire.errors import ZenmeshError
 
@@ -118,6 +118,7 @@ def status(
         print_result(result, as_json, show_federation)
     else:
         result["waiting_for_you"] = waiting_at(node)
+        result["requests"] = open_requests_at(node)
         print_result(result, as_json, lambda result: show_status(result, activity_of(node), verbose))
 
 
@@ -131,6 +132,11 @@ def show_status(status: Result, activity: Activity | None = None, verbose: bool 
     if waiting := waiting_for_user(status, activity):
         say("Waiting for you:")
         for line in waiting:
+            say(f"- {line}")
+        say("")
+    if requests := status.get("requests"):
+        say("Change requests:")
+        for line in request_lines(requests):
             say(f"- {line}")
         say("")
     facts(summary(status, activity) | (_details(status) if verbose else {}))

@@ -108,13 +108,14 @@ def _show_exported(result: Result) -> None:
 
 def dismiss(
     conversation: Annotated[
-        str, typer.Argument(metavar="ID", help="The ID of the conversation or of any of its turns.")
+        str,
+        typer.Argument(metavar="ID", help="The ID of the conversation, of any of its turns, or of a change request."),
     ],
     home: NodeOption = None,
     credentials: CredentialsOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Remove a conversation from the "Waiting for you" list.
+    """Remove a conversation or a change request from the "Waiting for you" list.
 
     Its changes are kept, and you can still resume it.
     """

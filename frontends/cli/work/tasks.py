@@ -242,9 +242,12 @@ def _deliver_review(node: Client, turn: Task, delivery: _Delivery, bar: Bar) -> 
         if not (later := turn.info.get("next_turn")):
             break
         turn = node.task(later)
+    was_revising = bool((review := turn.info.get("review")) and review.get("revising"))
     last = turn.review() if turn.wait().get("works_on") else turn
     if delivery.as_json or delivery.raw:
         _deliver(last, delivery, bar, None)
+    elif was_revising:  # the task now has the answer and the review of the last revision
+        _deliver(last, delivery, bar, None, hints=False)
     review = last.info.get("review")
     is_good = last.info["state"] == "DONE" and (not review or review["state"] == "accepted")
     return 0 if is_good else int(FailureKind.REJECTED)
@@ -384,7 +387,7 @@ def cancel(
         bool, typer.Option("--batch", help="Cancel the whole batch that has this key or contains this task.")
     ] = False,
 ) -> None:
-    """Cancel a task and its subtasks, wherever they are running."""
+    """Cancel a task and its subtasks, wherever they are running, or cancel a change request that is still open."""
     if batch:
         done = node_of(home, credentials).call("task/cancel-batch", {"batch": task[:MAX_KEY]})
         print_result(
@@ -393,7 +396,11 @@ def cancel(
         return
     node = node_of(home, credentials)
     row = node.call("task/cancel", {"task": _id_of(node, task)})
-    print_result(row, as_json, lambda row: say(f"cancelled task {row['id'][:8]}"))
+    if row.get("works_on") and row["state"] != "CANCELLED":
+        told = f"asked {row['swarm']} to withdraw request {row['id'][:8]}. An earlier decision stands"
+    else:
+        told = f"cancelled task {row['id'][:8]}"
+    print_result(row, as_json, lambda row: say(told))
     if row.get("checkpoint_due") and not as_json:
         warn(f"its work was kept. To continue from it, run: zenmesh task submit --continue {row['id'][:8]} --text …")
 

@@ -1,17 +1,18 @@
-"""The first lines of `zenmesh status`: conversations that need the user's attention."""
+"""The first lines of `zenmesh status`: conversations that need the user's attention, and open change requests."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
+from frontends.text.change_requests import request_line
 from frontends.text.times import ago
 from wire.text import shortened
 from zenmesh.errors import ZenmeshError
 
 if TYPE_CHECKING:
     from zenmesh import Client
-    from zenmesh.results import Waiting
+    from zenmesh.results import ChangeRequest, Waiting
 
 MAX_SHOWN = 10
 TITLE = 40  # characters
@@ -29,6 +30,19 @@ def waiting_at(node: Client) -> list[Waiting]:
         return waiting(node)
     except ZenmeshError:
         return []
+
+
+def open_requests_at(node: Client) -> list[ChangeRequest]:
+    """Fetch the open change requests that the node has sent or received."""
+    from zenmesh.conversation.requested import current_requests
+
+    return [row for row in current_requests(node) if row["waits_for"]]
+
+
+def request_lines(rows: Sequence[ChangeRequest]) -> list[str]:
+    """Return one line per request, for at most `MAX_SHOWN` requests."""
+    more = [f"and {len(rows) - MAX_SHOWN} more: see `zenmesh status --json`"] if len(rows) > MAX_SHOWN else []
+    return [*map(request_line, rows[:MAX_SHOWN]), *more]
 
 
 def waiting_lines(items: Sequence[Waiting]) -> list[str]:

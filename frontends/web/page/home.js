@@ -19,6 +19,7 @@ const LEFT = {
     failed: ["failed", "failed"],
     decided_alone: ["queued", "decided"],
     plan: ["queued", "plan"],
+    request: ["queued", "request"],
 };
 
 let acts = 0; // counts the user's own actions, so that their effects appear immediately
@@ -27,13 +28,17 @@ addEventListener("acted", () => acts++, { capture: true });
 export async function home({ status, memo, redraw }) {
     const slowly = (name, version, ask) => remembered(memo, name, [version, Math.floor(Date.now() / SLOW_MS)], ask);
     const tasksIn = async (state, limit) => (await call("task/list", { state, limit, results: false })).tasks;
+    const requests = await openRequests();
+    const stages = requests.map((one) => one.id + one.state);
     const [newest, running, { runs }, { reviews = [] }, { proposals = [] }, { waiting: left }] = await Promise.all([
         tasksIn(undefined, MAX_RUNNING),
         tasksIn("RUNNING", SEARCHED),
         call("lent/list", { limit: 1 }),
         status.reviews > 0 && may("admin") && slowly("reviews", status.reviews, () => call("review/list")),
         status.consensus?.open_proposals > 0 && call("proposals"),
-        slowly("left", [status.work?.tasks_done, status.work?.tasks_failed, acts], () => call("conversation/waiting")),
+        slowly("left", [status.work?.tasks_done, status.work?.tasks_failed, acts, stages], () =>
+            call("conversation/waiting"),
+        ),
     ]);
     const asking = running.filter((task) => task.question);
     if (may("tasks")) slowly("attached", asking.length, () => asking.forEach(keepOpen));
@@ -60,6 +65,7 @@ export async function home({ status, memo, redraw }) {
         heading("Home", `${status.swarm}, in the federation ${status.federation_name}`),
         alarms(status),
         list("Waiting for you", waiting, "Nothing needs your attention."),
+        requests.length > 0 && list("Change requests", requests.map(changeRequestItem)),
         isNew && firstSteps(status, await call("agents")),
         list("Running", [...own.map(row), ...lent.map(lentItem)], "No tasks are running for you or on your agents."),
         ended.length > 0 &&
@@ -120,6 +126,27 @@ function reviewItem(review) {
     const about = joined(`${review.swarm} asked ${review.type}`, ago(review.since_ms), cost(review));
     const state = badge("in review", "review");
     return item(`#/reviews/${review.id}`, state, subject(review), about, sizeOf(review), checkOf(review));
+}
+
+/** Returns the open change requests that this node has sent and, if the login may see them, those it has received. */
+async function openRequests() {
+    const operations = ["request/sent", ...(may("admin") ? ["request/received"] : [])];
+    const lists = await Promise.all(operations.map((name) => call(name).catch(() => ({ requests: [] }))));
+    return lists.flatMap(({ requests }) => requests).filter((request) => request.waits_for);
+}
+
+function changeRequestItem(request) {
+    const isSent = "in_inbox" in request;
+    const party = { agent: "the agent", owner: isSent ? request.owner : "you", requester: request.requester };
+    const about = joined(
+        shortId(request.id),
+        `${isSent ? "" : `from ${request.requester} `}to ${request.project}`,
+        `waiting for ${party[request.waits_for]}`,
+        request.reason,
+        cost(request),
+    );
+    const ofOwner = request.review ? `#/reviews/${request.review}` : `#/lent/${request.id}`;
+    return item(isSent ? `#/tasks/${request.id}` : ofOwner, stateBadge(request), request.text, about);
 }
 
 function questionItem(task) {

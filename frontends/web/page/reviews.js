@@ -80,7 +80,8 @@ export function askedReview({ id, review, swarm, next_turn, requested_from: proj
     const text = {
         accepted: `${swarm} accepted the change as branch ${review.branch}.`,
         rejected: `${swarm} rejected the change.`,
-        sent_back: `${swarm} sent the change back.`,
+        sent_back: `${swarm} sent the change back${review.revising ? ", and the agent is revising it" : ""}.`,
+        withdrawn: "You cancelled the request.",
         expired: `${swarm} did not review the change in time.`,
         replaced: "A later turn replaced the change.",
     }[review.state];
@@ -99,6 +100,7 @@ export function askedReview({ id, review, swarm, next_turn, requested_from: proj
                 next_turn && h("a", { href: `#/tasks/${next_turn}` }, "Next turn"),
             ),
             project && h("a", { href: `#/tasks/${id}` }, "Show the change"),
+            !review.revising && review.sent_back?.map((text) => words(`${swarm} sent it back`, text, "own")),
             review.comment && words(`${swarm} wrote`, review.comment, "own"),
             review.note && h("p.problem", {}, visible(review.note)),
             warnings(review.warnings ?? []),
@@ -151,6 +153,8 @@ function outcome({ state, branch, commit, replaced_by, swarm }) {
             ]);
         case "sent_back":
             return notice("idle", "Sent back.", `The revised change for ${swarm} will arrive as a new review.`);
+        case "withdrawn":
+            return notice("idle", "Withdrawn.", `${swarm} cancelled the request.`);
         case "replaced":
             return notice("idle", "A later turn replaced this change.", newer);
     }
@@ -200,6 +204,7 @@ function check({ check }) {
 function details(review) {
     const rows = facts({
         ID: h("span.mono", {}, shortId(review.id)),
+        "Request ID": h("span.mono", {}, shortId(review.conversation)),
         "Requested by": review.swarm,
         Project: h("span.mono", {}, visible(review.repo)),
         "Agent type": review.type,

@@ -59,7 +59,7 @@ export async function task({ id, memo }) {
 
 /** Brings `memo` up to date with the task's row and events, and with its result and changes once it has ended. */
 async function follow(id, memo) {
-    if (memo.live === false && memo.task.review?.state !== "waiting") return memo;
+    if (memo.live === false && memo.task.review?.state !== "waiting" && !memo.task.review?.revising) return memo;
     const { events = [], after = 0 } = memo;
     const asked = { task: id, after, wait_s: 0 };
     // An older node does not know `typed`; any other error recurs on the retry.

@@ -92,7 +92,7 @@ export class Thread {
     #take(task) {
         let turn = this.turns.find((one) => one.task.id === task.id);
         if (!turn) this.turns.push((turn = { task, prompt: task.prompt, events: [], after: 0 }));
-        const settled = !task.checkpoint_due && task.review?.state !== "waiting";
+        const settled = !task.checkpoint_due && task.review?.state !== "waiting" && !task.review?.revising;
         if (task.ended_ms !== null) Object.assign(turn, { result: task.result, settled });
         turn.task = newer(task, turn.task);
     }

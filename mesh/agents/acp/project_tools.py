@@ -117,7 +117,9 @@ class ProjectTools:
         row = self._call("project/request", {"project": project, "text": request, "wait_s": WAIT_S})
         if row["state"] == "unapproved":
             return "The user has not answered yet. Call request_change again with exactly the same request."
-        advice = self._await if row["state"] in ("queued", "running", "waiting") else "The request has ended."
+        advice = (
+            self._await if row["state"] in ("queued", "running", "waiting", "sent_back") else "The request has ended."
+        )
         if row["request"] != escaped(request.strip()):
             advice = _NOT_SENT
         return f"{advice}\n{quoted({name: value for name, value in row.items() if value})}"

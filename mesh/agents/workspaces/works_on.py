@@ -38,7 +38,7 @@ from zenmesh.files.git.diffing import missing_from, truncation_warning
 from zenmesh.files.project.commit_packing import CommitPacker, packed_file
 from zenmesh.files.project.own_repository import OwnRepository
 from zenmesh.files.project.proposal import Proposal
-from zenmesh.files.project.starting import AcceptedChange, lacking, merged
+from zenmesh.files.project.starting import AcceptedChange, lacking, mergeable, merged
 from zenmesh.files.trees.errors import UnusableChange, some
 from zenmesh.images.choosing import choose
 from zenmesh.images.names import allows, lack_of
@@ -92,11 +92,13 @@ class OwnProject:
         """Pack the tip of the base branch, after merging in accepted changes that the branch lacks. This blocks."""
         repository = OwnRepository(self._top)
         tip = repository.tip(self._pool.start_ref(branch := self._pool.base or repository.default_branch()))
-        changes = lacking(repository, tip, [AcceptedChange(*astuple(one)) for one in order.builds_on])
+        wanted = lacking(repository, tip, [AcceptedChange(*astuple(one)) for one in order.builds_on])
+        changes = mergeable(repository, tip, wanted)
+        conflicting = tuple(one.branch for one in wanted if one not in changes)
         root = self._packer.pack_commit(merged(repository, tip, changes), tip)
         withheld = some(list(map(shown, self._packer.withheld)))[:MAX_WITHHELD]
         image = "" if order.read_only else self._image_of(root)
-        start = Start(branch, tip, tuple(Accepted(*one) for one in changes), withheld, image)
+        start = Start(branch, tip, tuple(Accepted(*one) for one in changes), withheld, image, conflicting)
         return BasePacked(run=order.run, root=root, start=start)
 
     def _image_of(self, base: bytes) -> str:

@@ -77,6 +77,8 @@ RESULT_S = 30 * 24 * 3600
 MAX_ABOUT = 200  # characters
 MAX_CONTEXT = 512  # bytes of UTF-8, so that a request stays within the size that all versions accept
 MAX_BUILDS_ON = 1000  # conversations that one task builds on
+MAX_FOLLOWS = 50  # earlier change requests that one follow-up builds on
+MAX_REVISIONS = 10  # times in a row that an owner may send a change back
 MAX_WARNINGS = 10  # per proposal
 MAX_DELETED = 2000  # tasks per DELETE_COPIES
 MAX_FORWARDS = 64  # nodes per COPIES_DELETED
@@ -432,6 +434,10 @@ class TaskOrder(Struct, frozen=True, array_like=True):
     memory_prefix: MemoryPrefix | None = None  # for a coding agent's tools
     chat: Chat | None = None
     read_only: bool = False  # a question: the lender keeps none of the agent's changes
+    # How often the lender may revise the task's change by itself, within what is left of the task's limits.
+    revisions: Annotated[int, Meta(ge=0, le=255)] = 0
+    # Like `builds_on`, but a change that is not accepted or cannot be used is skipped.
+    follows: Annotated[tuple[Conversation, ...], Meta(max_length=MAX_FOLLOWS)] = ()
 
     EARLIER_FIELDS = 18
 
@@ -608,6 +614,7 @@ class ReviewState(StrEnum):
     SENT_BACK = "sent_back"
     EXPIRED = "expired"
     REPLACED = "replaced"
+    WITHDRAWN = "withdrawn"
 
 
 DECIDED = frozenset(ReviewState) - {ReviewState.WAITING, ReviewState.ACCEPTING}

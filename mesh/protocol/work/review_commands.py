@@ -26,7 +26,7 @@ class ShowReview(ServiceOperation):
     """Return one review. The change under review is immutable."""
 
     review: Id
-    """The review ID, or a prefix of it."""
+    """The review ID or the request ID, or a prefix of either."""
 
 
 @operation("review/accept")
@@ -35,7 +35,7 @@ class AcceptReview(ServiceOperation):
     """Accept a change and create a branch for it. Returns once the branch exists. This operation is idempotent."""
 
     review: Id
-    """The review ID, or a prefix of it."""
+    """The review ID or the request ID, or a prefix of either."""
     branch: BranchName | None = None
     """The name of the new branch. If null, `zenmesh/SWARM-ID`."""
     comment: Comment | None = None
@@ -53,7 +53,7 @@ class RejectReview(ServiceOperation):
     """Reject a change. The borrower's tasks that depend on it are stopped."""
 
     review: Id
-    """The review ID, or a prefix of it."""
+    """The review ID or the request ID, or a prefix of either."""
     comment: Comment | None = None
     """An explanation for the borrower."""
 
@@ -64,9 +64,9 @@ class SendReviewBack(ServiceOperation):
     """Send a change back to the agent for more work."""
 
     review: Id
-    """The review ID, or a prefix of it."""
+    """The review ID or the request ID, or a prefix of either."""
     comment: Comment
-    """What the agent should change. This becomes the next turn of the borrower's conversation."""
+    """What the agent should change. This becomes the agent's next prompt."""
 
 
 @operation("task/review")
@@ -77,9 +77,29 @@ class TaskReview(ServiceOperation):
     task: Id
     """The task ID, or a prefix of it."""
     follow: bool = True
-    """If the change was sent back, report the latest turn instead."""
+    """If the change was sent back, wait for its revision. If a later turn has continued it, report that turn."""
     wait_s: Wait = 0
     """How long to wait for the owner's decision, in seconds."""
 
     def patience_s(self) -> float:
         return float(self.wait_s)
+
+
+@operation("request/sent")
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ListSentRequests(ServiceOperation):
+    """List the changes that this node has requested and that are open or in its inbox, oldest first."""
+
+    all: bool = False
+    """Also list the requests that have ended and left the inbox."""
+    request: Id | None = None
+    """Only return the request with this ID or ID prefix, regardless of its state."""
+
+
+@operation("request/received")
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ListReceivedRequests(ServiceOperation):
+    """List the open change requests to this node's projects, oldest first."""
+
+    all: bool = False
+    """Also list the requests that have ended."""

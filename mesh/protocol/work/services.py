@@ -29,11 +29,13 @@ from mesh.protocol.work.borrower.notifications import Notifications
 from mesh.protocol.work.borrower.offers import ReceivedOffers
 from mesh.protocol.work.borrower.operations import TaskOperations
 from mesh.protocol.work.borrower.reports import Reports
+from mesh.protocol.work.borrower.request_reports import RequestReports
 from mesh.protocol.work.borrower.requests import (
     LeaseRequests,
 )
 from mesh.protocol.work.borrower.reservations import Reservations
 from mesh.protocol.work.borrower.reviews import AskedReviews
+from mesh.protocol.work.borrower.sent_requests import SentRequests
 from mesh.protocol.work.borrower.standby import StandbyRequests
 from mesh.protocol.work.borrower.store import TaskStore
 from mesh.protocol.work.borrower.submission import Submission
@@ -51,6 +53,8 @@ from mesh.protocol.work.directory.projects import Projects
 from mesh.protocol.work.directory.requesting import RequestChange, Requesting
 from mesh.protocol.work.files import Files
 from mesh.protocol.work.lender.lending import Lending
+from mesh.protocol.work.lender.project.reporting import RequestReporting
+from mesh.protocol.work.lender.project.revisions import Revisions
 from mesh.protocol.work.lender.runs import Runs
 from mesh.protocol.work.lender.standby import Standby
 from mesh.protocol.work.lender.state import LenderState
@@ -104,7 +108,9 @@ def work_services(
         Standby(context, direct, parts),
         OwnAgents(context, parts),
     )
-    reviews = parts.drafts, parts.reviews
+    revisions = Revisions(context, parts, lending, runs)
+    reporting = RequestReporting(context, direct, parts, runs, revisions)
+    reviews = parts.drafts, parts.reviews.requests, parts.reviews, revisions, reporting
     known = _find(KnownPools, borrower)  # each node tracks the others' pools itself, so this is not replicated
     copied = [one for one in (parts.entitlement.blocks, borrowing, *borrower) if one is not known]
     work = BorrowedWork(copied, _find(TaskStore, borrower))
@@ -146,9 +152,11 @@ def borrower_services(
     tasks = Tasks(context, direct, borrowing, files, store, offers)
     answers = Answers(store, tasks)
     submission = Submission(context, store, offers, tasks, answers, lending.entitlement.would_expose)
+    sent = SentRequests(context, direct, store, tasks, answers)
+    submission.followed_by = sent.followed_by
     consents = Consents(context, store, tasks)
     steering = Steering(context, direct, files, store, offers, tasks, answers, submission, consents)
-    operations = TaskOperations(context, store, tasks, answers)
+    operations = TaskOperations(context, store, tasks, answers, sent.cancel)
     reports = Reports(context, direct, files, ledger, store, tasks)
     deadlocks = Deadlocks(context, offers, tasks)
     asking = Asking(context, store, offers, tasks, answers, submission, projects, deadlocks, consents)
@@ -167,7 +175,15 @@ def borrower_services(
     best_of = BestOf(context, store, offers, tasks, answers, checks)
     dependencies = Dependencies(context, store, tasks, checks)
     plans = Plans(context, store, tasks, answers, submission, dependencies)
-    reviews = AskedReviews(context, direct, store, tasks, answers, steering, plans.has_dropped)
+    reviews = AskedReviews(
+        context,
+        direct,
+        store,
+        tasks,
+        answers,
+        steering,
+        lambda task: plans.has_dropped(task) or sent.is_withdrawn(task),
+    )
     deletions = DeletionRequests(context, direct)
     removals = Removals(context, store, answers, files, deletions)
     notifications = Notifications(context, store, answers)
@@ -182,6 +198,8 @@ def borrower_services(
         calls,
         asking,
         requesting,
+        sent,
+        RequestReports(context, direct, ledger, store, tasks, reports, reviews, sent),
         *status,
         *talks,
         deletions,

@@ -52,7 +52,7 @@ from mesh.protocol.messages import (
     Seek,
     Sought,
 )
-from mesh.protocol.spending import Allowance
+from mesh.protocol.spending import Allowance, Usage
 from mesh.protocol.work.backups.messages import Parcel, WorkCopied, WorkCopy
 from mesh.protocol.work.messages import (
     AgentOffers,
@@ -78,6 +78,7 @@ from mesh.protocol.work.messages import (
     Offer,
     OutputAck,
     OutputLine,
+    Proposal,
     Remark,
     ReviewAck,
     ReviewDecision,
@@ -104,6 +105,7 @@ from mesh.protocol.work.migration.messages import (
     MoveRequest,
 )
 from mesh.protocol.work.permits import permit_for
+from mesh.protocol.work.request_messages import ReportedReview, RequestAck, RequestCancel, RequestReport, RunCost
 from tests.support.protocol_examples import CREATED_MS, JOINER_NODE, NODE, QUEEN
 from tests.support.vectors.form import File, Section, Vector
 from tests.support.vectors.scene import AUTHOR, STAMP, SWARM, fork_proof, genesis, raw, ticket, written
@@ -358,6 +360,23 @@ def _agent_bodies() -> dict[MessageType, list[Struct]]:
             ReviewDecision(lease, task.task, ReviewState.SENT_BACK, "add a test"),
         ],
         MessageType.REVIEW_ACK: [ReviewAck(lease)],
+        MessageType.REQUEST_REPORT: [
+            RequestReport(task.task, 0, cancelled=(task.task,)),
+            RequestReport(
+                task.task,
+                7,
+                (RunCost(run, Usage(900, 100)),),
+                review=ReportedReview(
+                    ReviewDecision(lease, task.task, ReviewState.WAITING),
+                    Proposal(lease, 1, 1, 1, 0, "+currency\n"),
+                    comments=("add a test",),
+                    usage=Usage(400, 50),
+                    answer=b'"Added."',
+                ),
+            ),
+        ],
+        MessageType.REQUEST_ACK: [RequestAck(task.task, 7)],
+        MessageType.REQUEST_CANCEL: [RequestCancel(task.task, (task.task,))],
         MessageType.DELETE_COPIES: [DeleteCopies(lease, (task.task,), (task.task,))],
         MessageType.COPIES_DELETED: [CopiesDeleted(lease)],
         MessageType.WORK_COPY: [WorkCopy(lease, 0, cbor.encode_struct(Parcel((), (), ((task.task, 7),))), True)],

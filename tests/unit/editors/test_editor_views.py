@@ -200,7 +200,7 @@ def test_request_is_shown_verbatim(tmp_path):
 
 def test_a_decision_reaches_an_editor_that_is_idle(tmp_path, monkeypatch):
     monkeypatch.setattr(session, "LOOK_S", 0)
-    request = {"id": "r", "requested_from": "alice/api", "continues": None, "reason": None, "ended_ms": None}
+    request = {"id": "r", "requested_from": "alice/api", "summary": "Add tax", "reason": None, "ended_ms": None}
     ended = request | {"ended_ms": 1, "state": "CANCELLED", "error": None}
     node, screen = Mock(), Screen()
     node.call.side_effect = [{"requested": [request]}, {"requested": [ended]}]
@@ -212,7 +212,7 @@ def test_a_decision_reaches_an_editor_that_is_idle(tmp_path, monkeypatch):
         await idle._watching
 
     asyncio.run(watch())
-    assert "The request to alice/api was cancelled" in screen.text()
+    assert " to alice/api was cancelled" in screen.text()
 
 
 def test_a_form_takes_several_choices():

@@ -144,3 +144,22 @@ def test_the_pull_request_of_a_review_has_the_request_in_its_title_and_text():
         "### Answer",
         "Done.",
     ]
+
+
+@pytest.mark.parametrize(
+    ("request_text", "title"),
+    [
+        ("Could you please add a currency to orders? The shop needs it.", "Add a currency to orders"),
+        ("Add a code, e.g. EUR, to orders.py. Thanks", "Add a code, e.g. EUR, to orders.py"),
+        ("Add a currency to each order, so that " + "the shop can show it " * 5, "Add a currency to each order"),
+        ("Add " + "field " * 20, "Add " + "field " * 11 + "field…"),
+    ],
+)
+def test_the_pull_request_of_a_revised_change_has_a_short_title_and_every_answer(request_text, title):
+    review = {
+        "requests": [{"by": "borrower", "text": request_text}],
+        "earlier_answers": ["Added."],
+        "answer": "Renamed.",
+    }
+    parts = review_description(review, Secrets()).split("\n\n")
+    assert [parts[0], *parts[3:]] == [title, "### Answer", "Added.", "### Revision 1", "Renamed."]

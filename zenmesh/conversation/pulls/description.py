@@ -30,6 +30,10 @@ _MAX_TEXT = 30_000  # GitHub allows 65,536, and people add their own text
 _MAX_COMMITS = 30
 _MAX_REQUEST = 4_000
 _REQUEST_IN_TITLE = 80
+_SHORTEST_TITLE = 20
+_SENTENCE_END = re.compile(r"(?<!\b\w\.\w)[.?!](?:\s+|$)")  # not in "e.g."
+_POLITE = re.compile(r"^(?:(?:hi|hello)[,!]? +)?(?:(?:can|could|would) you +)?(?:please,? +)?", re.IGNORECASE)
+_CLAUSE = re.compile(r"[:;] | \(|,? (?:so that|because|since|which) |, (?:so|and|for example|e\.g\.) ")
 _COMMENT = re.compile(r"<!--.*?-->", re.DOTALL)
 _EMBEDS = re.compile(r"<(?=[A-Za-z/!?])|!(?=\[)")  # HTML and images
 _FENCE = re.compile(r"^ {0,3}(`{3,}(?!.*`)|~{3,})(.*)", re.MULTILINE)
@@ -73,16 +77,40 @@ def description_of(text: str) -> str:
 def review_description(review: Review, secrets: Secrets) -> str:
     """Build a pull request description for a review.
 
-    The title is the borrower's first request, and the body contains all of the borrower's requests and the agent's
-    answer.
+    The title is the first sentence of the request. The body contains the borrower's messages, the agent's answer to
+    them, and the agent's answer after each revision, since such an answer only describes that revision.
     """
     asked = [secrets.mask(one["text"]).strip() for one in review["requests"] if one["by"] == "borrower"]
     if not (asked := list(filter(None, asked))):
         return ""
-    title = shortened(asked[0].splitlines()[0].lstrip("# "), _REQUEST_IN_TITLE)
     quoted = [textwrap.indent(shortened(text, _MAX_REQUEST), "> ", lambda _: True) for text in asked]
-    answer = ["### Answer", review["answer"]] if review["answer"].strip() else []
-    return "\n\n".join([title, "### Request", *quoted, *answer])
+    parts = [title_of(asked[0]), "### Request", *quoted]
+    for number, answer in enumerate([*review.get("earlier_answers", ()), review["answer"]]):
+        if answer.strip():
+            parts += f"### Revision {number}" if number else "### Answer", answer
+    return "\n\n".join(parts)
+
+
+def title_of(request: str) -> str:
+    """Turn the first sentence of a request into a title.
+
+    A sentence that is too long is cut before a clause that gives details or a reason, or else between two words.
+    """
+    sentence = _SENTENCE_END.split(request.splitlines()[0].lstrip("# "))[0]
+    title = _POLITE.sub("", sentence) or sentence
+    if len(title) > _REQUEST_IN_TITLE:
+        cuts = [
+            found.start()
+            for found in _CLAUSE.finditer(title)
+            if _SHORTEST_TITLE <= found.start() <= _REQUEST_IN_TITLE
+        ]
+        title = title[: cuts[0]] if cuts else _between_words(title)
+    return title if sentence.startswith(title[:1]) else title[:1].upper() + title[1:]
+
+
+def _between_words(text: str) -> str:
+    head = text[: _REQUEST_IN_TITLE - 1].rpartition(" ")[0]
+    return f"{head}…" if len(head) >= _SHORTEST_TITLE else shortened(text, _REQUEST_IN_TITLE)
 
 
 def split(description: str) -> tuple[str, str]:

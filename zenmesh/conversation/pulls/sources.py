@@ -188,7 +188,7 @@ def review_work(review: Review, to: Destination) -> Work:
     if not repository.commit_of(accepted) or repository.tree_of(tip) != repository.tree_of(accepted):
         remarks.append("the owner has changed the branch since the check ran")
     (secrets := Secrets()).add_untracked_files(to.top)
-    for text in (*(one["text"] for one in review["requests"]), review["answer"]):
+    for text in (*(one["text"] for one in review["requests"]), *review.get("earlier_answers", ()), review["answer"]):
         secrets.add_seen(text)
     facts = Facts(
         notes=[f"{code(review['swarm'])} has asked for this change, and its owner has reviewed it."],

@@ -13,6 +13,7 @@ from __future__ import annotations
 import os
 import tempfile
 from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
@@ -33,12 +34,16 @@ _PATHS = 100  # maximum number of a change's paths used to select those commits
 
 
 class AcceptedChange(NamedTuple):
-    """An accepted change: the commit range `start..commit`. An empty `start` means the parent of `commit`."""
+    """An accepted change: the commit range `start..commit`. An empty `start` means the parent of `commit`.
+
+    An `optional` change is skipped if its branch was deleted, or if it conflicts.
+    """
 
     review: str
     branch: str
     commit: str
     start: str = ""
+    optional: bool = False
 
     @property
     def below(self) -> str:
@@ -52,7 +57,7 @@ class AcceptedChange(NamedTuple):
 def lacking(repository: OwnRepository, tip: str, changes: Sequence[AcceptedChange]) -> list[AcceptedChange]:
     """Return the accepted changes that are not yet in the base branch, whose latest commit is `tip`.
 
-    Raises UnusableChange if the owner has deleted a change's branch without merging it.
+    Raises UnusableChange if the owner has deleted a required change's branch without merging it.
     """
     covered, found = [tip], list[AcceptedChange]()
     for change in reversed(changes):  # a squash of the newest change also includes the earlier ones
@@ -63,7 +68,7 @@ def lacking(repository: OwnRepository, tip: str, changes: Sequence[AcceptedChang
             covered += [change.commit] if exists else []
         elif exists and _is_marked(repository, change, "--branches", "--remotes"):
             found.append(change)
-        else:
+        elif not change.optional:
             raise UnusableChange(
                 f"it needs {change.label}, but the owner has deleted that branch without merging it into the"
                 " base. Request the change again, or run this task without it"
@@ -78,6 +83,17 @@ def merged(repository: OwnRepository, tip: str, changes: Sequence[AcceptedChange
         is_below = repository.commit_of(change.below) == current
         current = change.commit if is_below else _merge(repository, tip, current, change)
     return current
+
+
+def mergeable(repository: OwnRepository, tip: str, changes: Sequence[AcceptedChange]) -> list[AcceptedChange]:
+    """Return `changes` without the optional ones that conflict with `tip` or with the changes before them."""
+    usable: list[AcceptedChange] = []
+    for change in changes:
+        with suppress(UnusableChange):
+            if change.optional:
+                merged(repository, tip, [*usable, change])
+            usable.append(change)
+    return usable
 
 
 def has_moved(repository: OwnRepository, tip: str, start: str) -> bool:

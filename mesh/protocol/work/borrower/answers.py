@@ -283,7 +283,7 @@ def _limits_row(task: Task) -> TaskLimits:
 def _review_row(review: Review) -> AskedReview:
     return {
         "id": review.id.hex(),
-        "state": review.state.value,
+        "state": review.shown_state.value,
         "comment": review.comment or None,
         "branch": review.branch or None,
         "commit": review.commit or None,
@@ -292,6 +292,8 @@ def _review_row(review: Review) -> AskedReview:
         "files_changed": review.files,
         "added": review.added,
         "removed": review.removed,
+        "revising": review.revising,
+        "sent_back": list(review.comments),
         **warning_fields(_of_review(text) for text in review.warnings),
     }
 

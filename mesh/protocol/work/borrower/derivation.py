@@ -15,9 +15,10 @@ from mesh.protocol.work.borrower.answers import Refused
 from mesh.protocol.work.borrower.task import Task
 from mesh.protocol.work.check_io import CHECKER
 from mesh.protocol.work.commands import TaskState
+from mesh.protocol.work.messages import MAX_REVISIONS
 from zenmesh.common.settings import SETTINGS, Derived, Gets, Setting, inherit
 
-MAX_SENT_BACK = 10  # turns in a row that an owner's comments may start
+MAX_SENT_BACK = MAX_REVISIONS  # turns in a row that an owner's comments may start
 TURNS = (Derived.TURN, Derived.CHAT, Derived.SAY, Derived.SEND_BACK)
 
 _STORED = [setting for setting in SETTINGS.values() if setting.stored]

@@ -139,3 +139,21 @@ class TasksRemoved(Struct, frozen=True):
 
 class TasksHandedOver(Struct, frozen=True):
     """A replaced queen has transferred tasks that ended on its node."""
+
+
+class ChangeRequested(Struct, frozen=True):
+    """A task turned out to be a turn of a change request."""
+
+    task: Task
+
+
+class OutcomesUsed(Struct, frozen=True):
+    """The user has received or dismissed the outcomes of these tasks' change requests."""
+
+    tasks: tuple[str, ...]
+
+
+class StepsDropped(Struct, frozen=True):
+    """A plan no longer needs the changes of these tasks, and no longer reserves a budget for their revisions."""
+
+    tasks: tuple[str, ...]

@@ -116,8 +116,13 @@ class Notifications(Service):
     def _on_reviewed(self, notice: TaskReviewed, now: Instant, out: Outbox) -> None:
         with suppress(StoreError, Refused):
             task = self._answers.whole(self._answers.find(notice.task)) if self._notifies and notice.is_new else None
-            if task and task.review and task.review.state in _DECISIONS and task.lender != self._context.me.peer:
-                title, row = f"{task.at} {_DECISIONS[task.review.state]}", self._answers.row(task, now)
+            if (
+                task
+                and task.review
+                and task.review.shown_state in _DECISIONS
+                and task.lender != self._context.me.peer
+            ):
+                title, row = f"{task.at} {_DECISIONS[task.review.shown_state]}", self._answers.row(task, now)
                 self._order(notification("decision", title, self._message(task), row | {"diff": task.diff}), now, out)
 
     def _on_plan_ended(self, notice: PlanEnded, now: Instant, out: Outbox) -> None:

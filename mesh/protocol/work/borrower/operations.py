@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from base64 import b64encode
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 
 from msgspec.structs import replace
 
@@ -47,7 +47,15 @@ ROW_BYTES = 1024  # an estimate, without the result
 class TaskOperations(Service):
     """Handles every `task/…` operation except those that submit or remove tasks."""
 
-    def __init__(self, context: Context, store: TaskStore, tasks: Tasks, answers: Answers) -> None:
+    def __init__(
+        self,
+        context: Context,
+        store: TaskStore,
+        tasks: Tasks,
+        answers: Answers,
+        cancel_request: Callable[[Task, Instant, Outbox], bool] = lambda task, now, out: False,
+    ) -> None:
+        self._cancel_request = cancel_request
         self._context = context
         self._store = store
         self._tasks = tasks
@@ -208,7 +216,7 @@ class TaskOperations(Service):
 
     def _cancel(self, request_id: int, operation: TaskStop, now: Instant, out: Outbox) -> None:
         task = self._answers.find(operation.task)
-        if task.ended:
+        if task.ended and not self._cancel_request(task, now, out):
             raise Refused(FailureKind.REJECTED, f"task {task.id[:8]} has already ended: {task.state}")
         self._tasks.terminate(task, TaskState.CANCELLED, "", now, out)
         self._answers.reply(request_id, self._answers.row(task, now), now, out)

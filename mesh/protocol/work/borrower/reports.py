@@ -148,6 +148,11 @@ class Reports(Service):
         if self._context.speaks_for(self._context.me.peer)[1:] and not self._is_current(progress.run):
             self._direct.send(peer, MessageType.TASK_CANCEL, TaskCancel(run=progress.run), now, out)
 
+    def book_run(self, peer: PeerId, run: str, usage: Usage, now: Instant, out: Outbox) -> None:
+        """Add the part of a run's total `usage` that its lender `peer` has not reported before. Raises StoreError."""
+        if (held := self._held(peer, run)) is not None:
+            self._book(*held, usage, now, out, works=False)
+
     def _book(self, task: Task, attempt: Attempt, usage: Usage, now: Instant, out: Outbox, *, works: bool) -> None:
         """Add newly reported usage to the task, its ancestors and the ledger, in one write.
 
@@ -411,6 +416,11 @@ def _readable(result: TaskResult) -> TaskResult:
             result, value=None, output=result.value, error=f"the agent's result is not valid JSON: {error}"
         )
     return result
+
+
+def is_json(text: bytes) -> bool:
+    """Return True if `text` can be embedded in an API response."""
+    return not _readable(TaskResult("", text)).error
 
 
 def _check_json(text: bytes) -> None:

@@ -1,10 +1,10 @@
 """The borrower's side of reviews: delivers the owner's decision to the task that requested the change.
 
     TASK_RESULT with a proposal ──► DONE, awaiting review ──REVIEW_DECISION──► on disk ──► REVIEW_ACK
-                                                                 └──sent back──► the comment starts the next turn
 
-The turn that a comment starts is one of the borrower's tasks. It may spend only what remains of the borrower's limits
-(`Submission.next_turn`).
+The owner's node normally revises a change that was sent back by itself (`request_reports.py`). It sends the decision
+`sent_back` only if it runs an older version, or if the task allowed no revisions. This node then submits the comment
+as the next turn, which may spend only what remains of the task's limits (`Submission.next_turn`).
 """
 
 from __future__ import annotations
@@ -23,12 +23,12 @@ from mesh.protocol.core.notices import Departed
 from mesh.protocol.core.service import Inbound, OnCommand, OnNotice, Service
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.spending import NO_USAGE
-from mesh.protocol.task_events import Reviewed, encode
+from mesh.protocol.task_events import Reviewed
 from mesh.protocol.work.borrower.answers import Answers, Refused, refusable
 from mesh.protocol.work.borrower.conversations.steering import Steering
-from mesh.protocol.work.borrower.notices import TaskEnded, TaskReviewed, TasksHandedOver
+from mesh.protocol.work.borrower.notices import OutcomesUsed, TaskEnded, TaskReviewed, TasksHandedOver
 from mesh.protocol.work.borrower.store import TaskStore
-from mesh.protocol.work.borrower.task import Line, Task
+from mesh.protocol.work.borrower.task import Task
 from mesh.protocol.work.borrower.tasks import Tasks
 from mesh.protocol.work.borrower.views.review import judged_turn
 from mesh.protocol.work.commands import TaskState
@@ -65,7 +65,7 @@ class AskedReviews(Service):
         self._tasks = tasks
         self._answers = answers
         self._steering = steering
-        self._is_dropped = is_dropped  # returns whether a task's plan no longer needs its change
+        self.is_dropped = is_dropped  # returns whether a task's change is no longer wanted
         self._waiting: dict[int, TaskReview] = {}  # by request
         # Decisions whose tasks may still be at a replaced queen.
         self._early: dict[tuple[PeerId, bytes], ReviewDecision] = {}
@@ -106,7 +106,7 @@ class AskedReviews(Service):
         resends the decision.
         """
         self._early.pop((peer, decision.review), None)
-        if (is_early := self._expects_handover(now)) and len(self._early) < MAX_EARLY:
+        if (is_early := self.expects_handover(now)) and len(self._early) < MAX_EARLY:
             self._early[peer, decision.review] = decision
         with suppress(StoreError):
             if (task := self._store.get(decision.task)) is None or task.ended:
@@ -115,7 +115,8 @@ class AskedReviews(Service):
                     self._direct.send(peer, MessageType.REVIEW_ACK, ReviewAck(decision.review, UNWANTED), now, out)
                 out.notify(TaskReviewed(decision.task))
 
-    def _expects_handover(self, now: Instant) -> bool:
+    def expects_handover(self, now: Instant) -> bool:
+        """Return True if a replaced queen of this swarm may still transfer tasks to this node."""
         context = self._context
         links = (
             context.links.get(PeerId(one.peer)) for one in context.own_backups() if one.peer in context.successors()
@@ -134,25 +135,24 @@ class AskedReviews(Service):
             task = self._answers.whole(self._answers.find(decision.task))
             assert task.review is not None, "the sender has its review"
             if task.change.waits:
-                self._take(task, decision, now, out)
+                self.take(task, decision, now, out)
             self._store.commit(now, out)
             self._direct.send(peer, MessageType.REVIEW_ACK, ReviewAck(decision.review, task.review.note), now, out)
 
-    def _take(self, task: Task, decision: ReviewDecision, now: Instant, out: Outbox, note: str = "") -> None:
+    def take(self, task: Task, decision: ReviewDecision, now: Instant, out: Outbox, note: str = "") -> None:
         """Record the owner's decision. Raises Refused if the queue has no room for the next turn now."""
         turn = self._store.get(decision.next_task)
         if decision.state == ReviewState.SENT_BACK:
             try:
-                if self._is_dropped(task):
-                    raise Refused(FailureKind.REJECTED, "the borrower's plan no longer needs this change")
+                if self.is_dropped(task):
+                    raise Refused(FailureKind.REJECTED, "the borrower no longer needs this change")
                 turn = self._steering.send_back(task, decision.comment, now, out)
             except Refused as refused:
                 if refused.failure.retry_after_s is not None:
                     raise
                 turn, note = None, f"no new turn was started: {refused}"
-        review = task.change.decide(decision, note)
-        event = Reviewed(state=review.state.value, text=review.comment, branch=review.branch)
-        task.lines = (*task.lines, Line(task.lines[-1].seq + 1 if task.lines else 1, *encode(event)))
+        review = task.change.decide(decision, note, self._context.wall_ms(now))
+        task.add_event(Reviewed(state=review.shown_state.value, text=review.comment, branch=review.branch))
         self._store.save(task, now)
         self._tasks.charge(task, NO_USAGE, now, out)
         if turn is not None:
@@ -180,7 +180,7 @@ class AskedReviews(Service):
             for task in self._store.search(Search(swarm=departed.name, state=TaskState.DONE), 1 << 62):
                 if task.is_open and task.review is not None and task.review.lender in departed.peers:
                     expired = ReviewDecision(task.review.id, task.id, ReviewState.EXPIRED)
-                    self._take(self._answers.whole(task), expired, now, out, note)
+                    self.take(self._answers.whole(task), expired, now, out, note)
         self._store.commit(now, out)
 
     # user commands
@@ -204,11 +204,13 @@ class AskedReviews(Service):
 
     def _is_open(self, operation: TaskReview) -> bool:
         with suppress(StoreError, Refused):
-            return self._may_change(self._turn(operation))
+            return self._may_change(self._turn(operation), operation)
         return False
 
-    def _may_change(self, turn: Task) -> bool:
+    def _may_change(self, turn: Task, operation: TaskReview) -> bool:
         """Return True if the turn is still active, or its review is pending with an owner that is still a member."""
+        if turn.review is not None and turn.review.revising and not operation.follow:
+            return False
         return turn.is_open and (turn.review is None or bool(self._context.swarm_of(PeerId(turn.review.lender))))
 
     def _answer(self, request_id: int, now: Instant, out: Outbox) -> None:
@@ -217,9 +219,11 @@ class AskedReviews(Service):
 
         def row(then: Instant) -> results.TaskReview:
             turn = self._answers.whole(self._turn(operation))
+            if operation.wait_s and not (turn.requested and turn.charged_to):  # no agent needs the outcome
+                out.notify(OutcomesUsed((turn.id,)))
             return {
                 "task": self._answers.row(turn, then),
-                "open": self._may_change(turn),
+                "open": self._may_change(turn, operation),
                 "diff": turn.diff or None,
                 "diff_cut": turn.change.is_cut,
             }

@@ -29,7 +29,7 @@ from mesh.protocol.work.borrower.store import TaskStore
 from mesh.protocol.work.borrower.task import Task
 from mesh.protocol.work.borrower.tasks import CHECKPOINT_WITHIN, Tasks
 from mesh.protocol.work.borrower.views.conversation import no_history
-from mesh.protocol.work.borrower.views.review import judged_turn
+from mesh.protocol.work.borrower.views.review import Proposed, judged_turn
 from mesh.protocol.work.check_io import CHECKER
 from mesh.protocol.work.commands import (
     PRIORITIES,
@@ -83,6 +83,8 @@ class Submission(Service):
         self._tasks = tasks
         self._answers = answers
         self._would_expose = would_expose
+        # Returns the earlier change requests with a key, whose accepted changes a follow-up starts from.
+        self.followed_by: Callable[[str, Outbox], tuple[Proposed, ...]] = lambda key, out: ()
 
     def commands(self) -> Mapping[type, OnCommand]:
         return {TaskSubmit: refusable(self.submit), TaskSubmitMany: refusable(self.submit_many)}
@@ -141,11 +143,22 @@ class Submission(Service):
         return task
 
     def question(
-        self, options: TaskSubmit, project: str, conversation: str, asker: Task | None, now: Instant, out: Outbox
+        self,
+        options: TaskSubmit,
+        project: str,
+        conversation: str,
+        asker: Task | None,
+        now: Instant,
+        out: Outbox,
+        request_key: str = "",
     ) -> Task:
-        """Queue a question to a project, as a turn of `conversation`. Raises Refused."""
+        """Queue a question to a project, as a turn of `conversation`. Raises Refused.
+
+        The project's agent sees the accepted changes of the requests whose task key is `request_key`.
+        """
         task = self._task(self._draft(options, None, now), TaskItem(data=options.data), None)
         task.asked, task.conversation = project, conversation
+        task.builds_on = self.followed_by(request_key, out) if request_key else ()
         if asker is not None:
             charge_to(task, asker, Limits(asker.budget.free.tokens, asker.budget.free.micro_usd))
             task.parent = asker.id
@@ -162,6 +175,7 @@ class Submission(Service):
         task = self._task(self._draft(options, None, now), TaskItem(data=options.data, key=options.key), None)
         task.requested, task.works_on, task.conversation = project, True, task.id
         task.reuses_key = self._store.with_key(task.key) is not None
+        task.builds_on = self.followed_by(task.key, out)
         if asker is not None:
             charge_to(task, asker, self._tasks.part_for_request(asker))
         self._admit(options, [task], now)

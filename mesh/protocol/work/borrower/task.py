@@ -11,6 +11,7 @@ from mesh.protocol.agent_io import After, Chat, Check, Project
 from mesh.protocol.agent_options import AgentOptions
 from mesh.protocol.messages import Bytes16, Bytes32, Natural
 from mesh.protocol.spending import NO_USAGE, Usage
+from mesh.protocol.task_events import Event, encode
 from mesh.protocol.trace import TraceKind
 from mesh.protocol.work.borrower.attempt import Attempt
 from mesh.protocol.work.borrower.views.best_of import BestOf
@@ -21,6 +22,7 @@ from mesh.protocol.work.borrower.views.review import Change, Proposed, Review
 from mesh.protocol.work.commands import TaskState
 from mesh.protocol.work.comparison import Comparison
 from mesh.protocol.work.messages import (
+    MAX_REVISIONS,
     MAX_WAITING_S,
     Checkpoint,
     Choices,
@@ -296,6 +298,10 @@ class Task(Struct, array_like=True, kw_only=True):
             self.withdraw_warning(code)
             self.noted += (TaskWarning(code.value, str(text)),)
 
+    def add_event(self, event: Event) -> None:
+        """Append an event to the output of a task that has ended."""
+        self.lines = (*self.lines, Line(self.lines[-1].seq + 1 if self.lines else 1, *encode(event)))
+
     def withdraw_warning(self, code: Code) -> None:
         self.noted = tuple(TaskWarning(one.code, str(one)) for one in self.own_warnings if one.code != code)
         self.warning = ""
@@ -459,6 +465,16 @@ class Task(Struct, array_like=True, kw_only=True):
         self.summary = self.input[: 4 * SUMMARY].decode(errors="replace")[:SUMMARY]
         self.digest = sha256(cbor.encode([self.type, self.raw, self.input, self.input_files, self.continues]))[:8]
 
+    @property
+    def _revisions(self) -> int:
+        """How often the owner's node may revise the task's change by itself.
+
+        This is 0 for a task that shares its limits with other tasks, because only this node knows what they spent.
+        """
+        if not self.change.is_request or self.parent or self.subtask_depth or self.askable:
+            return 0
+        return max(0, MAX_REVISIONS - self.sent_back)
+
     def order(self, wall_ms: int, *, ahead: bool = False) -> TaskOrder:
         """Build the TASK message of the current run, without its permit."""
         left_s = YEAR_S if self.deadline_ms is None else max(1, -(-self.left_ms(wall_ms) // 1000))
@@ -467,6 +483,7 @@ class Task(Struct, array_like=True, kw_only=True):
             project = replace(project, check_rounds=0)
         elif project and self.checks == "never":
             project = replace(project, check="")
+        is_follow_up = bool(self.requested or self.asked)
         return TaskOrder(
             lease=self.on or b"",
             run=self.run,
@@ -493,11 +510,13 @@ class Task(Struct, array_like=True, kw_only=True):
             remarks=self.remarks,
             after=self.step.outcomes,
             works_on=self.works_on,
-            builds_on=self.change.bases,
+            builds_on=() if is_follow_up else self.change.bases,
             personal=self.personal,
             memory_prefix=self.memory_prefix,
             chat=self.chat,
             read_only=self.read_only,
+            revisions=self._revisions,
+            follows=self.change.bases if is_follow_up else (),
         )
 
 

@@ -28,7 +28,7 @@ from mesh.protocol.core.direct import Direct
 from mesh.protocol.core.names import NOBODY
 from mesh.protocol.core.service import OnNotice, Service
 from mesh.protocol.effects import RecordKind
-from mesh.protocol.features import Feature
+from mesh.protocol.features import Feature, needed_for
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
 from mesh.protocol.spending import NO_USAGE, Allowance, Limits, Usage
@@ -40,6 +40,7 @@ from mesh.protocol.work.borrower.live import missing_commands
 from mesh.protocol.work.borrower.negotiation.wording import yield_text
 from mesh.protocol.work.borrower.notices import (
     AgentsMayBeFree,
+    ChangeRequested,
     Declined,
     Granted,
     LeaseLost,
@@ -95,6 +96,10 @@ LEASE_ENDED = Coded(Code.LEASE_ENDED, "the lease specified for this task has end
 NAMED_COMMANDS = 3  # in one warning
 NO_SETTINGS = (
     "command not found in the sandbox: {}. This project has no settings: run `zenmesh project init` to generate them"
+)
+NOT_FOLLOWED = (
+    "the agent sees the changes that this conversation requested earlier only after the owner has merged them. To"
+    f" include them as soon as they are accepted, the owner needs {needed_for(Feature.REQUESTS)}"
 )
 RESTORED = Coded(
     Code.RESTORED,
@@ -204,6 +209,11 @@ class Tasks(Service):
         saves = self._offers.coding_agent(PeerId(task.lender), task.type)
         return recent and bool(saves) and task.turn.takes(task.lender, task.run, LAST)
 
+    def project_of(self, task: Task) -> str:
+        """Return the name of the project that a task works on. While it is not offered, return the agent type."""
+        offer = self._offers.of(PeerId(task.lender), task.type)
+        return (offer and offer.project) or task.type
+
     def origin(self, turn: Task) -> Task:
         """Return the turn that holds the agent's latest work as of the ended turn `turn`.
 
@@ -250,6 +260,8 @@ class Tasks(Service):
             self._unchecked.append(task.id)
         self._enqueue(task, now, (task.not_before_ms - task.submitted_ms) * MILLISECOND)
         self._plan_deadline(task, now)
+        if task.change.is_request:
+            out.notify(ChangeRequested(task))
         if task.blocked:
             out.notify(TaskBlocked(task))
         elif task.comparison:
@@ -683,6 +695,8 @@ class Tasks(Service):
             task.change.begin_at(context.swarm_of(borrowed.lender) or NOBODY)
             task.turn.open_conversation()
             task.batch = False
+            if task.change.is_request:
+                out.notify(ChangeRequested(task))
         # A cancelled turn may have reported more usage since this task was submitted. If the archive cannot be read,
         # the total computed at submission is used.
         with suppress(StoreError):
@@ -690,6 +704,8 @@ class Tasks(Service):
         if (tools := self._gets_project_tools(task, borrowed.lender, now)) != task.options.project_tools:
             task.options = dataclasses.replace(task.options, project_tools=tools)
         order = task.order(context.wall_ms(now), ahead=bool(borrowed.run))
+        if order.follows and not self._direct.knows(borrowed.lender, Feature.REQUESTS):
+            task.warn(Code.LENDER_WARNING, NOT_FOLLOWED)
         # A lender without this feature starts the task from scratch.
         if task.saved_progress and self._direct.knows(borrowed.lender, Feature.SAVED_PROGRESS):
             order = replace(order, checkpoint=order.checkpoint or task.turn.progress_for(borrowed.lender))

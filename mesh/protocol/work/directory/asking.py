@@ -280,7 +280,7 @@ class Asking(Service):
         is_kept = last is not None and self._context.wall_ms(now) - last.ended_ms < CONVERSATION_S * 1000
         if last is not None and is_kept and last.type == project.type and last.state is not TaskState.FAILED:
             options = replace(options, continues=last.id)
-        question = self._submission.question(options, project.name, words.key, requester, now, out)
+        question = self._submission.question(options, project.name, words.key, requester, now, out, words.request_key)
         self._show(question, Asked(id=question.id, project=project.name, text=words.text), now, out)
         self._watch(question, now, now, out)
         return question

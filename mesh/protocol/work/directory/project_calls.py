@@ -34,7 +34,10 @@ class ProjectCall(ServiceOperation):
     wait_s: Wait = 30
     """How long to wait for the answer or approval, in seconds."""
     conversation: Key = "default"
-    """A name of your choice. Calls with the same name belong to the same conversation."""
+    """A name of your choice. Calls with the same name belong to the same conversation.
+
+    A conversation named `NAME#SUFFIX` has its own questions, and those see the changes that were requested in the
+    conversation `NAME` and have been accepted."""
     max_tokens: Annotated[int, Meta(ge=1, le=10**12)] | None = None
     """The maximum number of model tokens that the task may use."""
     max_usd: Annotated[float, Meta(ge=0.0001, le=1e6)] | None = None
@@ -65,8 +68,16 @@ class ResolvedProjectCall:
     @property
     def key(self) -> str:
         """A key that is the same for all calls from one conversation to one project."""
+        return self._key_for(self.call.conversation)
+
+    @property
+    def request_key(self) -> str:
+        """The task key of the change requests from the caller's conversation to the project."""
+        return f"request-{self._key_for(self.call.conversation.partition('#')[0])}"
+
+    def _key_for(self, conversation: str) -> str:
         requester = self.asker
-        caller = f"client/{self.call.conversation}" if requester is None else requester.conversation or requester.id
+        caller = f"client/{conversation}" if requester is None else requester.conversation or requester.id
         return sha256(f"{caller}\0{self.project.identity}".encode())[:16].hex()
 
     def check(self, offers: ReceivedOffers) -> None:

@@ -15,11 +15,13 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from mesh.protocol.core.context import Context
+from mesh.protocol.work.borrower.conversations.requested import last_turn
 from mesh.protocol.work.borrower.store import TaskStore
 from mesh.protocol.work.borrower.task import Task
 from mesh.protocol.work.borrower.tasks import Tasks
 from mesh.protocol.work.commands import TaskState
 from mesh.protocol.work.directory.project_calls import ResolvedProjectCall
+from mesh.protocol.work.messages import ReviewState
 from wire.time import Instant
 
 REUSED_MS = 300_000  # how long the user's client can repeat an answered question, for example to read the next page
@@ -84,5 +86,12 @@ class Repeats:
         return was_rewound and is_exact and self._is_current(question, call)
 
     def _is_current(self, question: Task, call: ResolvedProjectCall) -> bool:
-        """Return True if the question has an answer that is about the project's current code."""
+        """Return True if the question has an answer that is about the project's current code.
+
+        That code includes the caller's accepted changes, which do not change the project's commit.
+        """
+        request = self._store.with_key(call.request_key)
+        review = last_turn(self._store, request).review if request else None
+        if review and review.state is ReviewState.ACCEPTED and review.updated_ms > question.submitted_ms:
+            return False
         return question.state is TaskState.DONE and question.commit == call.project.commit

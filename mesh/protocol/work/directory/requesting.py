@@ -132,7 +132,7 @@ class Requesting(Service):
 
     def _known(self, words: ResolvedProjectCall) -> Task | None:
         """Return the existing request that this call should report on, or None if a new request is needed."""
-        if (known := self._store.with_key(_key(words))) is None:
+        if (known := self._store.with_key(words.request_key)) is None:
             return None
         turn = last_turn(self._store, known)
         is_judged = turn.state is TaskState.DONE and not (turn.review and turn.review.state is ReviewState.EXPIRED)
@@ -171,16 +171,12 @@ class Requesting(Service):
         self._shown.pop(notice.task.id, None)
 
     def _submit(self, words: ResolvedProjectCall, now: Instant, out: Outbox) -> Task:
-        options = replace(words.options(), key=_key(words))
+        options = replace(words.options(), key=words.request_key)
         return self._submission.request(options, words.project.name, words.asker, now, out)
 
     def _tell_user(self, words: ResolvedProjectCall, text: str, now: Instant, out: Outbox) -> None:
         if words.asker is not None:
             self._tasks.show(words.asker, text, now, out)
-
-
-def _key(words: ResolvedProjectCall) -> str:
-    return f"request-{words.key}"
 
 
 def _question(words: ResolvedProjectCall) -> str:

@@ -44,3 +44,10 @@ class BookingUsed(Struct, frozen=True):
 
 class Reconfigured(Struct, frozen=True):
     """The pools or the time zone may have changed, or a drain has begun or ended."""
+
+
+class RequestChanged(Struct, frozen=True):
+    """A change request to one of this node's projects has a new version."""
+
+    borrower: PeerId
+    id: str

@@ -115,6 +115,7 @@ class Runs(Service):
         self._lender = parts
         self._roster = parts.roster
         self._results = parts.results
+        self._requests = parts.reviews.requests
         self._backlogs = Backlogs(context, parts.roster, self._results)
         self._unfinished = Unfinished(parts.roster)
         self._output = LiveOutput(context, direct)
@@ -478,8 +479,28 @@ class Runs(Service):
         if (refusal := self._refusal(lent, order, now)) is not None:
             self._direct.send(peer, MessageType.TASK_RESULT, refusal, now, out)
             return
-        pool, roots = lent.agent.pool, _directories(order)
+        self._open_run(lent, order, now, out)
+
+    def revision_refusal(self, peer: PeerId, order: TaskOrder, pool: Pool, now: Instant) -> TaskResult | None:
+        """Return why a revision cannot start now, or None if it can. If the refusal is `lost`, it can start later."""
+        if refusal := self._turn_refusal(peer, order, pool) or _unfit_refusal(order, pool):
+            return refusal
+        pause = self._lender.availability.pause(peer, pool, now)
+        return pause and _for_later(order, pause.reason)
+
+    def revise(self, lent: LentLease, order: TaskOrder, now: Instant, out: Outbox) -> None:
+        """Start a revision. The borrower does not know its run, so no progress, output or result is sent."""
+        self._stopped.pop((self._lender.entitlement.swarm_of(lent.borrower), order.task), None)
+        self._open_run(lent, order, now, out)
+
+    def _is_revision(self, run: Run) -> bool:
+        return self._requests.is_revision(run.borrower, run.order.conversation, run.order.run)
+
+    def _open_run(self, lent: LentLease, order: TaskOrder, now: Instant, out: Outbox) -> None:
+        peer, pool, roots = lent.borrower, lent.agent.pool, _directories(order)
         if order.works_on:
+            if not self._requests.is_revision(peer, order.conversation, order.run):
+                self._lender.reviews.ordered(lent, order, now, out)
             needed = self._lender.reviews.needed_by(peer, order, pool)
             order = self._lender.drafts.prepare(peer, order, pool, now, out, needed)
         run = Run(order, lent, pool, self._lender.keys.for_agent(peer, pool.type, order.key, now), awaited=len(roots))
@@ -589,13 +610,16 @@ class Runs(Service):
         self._tell_progress(run, now, out)
 
     def _tell_progress(self, run: Run, now: Instant, out: Outbox) -> None:
+        if self._is_revision(run):
+            return
         progress = TaskProgress(run.order.run, run.permille, run.note, run.usage)
         progress = replace(progress, checkpoint=run.saved[-1]) if run.saved else progress
         self._direct.send(run.borrower, MessageType.TASK_PROGRESS, progress, now, out)
 
     def _run_output(self, run: Run, notice: RunOutput, now: Instant, out: Outbox) -> None:
         self._lender.history.record_events(run, notice.lines, out)
-        self._output.write(run, notice.lines, now, out)
+        if not self._is_revision(run):
+            self._output.write(run, notice.lines, now, out)
         self._steering.on_output(run, notice.lines, now, out)
 
     def _run_saved(self, run: Run, notice: RunSaved, now: Instant, out: Outbox) -> None:
@@ -622,6 +646,7 @@ class Runs(Service):
         if (counted := self._lender.metering.record_usage(notice, now, out)) is not None:
             self._lender.history.used(counted, notice, now, out)
             self._unfinished.count(counted.name, counted.usage)
+            self._requests.count(counted, now, out)
         if (run := self._roster.runs.get(notice.run)) is not None:
             self._tell_progress(run, now, out)
 
@@ -680,7 +705,10 @@ class Runs(Service):
         if turn.lines is not None:
             self._output.take_up(borrower, turn.lines, now, out)
         lines = self._output.unacknowledged(turn.name)
-        self._results.keep(borrower, result, now, out, turn.moved, turn.conversation.type, ended.files_size, lines)
+        if not self._requests.is_revision(borrower, turn.conversation.id, run):
+            self._results.keep(
+                borrower, result, now, out, turn.moved, turn.conversation.type, ended.files_size, lines
+            )
         self._unfinished.close(turn.name, out)
         if (arrived := self._roster.arriving.get(turn.lease)) is not None:  # so it never resumes from the stale copy
             arrived.ended(now, out)
@@ -706,7 +734,8 @@ class Runs(Service):
         if result.lost or result.others_wait:
             self._backlogs.give_back(lent, now, out)
         lines = self._output.unacknowledged(run.name)
-        self._results.keep(run.borrower, result, now, out, run.moved, run.pool.type, ended.files_size, lines)
+        if not self._is_revision(run):
+            self._results.keep(run.borrower, result, now, out, run.moved, run.pool.type, ended.files_size, lines)
         self._unfinished.close(run.name, out)
         while lent.backlog and lent.run is None:
             self._on_task(run.borrower, self._backlogs.take(lent), now, out)

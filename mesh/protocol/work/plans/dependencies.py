@@ -144,6 +144,8 @@ class Dependencies(Service):
         is_gone = self._context.swarm_of(lender) is None and lender not in self._context.may_follow
         if review.state is ReviewState.WAITING and is_gone:
             return f"was awaiting review when {owner} left the federation"
+        if review.withdrawn:
+            return "was cancelled"
         why = {
             ReviewState.REJECTED: f"{owner} has rejected" + (f": {review.comment[:300]}" if review.comment else ""),
             ReviewState.EXPIRED: f"{owner} has not reviewed" + (f": {review.note}" if review.note else " in time"),

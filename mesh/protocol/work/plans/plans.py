@@ -22,7 +22,14 @@ from mesh.protocol.effects import RecordKind
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.spending import USD, dollars, micro_usd
 from mesh.protocol.work.borrower.answers import Answers, Refused, refusable
-from mesh.protocol.work.borrower.notices import PlanEnded, TaskCharged, TaskEnded, TaskReviewed, TasksRemoved
+from mesh.protocol.work.borrower.notices import (
+    PlanEnded,
+    StepsDropped,
+    TaskCharged,
+    TaskEnded,
+    TaskReviewed,
+    TasksRemoved,
+)
 from mesh.protocol.work.borrower.step_inputs import changed_inputs
 from mesh.protocol.work.borrower.store import TaskStore
 from mesh.protocol.work.borrower.submission import Submission
@@ -253,6 +260,7 @@ class Plans(Service):
 
     def _stop(self, steps: list[Step], why: str, now: Instant, out: Outbox) -> None:
         """Cancel the tasks of these steps. Queued tasks go first, so that none of them takes a freed agent."""
+        out.notify(StepsDropped(tuple(step.change for step in steps if step.review is ReviewState.WAITING)))
         tasks = [(task, step) for step in steps if (task := self._store.active(step.task)) is not None]
         for task, step in sorted(tasks, key=lambda pair: pair[0].state is TaskState.RUNNING):
             self._tasks.terminate(task, TaskState.CANCELLED, Coded(Code.PLAN_CANCELLED, why), now, out)
@@ -336,7 +344,9 @@ class Plans(Service):
         else:
             step.review = turn.review.state
             if turn.is_open:
-                why = f"its change is awaiting review by {turn.at}"
+                why = (
+                    f"its change is {'being revised for' if turn.review.revising else 'awaiting review by'} {turn.at}"
+                )
                 step.enter(TaskState.RUNNING, Coded(Code.WAITS_FOR_REVIEW, why))
 
     # answers

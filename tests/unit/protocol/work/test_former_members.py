@@ -35,7 +35,7 @@ HANDLE_DEPARTED = {
     "offered",
     "transfers",
 }
-EMPTIED_BY_DELETIONS = {"conversations", "copies", "drafts", "lent", "reviews", "runs"}
+EMPTIED_BY_DELETIONS = {"conversations", "copies", "drafts", "lent", "received-requests", "reviews", "runs"}
 KEEP_THEIR_ROWS = {
     "absences": "its next look drops the row",
     "ballots": "they are this node's votes",
@@ -43,6 +43,7 @@ KEEP_THEIR_ROWS = {
     "carried-entries": "they are this swarm's own",
     "copy": "it is the work of this node's queen",
     "destinations": "it writes nothing, and its rows end with the link",
+    "sent-requests": "they are this node's own requests",
     "draining": "it has no row for a member",
     "earlier-members": "a namesake must get nothing of theirs",
     "fleet": "it has no row for a member",

@@ -267,8 +267,14 @@ def test_a_later_turn_replaces_the_review_and_never_changes_it(world):
     assert (decided(sim, task)["id"], wait(sim, later)["state"]) == (turn["id"], "DONE")
 
 
+def like_an_older_borrower(sim):
+    """Allow the lender no revisions, so that the borrower submits each comment as a turn."""
+    change_orders(sim, revisions=0)
+
+
 def test_withdrawn_change_cannot_be_accepted(world):
     sim, agents = world
+    like_an_older_borrower(sim)
     task = request(sim)
     later = submit(sim, after=(task["id"],))
     agents.workspaces["beta"].reverts = True
@@ -276,8 +282,11 @@ def test_withdrawn_change_cannot_be_accepted(world):
     assert wait(sim, later)["error"].endswith("has sent back; the next turn left no change")
 
 
-def test_requested_revisions_stay_within_the_borrowers_limits(world):
+@pytest.mark.parametrize("is_old", [False, True])
+def test_requested_revisions_stay_within_the_borrowers_limits(world, is_old):
     sim, agents = world
+    if is_old:
+        like_an_older_borrower(sim)
 
     def spend(run):
         usage = RunUsage(run=run.order.run, input_tokens=9, output_tokens=1, priced_tokens=10, micro_usd=600_000)
@@ -290,6 +299,9 @@ def test_requested_revisions_stay_within_the_borrowers_limits(world):
     review = send_back(sim)
     assert [(run.order.max_micro_usd, run.order.calls) for run in agents.runs] == [(10**6, True), (400_000, False)]
     assert review["cost"]["usd"] == 1.2
+    if not is_old:
+        assert "spent the budget" in refused(sim, "beta", SendReviewBack(review=review["id"], comment="more")).message
+        return
     assert send_back(sim) is None
     assert "reached its limit of $0.40" in ask(sim, "beta", ShowReview(review=review["id"]))["note"]
     assert "reached its limit of $0.40" in wait(sim, later)["error"]
@@ -297,6 +309,7 @@ def test_requested_revisions_stay_within_the_borrowers_limits(world):
 
 def test_a_comment_that_comes_too_late_for_the_borrowers_own_turn_gets_no_new_rights(world):
     sim, agents = world
+    like_an_older_borrower(sim)
     task = request(sim, memory_prefix="notes/")
     agents.takes = SECOND // 2  # so short that the agent reads messages only at its start
     ask(sim, "alpha", TaskSay(task=task["id"], text="one more thing"))
@@ -308,9 +321,10 @@ def test_a_comment_that_comes_too_late_for_the_borrowers_own_turn_gets_no_new_ri
 
 def test_turns_started_by_an_owner_are_limited(world):
     sim, agents = world
-    request(sim)
-    while send_back(sim):
-        assert len(agents.runs) <= 1 + MAX_SENT_BACK
+    task = request(sim)
+    for _ in range(MAX_SENT_BACK):
+        send_back(sim)
+    assert "10 times" in refused(sim, "beta", SendReviewBack(review=task["id"], comment="more")).message
     assert len(agents.runs) == 1 + MAX_SENT_BACK
 
 

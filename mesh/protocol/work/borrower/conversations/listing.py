@@ -19,6 +19,7 @@ from mesh.protocol.outbox import Outbox
 from mesh.protocol.spending import NO_USAGE
 from mesh.protocol.work.borrower.answers import Answers, Refused, refusable
 from mesh.protocol.work.borrower.conversations.requested import requests_of
+from mesh.protocol.work.borrower.notices import OutcomesUsed
 from mesh.protocol.work.borrower.store import TaskStore
 from mesh.protocol.work.borrower.task import Task
 from mesh.protocol.work.commands import Cursor, Id
@@ -62,7 +63,10 @@ class ShowConversation(ServiceOperation):
 @operation("conversation/dismiss")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DismissConversation(ServiceOperation):
-    """Remove a conversation from the list of those awaiting the user, until its next turn ends. Its work is kept."""
+    """Remove a conversation from the list of those awaiting the user, until its next turn ends. Its work is kept.
+
+    This also removes the outcomes of the conversation's change requests. A request ID dismisses only that request.
+    """
 
     conversation: Id
     """The task ID of any turn in the conversation, or a prefix of it."""
@@ -122,11 +126,12 @@ class ConversationList(Service):
         self._answers.reply(request_id, result, now, out)
 
     def _dismiss(self, request_id: int, operation: DismissConversation, now: Instant, out: Outbox) -> None:
-        *earlier, last = self._turns_with(operation.conversation)
+        *earlier, last = turns = self._turns_with(operation.conversation)
         if not last.ended:
             raise Refused(FailureKind.REJECTED, f"cannot dismiss task {last.id[:8]}: it has not ended")
         last = self._answers.whole(last)
         last.dismissed = True
+        out.notify(OutcomesUsed((last.id, *(id_ for turn in turns for id_ in turn.requests))))
         self._store.save(last, now)
         self._answers.reply(request_id, self._row([*earlier, last], now), now, out)
 

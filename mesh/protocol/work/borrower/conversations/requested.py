@@ -33,8 +33,8 @@ def requests_of(store: TaskStore, turns: Iterable[Task]) -> list[Task]:
 def last_turn(store: TaskStore, request: Task) -> Task:
     """Return the turn that determines a change request's state.
 
-    A change request can have several turns: one is added each time the project's owner sends the change back for
-    revision.
+    A change request can have several turns: one is added when the user amends the request, or when an older
+    owner's node sends the change back.
     """
     return judged_turn(store.with_next_turns(request))
 
@@ -45,13 +45,14 @@ def outcome_of(request: Task, turn: Task) -> dict[str, str]:
     without_review = "unchanged" if is_done else turn.state.value.lower()
     details = {
         "comment": review and "\n".join(filter(None, (review.comment[:MAX_TEXT], review.note))),
+        "sent_back": review and "\n\n".join(review.comments)[-MAX_TEXT:],
         "branch": review and review.branch,
         "commit": review and review.commit,
         "answer": output_of(turn).decode(errors="replace").strip()[:MAX_TEXT] if is_done else "",
         "error": turn.error[:MAX_TEXT],
         "diff": turn.diff[:MAX_DIFF] + "\n(shortened)" * (len(turn.diff) > MAX_DIFF or bool(review and review.cut)),
     }
-    state = without_review if review is None else review.state.value
+    state = without_review if review is None else "cancelled" if review.withdrawn else review.shown_state.value
     head: dict[str, str] = {"project": request.requested, "request": request.turn.whole_prompt, "state": state}
     return head | {name: escaped(text) for name, text in details.items() if text}
 
@@ -68,15 +69,21 @@ def add_request_outcomes(task: Task, earlier: Sequence[Task], store: TaskStore) 
     outcomes: dict[str, dict[str, str]] = {}
     for request in requests_of(store, earlier):
         for turn in store.with_next_turns(request):
-            if turn.id not in task.told and _has_outcome(turn) and (whole := store.whole(turn)):
-                outcomes[turn.id] = outcome_of(request, whole)
+            if (id_ := _outcome_id(turn)) not in task.told and _has_outcome(turn) and (whole := store.whole(turn)):
+                outcomes[id_] = outcome_of(request, whole)
                 if turn.next_turn:  # the next turn has the whole change
-                    outcomes[turn.id].pop("diff", None)
+                    outcomes[id_].pop("diff", None)
     if told := list(outcomes)[:MAX_TOLD]:
         # The texts were written before this ID existed, so they cannot contain the closing tag.
         tag = news_tag(task.id)
         rows = "\n".join(msgspec.json.encode(outcomes[id_], enc_hook=plain).decode() for id_ in told)
         task.told, task.news = (*task.told, *told), f"\n\n{LABEL.format(tag)}\n<{tag}>\n{rows}\n</{tag}>".encode()
+
+
+def _outcome_id(turn: Task) -> str:
+    """Identify a turn's outcome. A cancelled turn gets a second outcome if the owner had already decided."""
+    is_late = turn.state is not TaskState.DONE and turn.review is not None and not turn.review.withdrawn
+    return f"{turn.id}.decided" if is_late else turn.id
 
 
 def _has_outcome(turn: Task) -> bool:

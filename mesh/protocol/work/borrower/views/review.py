@@ -9,6 +9,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from mesh.protocol.messages import Bytes16, Natural
+from mesh.protocol.spending import NO_USAGE, Usage
 from mesh.protocol.task_events import escaped
 from mesh.protocol.work.commands import TaskState
 from mesh.protocol.work.messages import MAX_BUILDS_ON, Proposal, ReviewDecision, ReviewState
@@ -29,8 +30,21 @@ class Review(Struct, frozen=True, array_like=True, kw_only=True):
     comment: str = ""
     branch: str = ""
     commit: str = ""
-    note: str = ""  # why no new turn started after the change was sent back
+    note: str = ""  # why there is no revision after the change was sent back
     warnings: tuple[str, ...] = ()  # from the lender's node
+    # `state` stays WAITING during a revision and is EXPIRED after a withdrawal, because older backups read it.
+    revising: bool = False
+    withdrawn: bool = False
+    comments: tuple[str, ...] = ()  # those with which the owner sent the task's change back
+    revisions_usage: Usage = NO_USAGE  # the part of the task's usage that revisions have spent
+    version: Natural = 0  # of the last REQUEST_REPORT
+    updated_ms: Natural = 0
+
+    @property
+    def shown_state(self) -> ReviewState:
+        if self.withdrawn:
+            return ReviewState.WITHDRAWN
+        return ReviewState.SENT_BACK if self.revising else self.state
 
 
 class Proposed(Struct, frozen=True, array_like=True):
@@ -48,6 +62,7 @@ class Record(Protocol):
     next_turn: str
     swarms: tuple[bytes, ...]
     works_on: bool
+    read_only: bool
     review: Review | None
     diff: str
     builds_on: tuple[Proposed, ...]
@@ -65,8 +80,13 @@ class Change:
         self._task = task
 
     @property
+    def is_request(self) -> bool:
+        """True if the task is a turn of a change request."""
+        return self._task.works_on and not self._task.read_only
+
+    @property
     def waits(self) -> bool:
-        """True while the change is waiting for the owner's review."""
+        """True while the change is waiting for the owner's review, or is being revised for another review."""
         review = self._task.review
         return review is not None and review.state is ReviewState.WAITING
 
@@ -114,15 +134,19 @@ class Change:
             warnings=proposal.warnings,
         )
 
-    def decide(self, decision: ReviewDecision, note: str) -> Review:
+    def decide(self, decision: ReviewDecision, note: str, wall_ms: int = 0) -> Review:
         """Store the owner's decision, and return the review."""
         review = self._task.review
         assert review is not None, "only a proposed change is decided"
         if decision.warning:
             review = replace(review, warnings=(*review.warnings, decision.warning))
+        withdrawn = decision.state == ReviewState.WITHDRAWN
         self._task.review = replace(
             review,
-            state=ReviewState(decision.state),
+            state=ReviewState.EXPIRED if withdrawn else ReviewState(decision.state),
+            withdrawn=withdrawn,
+            revising=False,
+            updated_ms=wall_ms,
             comment=escaped(decision.comment),
             branch=escaped(decision.branch),
             commit=escaped(decision.commit),

@@ -134,11 +134,11 @@ class Drafts(Service):
 
     def of_run(self, run: Run) -> Draft | None:
         """Return the draft that a run works on. The lookup is by conversation, because run names may be reused."""
-        return self._get(run.borrower, run.order.conversation) if run.order.works_on else None
+        return self.get(run.borrower, run.order.conversation) if run.order.works_on else None
 
     def of_turn(self, turn: Conversation) -> Draft | None:
         """Return the project draft that a turn was working on. This is used for a run that has lost its lease."""
-        draft = self._get(turn.borrower, turn.id)
+        draft = self.get(turn.borrower, turn.id)
         return draft if draft is not None and (draft.type, draft.run) == (turn.type, turn.run) else None
 
     def prepare(
@@ -156,8 +156,9 @@ class Drafts(Service):
         if draft.base is None:
             draft = replace(draft, start=Start(builds_on=needed.accepted), lacks=needed.warning)
         has_history = not self._conversations.absent(borrower, order.conversation, pool.type)
+        is_new = all(one.id != order.key for one in draft.requests)  # a revision has the task ID of an earlier turn
         draft = draft.asked(order.key, order.input.decode(errors="replace"))
-        turn = draft.turn + (order.task != draft.task)
+        turn = draft.turn + (order.task != draft.task or is_new)
         draft = replace(draft, task=order.task, run=order.run, turn=turn, coding_agent=pool.coding_agent)
         self._keep(draft, now, out)
         prompt = order.input
@@ -222,9 +223,12 @@ class Drafts(Service):
 
     def _on_base(self, packed: BasePacked, now: Instant, out: Outbox) -> None:
         if (run := self._roster.runs.get(packed.run)) is not None and (draft := self.of_run(run)) is not None:
-            self._save(replace(draft, base=packed.root, start=packed.start), out)
+            lacks = draft.lacks
+            if branches := ", ".join(packed.start.conflicting[:3]):
+                lacks = f"the agent started without the accepted change {branches}, which conflicts with the base"
+            self._save(replace(draft, base=packed.root, start=packed.start, lacks=lacks), out)
 
-    def _get(self, borrower: PeerId, conversation: str) -> Draft | None:
+    def get(self, borrower: PeerId, conversation: str) -> Draft | None:
         return self._drafts.get((self._context.successor_of(borrower), conversation))
 
     def _of(self, borrower: PeerId) -> list[Draft]:

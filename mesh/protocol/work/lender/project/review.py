@@ -14,6 +14,7 @@ from mesh.protocol.core.sendable import clipped
 from mesh.protocol.messages import Bytes16, Bytes32, Natural
 from mesh.protocol.trace import TraceKind
 from mesh.protocol.work.lender.project.drafts import Draft
+from mesh.protocol.work.lender.project.requests import Revised, Terms
 from mesh.protocol.work.messages import (
     DECIDED,
     MAX_VALUE,
@@ -23,15 +24,17 @@ from mesh.protocol.work.messages import (
     ReviewState,
     TaskResult,
 )
+from mesh.protocol.work.request_messages import ReportedReview
 from mesh.protocol.work.review_io import NO_ANSWER
 from mesh.protocol.work.transitions import Transitions
 from wire.ids import sha256
 from zenmesh import results
-from zenmesh.codes import Code, Coded, coded
+from zenmesh.codes import Code, Coded, coded, plain
 from zenmesh.common.coded_rows import warning_fields
 from zenmesh.common.old_sentences import recognise
 
 MAX_ANSWER = 16_000  # characters of the agent's answer that the owner reads
+FAILED = "the revision failed, so this change is awaiting review again"
 
 REVIEWS = Transitions[ReviewState](
     TraceKind.REVIEW,
@@ -43,7 +46,9 @@ REVIEWS = Transitions[ReviewState](
             ReviewState.SENT_BACK,
             ReviewState.EXPIRED,
             ReviewState.REPLACED,
+            ReviewState.WITHDRAWN,
         ),
+        ReviewState.SENT_BACK: (ReviewState.WAITING,),  # the revision failed
         # WAITING: git failed to create the branch.
         ReviewState.ACCEPTING: (ReviewState.ACCEPTED, ReviewState.WAITING),
     },
@@ -76,15 +81,24 @@ class Review(Struct, frozen=True, array_like=True, kw_only=True):
     # The borrower has a new queen, which may be missing a decision that its predecessor acknowledged.
     inherited: bool = False
     inert: bool = False  # as specified in `review/accept`
+    terms: Terms = Terms()  # as of the end of the task's own run
+    revising: bool = False  # it was sent back, and this node has not finished the revision yet
+    revises: Bytes16 | None = None  # the review whose revision produced this change
+    earlier_answers: tuple[str, ...] = ()  # of the reviews that were revised into this one
 
     @property
     def is_open(self) -> bool:
         return self.state not in DECIDED
 
     @property
+    def is_pending(self) -> bool:
+        """True while the review is open, or would be open again if its revision failed."""
+        return self.is_open or self.revising
+
+    @property
     def is_owed(self) -> bool:
         """True if the review is decided, and the borrower has not acknowledged the decision yet."""
-        return not self.is_open and (self.result is not None or self.inherited)
+        return not self.is_pending and (self.result is not None or self.inherited)
 
     @property
     def decision(self) -> ReviewDecision:
@@ -107,7 +121,26 @@ class Review(Struct, frozen=True, array_like=True, kw_only=True):
         owed = self.result and TaskResult(
             self.result.run, None, "the change was deleted because the borrower or the lender left the federation"
         )
-        return replace(self, draft=draft, change=counts, answer="", check=None, result=owed)
+        return replace(self, draft=draft, change=counts, answer="", earlier_answers=(), check=None, result=owed)
+
+    def revised(self) -> Review:
+        """Return this review as it is kept once its revision has a review, which takes its place for the borrower."""
+        return replace(self, revising=False, result=None, inherited=False, change=replace(self.change, diff=""))
+
+    def report(self, revised: Revised) -> ReportedReview:
+        """Describe the review to the borrower. The diff and the answer are omitted if TASK_RESULT carries them."""
+        decision = self.decision
+        if self.is_pending:
+            decision = ReviewDecision(self.id, self.draft.task, ReviewState.WAITING.value)
+        proposal, answer = self.proposal(TaskResult(self.draft.run, None)), None
+        if self.revises is None or not proposal.diff:
+            proposal = replace(proposal, diff="", cut=True)
+        if self.revises is not None:
+            answer = msgspec.json.encode(self.answer, enc_hook=plain)
+        note = clipped(self.note, 512) if self.note.startswith(FAILED) else ""
+        return ReportedReview(
+            decision, proposal, self.revising, revised.comments, revised.usage, answer, self.check, note
+        )
 
     def proposal(self, beside: TaskResult) -> Proposal:
         """Build the `Proposal` that describes this review to the borrower.
@@ -160,6 +193,7 @@ class Review(Struct, frozen=True, array_like=True, kw_only=True):
             "turn": draft.turn,
             "requests": [{"by": "owner" if one.by_owner else "borrower", "text": one.text} for one in draft.requests],
             "answer": self.answer,
+            "earlier_answers": list(self.earlier_answers),
             "diff": change.diff if with_diff and change.diff else None,
             "diff_cut": change.cut,
             "files_changed": change.files,
@@ -180,7 +214,7 @@ class Review(Struct, frozen=True, array_like=True, kw_only=True):
             "branch": self.branch or None,
             "commit": self.commit or None,
             "replaced_by": None if self.replaced_by is None else self.replaced_by.hex(),
-            "told": not (self.is_open or self.is_owed),
+            "told": not (self.is_pending or self.is_owed),
             "note": self.note or None,
             "warnings": told["warnings"],
             "warning_codes": told["warning_codes"],

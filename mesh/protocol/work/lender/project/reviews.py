@@ -1,11 +1,14 @@
 """Reviews: changes to this node's projects wait for the owner's decision.
 
     a turn ends with a change ──► waiting ──review/accept──► accepting ──MakeBranch──► accepted
-                                     └──► rejected, sent back, expired, or replaced by a later turn
+                                     └──► rejected, sent back, expired, withdrawn, or replaced by a later turn
 
 The change in a review is immutable, so the owner accepts exactly what was shown. Only local commands can decide a
 review. `accepting` is saved before git runs, and git runs again after a restart, so a crash neither loses nor
 duplicates the branch. REVIEW_DECISION is resent until the borrower has persisted it.
+
+If the task allows it, this node revises a change that was sent back (`revisions.py`). The borrower then learns of the
+new review from REQUEST_REPORT, and receives a REVIEW_DECISION only for the task's last review.
 """
 
 from __future__ import annotations
@@ -17,7 +20,7 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
-from mesh.protocol.agent_io import MAX_DIFF, MAX_TESTS, REVIEW_DAYS, Change, Pool, RunEnded
+from mesh.protocol.agent_io import MAX_DIFF, MAX_TESTS, REVIEW_DAYS, Accepted, Change, Pool, RunEnded
 from mesh.protocol.commands import Failure, FailureKind, Outcome, Success
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct, Heard
@@ -25,16 +28,24 @@ from mesh.protocol.core.notices import QueenReplaced
 from mesh.protocol.core.sendable import clipped
 from mesh.protocol.core.service import Inbound, OnCommand, OnNotice, Service, reply_immediately
 from mesh.protocol.effects import Instruct, RecordKind
+from mesh.protocol.features import Feature
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
-from mesh.protocol.spending import NO_USAGE
+from mesh.protocol.spending import NO_USAGE, Limits
 from mesh.protocol.task_events import escaped
 from mesh.protocol.work.files import Files
 from mesh.protocol.work.lender.entitlement import Entitlement
 from mesh.protocol.work.lender.project.drafts import Draft, Drafts, Needed
-from mesh.protocol.work.lender.project.review import REVIEWS, Review, answer_of, digest_of, first_of
-from mesh.protocol.work.lender.roster import Covers, Roster
-from mesh.protocol.work.messages import TEXT_ONLY, ReviewAck, ReviewState, TaskOrder, TaskResult
+from mesh.protocol.work.lender.project.requests import (
+    Key,
+    ReceivedRequest,
+    ReceivedRequests,
+    Terms,
+    limits_for_revision,
+)
+from mesh.protocol.work.lender.project.review import FAILED, REVIEWS, Review, answer_of, digest_of, first_of
+from mesh.protocol.work.lender.roster import Covers, LentLease, Roster
+from mesh.protocol.work.messages import MAX_REVISIONS, TEXT_ONLY, ReviewAck, ReviewState, TaskOrder, TaskResult
 from mesh.protocol.work.review_commands import AcceptReview, ListReviews, RejectReview, SendReviewBack, ShowReview
 from mesh.protocol.work.review_io import Based, BasesCompared, BranchMade, CompareBases, MakeBranch, NotifyReview
 from mesh.protocol.work.senders import Sender, guarded
@@ -49,6 +60,7 @@ from zenmesh.codes import plain
 MAX_WAITING = 20  # open reviews per borrower; further tasks of that borrower wait
 MAX_DECIDED = 100  # decided reviews that are kept per borrower
 MAX_KEPT = 64 * 1024  # bytes; a review stores answers up to this size in full, to resend them
+MAX_EARLIER_ANSWER = 4000  # characters
 MAX_NOTES = 100  # per change
 TELL_AGAIN = seconds(2)  # the initial delay before a decision is resent; it doubles each time
 LOOK_AT_CLOCK = seconds(600)
@@ -64,6 +76,7 @@ class Reviews(Service):
         self._direct = direct
         self._roster = roster
         self._drafts = drafts
+        self.requests = ReceivedRequests(context)
         self._entitlement = Entitlement(context, roster)
         self._reviews: dict[bytes, Review] = {}  # the oldest first
         self._accepting: dict[bytes, list[int]] = {}  # the requests that wait for a branch
@@ -98,9 +111,17 @@ class Reviews(Service):
         return [(RecordKind.REVIEW, cbor.encode_struct(review)) for review in self._reviews.values()]
 
     def begin(self, now: Instant, out: Outbox) -> None:
-        for review in self._reviews.values():
+        for review in list(self._reviews.values()):
+            draft = review.draft
             if review.state is ReviewState.ACCEPTING:
                 self._make_branch(review, out)
+            if (review.is_pending or review.is_owed) and draft.requests and not self.requests.get(*draft.key):
+                adopted = ReceivedRequest(
+                    borrower=draft.borrower, id=draft.conversation, type=draft.type, task=draft.task
+                )
+                self.requests.write(replace(adopted, usage=draft.usage, updated_ms=review.since_ms), out)  # from 0.7
+            self.withdraw_cancelled(draft.key, now, out)
+        self._drop_requests()
         self._expire(now, out)
         self._tell(self._context.me.peer, TELL_AGAIN, now, out)
 
@@ -127,7 +148,11 @@ class Reviews(Service):
         for review in reviews:
             if review.draft.task == order.task and review.result is not None:
                 return replace(review.result, run=order.run, proposal=review.proposal(review.result))
-        taken = {one.draft.conversation for one in reviews if one.is_open} | self._drafts.working(borrower)
+        # The order's limits were computed without the cost of a revision that the borrower has not acknowledged.
+        request, newest = self.requests.get(borrower, order.conversation), self.newest((borrower, order.conversation))
+        if request is not None and newest is not None and (newest.revising or request.is_requester_behind):
+            return later(f"{me} has sent the change back, and this turn must wait for the revision", retry_after_s=2)
+        taken = {one.draft.conversation for one in reviews if one.is_pending} | self._drafts.working(borrower)
         if len(taken - {order.conversation}) >= MAX_WAITING and not order.read_only:
             return later(f"{MAX_WAITING} changes that you requested are already awaiting review by {me}")
         return None
@@ -141,25 +166,46 @@ class Reviews(Service):
         # An old borrower lists only its direct dependencies.
         needed = {one.task for one in order.after.earlier} if order.after else set()
         direct = (one.draft.conversation for one in reviews if one.draft.task in needed)
-        for conversation in dict.fromkeys((*order.builds_on, *direct)):
+        required = dict.fromkeys((*order.builds_on, *direct))
+        for conversation in required | dict.fromkeys(order.follows):
             own = [one for one in reviews if one.draft.conversation == conversation]
             here = [one for one in own if self._has_project(one.draft, pool)]
             if accepted := [one for one in here if one.state is ReviewState.ACCEPTED]:
                 found.append(accepted[-1])  # it includes the turns before it
-            elif here or not own:
+            elif conversation in required and (here or not own):
                 why = "has not been accepted" if here else "is no longer stored"
                 lacking.append(f"the change of task {escaped(conversation[:8])}, which {why}")
         found.sort(key=lambda review: review.decided_ms)
-        changes = (change for one in found for change in (*one.draft.start.builds_on, one.accepted))
+        changes: dict[str, Accepted] = {}  # by review
+        for one in found:
+            for change in (*one.draft.start.builds_on, one.accepted):
+                earlier = changes.get(change.review)
+                optional = one.draft.conversation not in required and (earlier is None or earlier.optional)
+                changes[change.review] = replace(change, optional=optional)
         warning = f"the agent started without {', and '.join(lacking[:3])}"
         if len(lacking) > 3:
             warning += ", and others"
-        return Needed(tuple(dict.fromkeys(changes)), warning if lacking else "")
+        return Needed(tuple(changes.values()), warning if lacking else "")
 
     def _has_project(self, draft: Draft, pool: Pool) -> bool:
         """Return True if a draft belongs to this pool, or to a pool with the same repository and base branch."""
         other = self._roster.pools.get(draft.type)
         return draft.repo == pool.works_on and (other.base if other else draft.start.branch) == pool.base
+
+    def ordered(self, lent: LentLease, order: TaskOrder, now: Instant, out: Outbox) -> None:
+        """Record a run that a borrower has ordered on this node's project, unless the run only answers a question."""
+        if order.read_only:
+            return
+        choices = order.choices and replace(order.choices, options=b"")  # some options grant calls to the borrower
+        limits = Limits(order.max_tokens, order.max_micro_usd)
+        terms = Terms(min(order.revisions, MAX_REVISIONS), limits, order.duration_s, lent.budget_milli, choices)
+        self._drop_requests()
+        self.requests.ordered(lent.borrower, order, terms, lent.agent.pool.type, now, out)
+
+    def _drop_requests(self) -> None:
+        """Forget the requests that no longer have a review or a draft."""
+        reviewed = {review.draft.key for review in self._reviews.values()}
+        self.requests.delete(lambda peer, _, id_: (peer, id_) not in reviewed and not self._drafts.get(peer, id_))
 
     def turn_ended(self, draft: Draft, ended: RunEnded, result: TaskResult, now: Instant, out: Outbox) -> TaskResult:
         """Open a review if a successful turn changed this node's project. Return the result for the borrower."""
@@ -167,10 +213,21 @@ class Reviews(Service):
             ended = replace(ended, files=None)
         draft, result = self._drafts.ended(draft, ended, result, now, out)
         unchecked = ended.change is not None and ended.change.check and ended.check is None  # after a rejected plan
-        if draft.base is None or ended.files is None or result.error or result.lost or unchecked:
+        request = self.requests.get(*draft.key)
+        is_cancelled = request is not None and draft.task in request.cancelled
+        is_usable = draft.base and ended.files and result.is_good and not (unchecked or is_cancelled)
+        new = (
+            self._new(draft, ended.change, ended.files, result, now)
+            if is_usable and ended.change and ended.files
+            else None
+        )
+        if request is not None and request.is_revision(result.run):
+            self._revision_ended(request, new, result, now, out)
+            return result
+        self.requests.turn_ended(draft.key, result, now, out)
+        if not is_usable:
             return result
         earlier = [one for one in self._reviews.values() if one.draft.key == draft.key]
-        new = None if ended.change is None else self._new(draft, ended.change, ended.files, result, now)
         if new and any(one.digest == new.digest and one.state is ReviewState.ACCEPTED for one in earlier):
             new = None
         for old in earlier:
@@ -178,8 +235,62 @@ class Reviews(Service):
                 self._step(old, ReviewState.REPLACED, now, out, next_task=draft.task, replaced_by=new and new.id)
         if new is None:
             return result
-        self._open(new, now, out)
+        self._open(replace(new, terms=request.terms if request else Terms()), now, out)
         return replace(result, proposal=new.proposal(result))
+
+    def _revision_ended(
+        self, request: ReceivedRequest, new: Review | None, result: TaskResult, now: Instant, out: Outbox
+    ) -> None:
+        """Open the review `new` for a revised change. If there is none, reopen the review that was sent back."""
+        old = self.newest(request.key)
+        if old is None or not old.revising:
+            return
+        if result.lost:  # `Revisions` starts another attempt
+            self.requests.change(
+                request, now, out, revised=replace(request.revised, error=clipped(result.error, 300))
+            )
+        elif new is None:
+            self.reopen(
+                old, result.error or f"the agent left no change to review: {answer_of(result.value)}", now, out
+            )
+        else:
+            self.requests.change(request, now, out, revised_at=request.version + 1)
+            answers = (*old.earlier_answers, old.answer[:MAX_EARLIER_ANSWER])
+            self._open(replace(new, terms=old.terms, revises=old.id, earlier_answers=answers), now, out)
+
+    # for revisions and reports
+
+    def newest(self, key: Key) -> Review | None:
+        """Return a request's newest review."""
+        return next((one for one in reversed(self._reviews.values()) if one.draft.key == key), None)
+
+    def being_revised(self) -> list[Review]:
+        return [review for review in self._reviews.values() if review.revising]
+
+    def reopen(self, review: Review, why: str, now: Instant, out: Outbox) -> Review:
+        """Give up on a review's revision, so that the owner can decide on the unrevised change again."""
+        if (request := self.requests.get(*review.draft.key)) is not None:
+            self.requests.change(request, now, out, revised_at=request.version + 1)
+        pool, note = self._roster.pools.get(review.draft.type), clipped(f"{FAILED}: {' '.join(why.split())}", 512)
+        expires_ms = self._context.wall_ms(now) + (REVIEW_DAYS if pool is None else pool.review_days) * DAY_MS
+        fields = {"revising": False, "comment": "", "decided_ms": 0, "expires_ms": expires_ms}
+        self._step(review, ReviewState.WAITING, now, out, note=escaped(note), **fields)
+        self.withdraw_cancelled(review.draft.key, now, out)
+        if (review := self._reviews[review.id]).is_open:
+            self._notify_owner(review, now, out)
+        return review
+
+    def withdraw_cancelled(self, key: Key, now: Instant, out: Outbox) -> None:
+        """Withdraw a request's open review if the requester has given up the task that it belongs to.
+
+        An acceptance that is already in progress takes precedence. A revision must stop first.
+        """
+        request, review = self.requests.get(*key), self.newest(key)
+        if request and review and review.state is ReviewState.WAITING and review.draft.task in request.cancelled:
+            self._step(review, ReviewState.WITHDRAWN, now, out, note="")
+
+    def send_decisions(self, borrower: PeerId, now: Instant, out: Outbox) -> None:
+        self._tell(borrower, TELL_AGAIN, now, out)
 
     def _open(self, new: Review, now: Instant, out: Outbox) -> None:
         """Store a new review, and notify the owner."""
@@ -187,14 +298,12 @@ class Reviews(Service):
         REVIEWS.step(new.id.hex(), None, new.state, out, task=draft.task, borrower=new.swarm)
         self._drafts.reviewed(draft.key, True, "", now, out)
         self._save(new, out)
+        self._notify_owner(new, now, out)
+
+    def _notify_owner(self, review: Review, now: Instant, out: Outbox) -> None:
         self._expire(now, out)
-        out.add(
-            Instruct(
-                order=NotifyReview(
-                    type=draft.type, review=msgspec.json.encode(new.row(with_diff=False), enc_hook=plain)
-                )
-            )
-        )
+        row = msgspec.json.encode(review.row(with_diff=False), enc_hook=plain)
+        out.add(Instruct(order=NotifyReview(type=review.draft.type, review=row)))
 
     def _new(self, draft: Draft, change: Change, files: bytes, result: TaskResult, now: Instant) -> Review:
         wall_ms, pool = self._context.wall_ms(now), self._roster.pools.get(draft.type)
@@ -233,6 +342,7 @@ class Reviews(Service):
         Return the root hashes of their changes. The deletion becomes durable with the next journal compaction.
         """
         found = [self._reviews.pop(review.id) for review in self._covered(covers)]
+        self.requests.delete(covers)
         return [review.draft.changes for review in found if review.draft.changes]
 
     def close_all(self, covers: Covers, now: Instant, out: Outbox) -> list[bytes]:
@@ -241,6 +351,9 @@ class Reviews(Service):
         The content of each review is deleted, and only its outcome is kept. If it was this node's own swarm that left
         the federation, open reviews are kept, because the project's owner can still decide on them.
         """
+        for review in [one for one in self._covered(covers) if one.revising]:
+            self._step(review, ReviewState.WAITING, now, out, revising=False, comment="", decided_ms=0)
+        self.requests.delete(covers)
         found = [one for one in self._covered(covers) if not (one.is_open and self._context.is_out())]
         for review in found:
             if review.is_open:
@@ -294,9 +407,13 @@ class Reviews(Service):
         return Based(draft.repo, branch, draft.base)
 
     def _accept(self, request_id: int, asked: AcceptReview, now: Instant, out: Outbox) -> None:
-        review = self._find(asked.review)
+        review = self._find_to_decide(asked.review, now, out)
         if isinstance(review, Failure):
             out.reply(request_id, review)
+        elif review.is_open and not review.id.hex().startswith(asked.review) and self._was_amended(review):
+            short = review.id.hex()[:8]
+            why = f"{review.swarm} has amended this request: specify the review that you read. The newest is {short}"
+            out.reply(request_id, Failure(kind=FailureKind.USAGE, message=why))
         elif review.is_open:
             self._accepting.setdefault(review.id, []).append(request_id)
             if review.state is ReviewState.WAITING:
@@ -306,6 +423,11 @@ class Reviews(Service):
             out.reply(request_id, Success(result=review.row()))
         else:
             out.reply(request_id, _too_late(review))
+
+    def _was_amended(self, review: Review) -> bool:
+        """Return True if the borrower has replaced a review of the same request, possibly after the owner read it."""
+        others = self._of(review.draft.borrower)
+        return any(one.draft.key == review.draft.key and one.state is ReviewState.REPLACED for one in others)
 
     def _make_branch(self, review: Review, out: Outbox) -> None:
         draft, based = review.draft, self._based(review)
@@ -332,6 +454,7 @@ class Reviews(Service):
         outcome: Outcome
         if made.error:
             self._step(review, ReviewState.WAITING, now, out, branch="", comment="", note=clipped(made.error, 512))
+            self.withdraw_cancelled(review.draft.key, now, out)
             outcome = Failure(
                 kind=FailureKind.FAILED,
                 message=f"failed to accept the change, so it is still awaiting review: {made.error}",
@@ -344,62 +467,94 @@ class Reviews(Service):
             out.reply(request_id, outcome)
 
     def _refuse(self, state: ReviewState, asked: RejectReview | SendReviewBack, now: Instant, out: Outbox) -> Outcome:
-        review, comment = self._find(asked.review), asked.comment or ""
+        is_rejection, comment = state is ReviewState.REJECTED, asked.comment or ""
+        review = self._find_to_decide(asked.review, now, out) if is_rejection else self._find(asked.review)
         if isinstance(review, Failure):
             return review
         if (review.state, review.comment) == (state, comment):
             return Success(result=review.row())
         if review.state is not ReviewState.WAITING:
             return _too_late(review)
-        if state is ReviewState.SENT_BACK:
-            pool = self._roster.pools.get(review.draft.type)
-            if not comment.strip():
-                return Failure(
-                    kind=FailureKind.USAGE, message="the comment must not be empty: describe what should change"
-                )
-            borrower = review.draft.borrower
-            if borrower != self._context.me.peer and self._context.is_out():
-                why = (
-                    f"this swarm is no longer in a federation with {review.swarm}: accept or reject the change"
-                    " instead"
-                )
-                return Failure(kind=FailureKind.REJECTED, message=why)
-            if borrower != self._context.me.peer and not self._context.swarm_behind(borrower):
-                why = (
-                    f"the node of {review.swarm} that requested the change is no longer a member: accept or reject"
-                    " the change instead"
-                )
-                return Failure(kind=FailureKind.REJECTED, message=why)
-            if pool is None or pool.works_on != review.draft.repo:
-                why = (
-                    f"no {review.draft.type} agent works on {review.draft.repo} any more: accept or reject the change"
-                    " instead"
-                )
-                return Failure(kind=FailureKind.REJECTED, message=why)
-            if not self._entitlement.may_borrow(borrower, pool):
-                why = (
-                    f"{review.swarm} is no longer allowed to borrow {pool.type}, so no new turn can start: accept or"
-                    " reject the change instead"
-                )
-                return Failure(kind=FailureKind.REJECTED, message=why)
-        return Success(result=self._step(review, state, now, out, comment=comment, note="").row())
+        if is_rejection:
+            return Success(result=self._step(review, state, now, out, comment=comment, note="").row())
+        return self._send_back(review, comment, now, out)
+
+    def _send_back(self, review: Review, comment: str, now: Instant, out: Outbox) -> Outcome:
+        if not comment.strip():
+            return Failure(
+                kind=FailureKind.USAGE, message="the comment must not be empty: describe what should change"
+            )
+        request = self.requests.get(*review.draft.key)
+        if not review.terms.revisions or (request and request.revoked):
+            request = None  # the borrower's node decides whether a revision starts
+        if why := self.why_no_agent(review) or (request and self._why_no_revision(request, review)):
+            return Failure(kind=FailureKind.REJECTED, message=f"{why}: accept or reject the change instead")
+        if request is not None and self._roster.has_turn(*request.key):
+            why = (
+                f"{review.swarm} has added to the request, and the agent is working on that: wait for the new review"
+            )
+            return Failure(kind=FailureKind.REJECTED, message=why)
+        if request is not None:
+            self.requests.sent_back(request, review.draft.task, comment, now, out)
+        fields = {"comment": comment, "note": "", "revising": request is not None}
+        row = self._step(review, ReviewState.SENT_BACK, now, out, **fields).row()
+        if request is None and not self._direct.reaches(review.draft.borrower):
+            row["note"] = waiting_for_requester(review.swarm)
+        return Success(result=row)
+
+    def why_no_agent(self, review: Review) -> str:
+        """Return why no agent of this node can continue a review's change, or "" if one can."""
+        draft, pool = review.draft, self._roster.pools.get(review.draft.type)
+        if draft.borrower != self._context.me.peer and self._context.is_out():
+            return f"this swarm is no longer in a federation with {review.swarm}"
+        if draft.borrower != self._context.me.peer and not self._context.swarm_behind(draft.borrower):
+            return f"the node of {review.swarm} that requested the change is no longer a member"
+        if pool is None or pool.works_on != draft.repo:
+            return f"no {draft.type} agent works on {draft.repo} any more"
+        if not self._entitlement.may_borrow(draft.borrower, pool):
+            return f"{review.swarm} is no longer allowed to borrow {pool.type}, so no new turn can start"
+        return ""
+
+    def _why_no_revision(self, request: ReceivedRequest, review: Review) -> str:
+        task = review.draft.task
+        if limits_for_revision(request, task, review.terms).reached_by(NO_USAGE):
+            return f"the request has spent the budget that {review.swarm} reserved for it"
+        if request.revised.task == task and len(request.revised.comments) >= review.terms.revisions:
+            return f"the change was sent back {MAX_REVISIONS} times in a row"
+        return ""
 
     def _find(self, beginning: str) -> Review | Failure:
+        """Return the review with this ID prefix, or else the newest review of the request with this ID prefix."""
         found = [review for id_, review in self._reviews.items() if id_.hex().startswith(beginning)]
+        if not found:
+            named = (one for one in self._reviews.values() if one.draft.conversation.startswith(beginning))
+            found = list({review.draft.key: review for review in named}.values())
         if len(found) == 1:
             return found[0]
         several = f"review ID {beginning} is ambiguous: specify more characters"
         message = several if found else f"review {beginning} not found: see `zenmesh review`"
         return Failure(kind=FailureKind.USAGE, message=message)
 
+    def _find_to_decide(self, beginning: str, now: Instant, out: Outbox) -> Review | Failure:
+        """Like `_find`, but reopen a review whose revision is still waiting for an agent."""
+        review = self._find(beginning)
+        if isinstance(review, Review) and review.revising and not self._roster.has_turn(*review.draft.key):
+            return self.reopen(review, "the owner did not wait for it", now, out)
+        return review
+
     # the borrower
 
     def _tell(self, borrower: PeerId, pause: Instant, now: Instant, out: Outbox) -> None:
-        owed = [review for review in self._of(borrower) if review.is_owed]
+        owed = [review for review in self._of(borrower) if review.is_owed and not self._is_unreported(review)]
         sent = [self._direct.send(borrower, MessageType.REVIEW_DECISION, one.decision, now, out) for one in owed]
         if any(sent):
             again = partial(self._tell, borrower, min(2 * pause, LOOK_AT_CLOCK))
             self._context.timers.set(("decisions", borrower), now + pause, again)
+
+    def _is_unreported(self, review: Review) -> bool:
+        """Return True if the borrower needs a REQUEST_REPORT before it can process a decision on this review."""
+        request = self.requests.get(*review.draft.key)
+        return request is not None and request.is_requester_behind and request.revised.task == review.draft.task
 
     def _has_asked(self, peer: PeerId, ack: ReviewAck) -> bool:
         return ack.review in self._reviews and self._reviews[ack.review].draft.borrower == peer
@@ -421,7 +576,7 @@ class Reviews(Service):
         review = replace(review, decided_ms=self._context.wall_ms(now))
         comment = review.comment if state is ReviewState.SENT_BACK else ""
         others = (one for one in self._reviews.values() if one.draft.key == review.draft.key and one.id != review.id)
-        self._drafts.reviewed(review.draft.key, any(one.is_open for one in others), comment, now, out)
+        self._drafts.reviewed(review.draft.key, any(one.is_pending for one in (review, *others)), comment, now, out)
         is_former = self._context.is_out() and review.draft.borrower != self._context.me.peer
         self._save(review.outcome_only() if is_former else review, out)
         self._tell(review.draft.borrower, TELL_AGAIN, now, out)
@@ -451,12 +606,15 @@ class Reviews(Service):
 
     def _put(self, review: Review) -> None:
         review = self._reviews[review.id] = self._of_heir(review)
-        decided = [one for one in self._of(review.draft.borrower) if not one.is_open]
+        # One record opens a revision's review and closes the old one, so a crash cannot repeat the revision.
+        if review.revises is not None and (old := self._reviews.get(review.revises)) is not None:
+            self._reviews[old.id] = old.revised()
+        decided = [one for one in self._of(review.draft.borrower) if not one.is_pending]
         for old in sorted(decided, key=lambda one: (one.is_owed, one.decided_ms))[:-MAX_DECIDED]:
             del self._reviews[old.id]
 
     def _needed(self, now: Instant) -> list[bytes]:
-        drafts = [review.draft for review in self._reviews.values() if review.is_open]
+        drafts = [review.draft for review in self._reviews.values() if review.is_pending]
         return [root for draft in drafts for root in (draft.base, draft.changes) if root is not None]
 
 
@@ -468,6 +626,15 @@ def _too_late(review: Review) -> Failure:
         ReviewState.REJECTED: "was already rejected",
         ReviewState.SENT_BACK: "was already sent back",
         ReviewState.EXPIRED: "has expired",
+        ReviewState.WITHDRAWN: f"was withdrawn, because {review.swarm} cancelled the request",
         ReviewState.REPLACED: f"was replaced by a later turn: {newer or 'that turn made no new change'}",
     }[review.state]
     return Failure(kind=FailureKind.REJECTED, message=f"review {review.id.hex()[:8]} {why}")
+
+
+def waiting_for_requester(swarm: str) -> str:
+    """Explain why the revision of a change that was sent back has not started."""
+    return (
+        f"the revision starts when the node of {swarm} is online. Your node cannot start it, because the request"
+        f" reserves no budget for revisions. Usually, it comes from a version before {Feature.REQUESTS.since}"
+    )

@@ -3,7 +3,7 @@
 import pytest
 
 from chaos.workloads.coding import MAINTAINER
-from mesh.protocol.work.commands import TaskOptions, TaskSay
+from mesh.protocol.work.commands import TaskOptions, TaskSay, TaskStop
 from mesh.protocol.work.plan_commands import CancelPlan, PlanStep, RunPlan, ShowPlan
 from mesh.protocol.work.review_commands import AcceptReview, ListReviews, RejectReview, SendReviewBack
 from tests.support.borrower import ask, pool, restart, sim_of
@@ -41,7 +41,7 @@ def test_step_follows_revisions_and_later_turns_until_it_is_accepted(world, rest
     assert (steps(sim), steps(sim, "review")) == (["RUNNING", "QUEUED"], ["waiting", None])
     assert steps(sim, "reason_code") == ["waits_for_review", "waits_for_review"]
     sent_back = decide(sim, SendReviewBack, comment="name it currency")
-    assert steps(sim, "task")[0] != sent_back["task"]
+    assert steps(sim, "task")[0] == sent_back["task"]
     if restarts:
         restart(sim)
     assert (run(sim)["new"], steps(sim)) == ([], ["RUNNING", "QUEUED"])
@@ -63,23 +63,21 @@ def test_a_rejected_step_fails_and_runs_again(world):
 
 
 def test_step_fails_if_its_change_is_withdrawn(world):
-    sim, agents = world
+    sim, _ = world
     run(sim)
-    steps(sim)
-    agents.workspaces["beta"].reverts = True
-    decide(sim, SendReviewBack, comment="undo it")
+    ask(sim, "alpha", TaskStop(task=steps(sim, "task")[0]))
     assert steps(sim) == ["FAILED", "FAILED"]
     restart(sim)
     assert steps(sim, "reason_code") == ["not_accepted", "dependency_failed"]
 
 
-def test_a_step_waits_for_a_task_while_a_later_turn_runs(world):
+def test_a_step_stays_open_while_its_change_is_revised(world):
     sim, agents = world
     run(sim)
     steps(sim)
     agents.takes = 60 * SECOND
     decide(sim, SendReviewBack, comment="name it currency")
-    assert steps(sim, "reason_code") == [None, "waits_for_task"]
+    assert (steps(sim), "being revised" in steps(sim, "reason")[0]) == (["RUNNING", "QUEUED"], True)
 
 
 def test_change_awaiting_review_keeps_its_budget_reserved(world):

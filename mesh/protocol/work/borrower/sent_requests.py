@@ -1,0 +1,328 @@
+"""The requester's record of each change request: whether its outcome is still in the inbox, and its cancellation.
+
+A request's text, review and cost are stored in its task, so that one write records a revision and its cost together.
+A request has further tasks only if the requester adds to it, or if an older owner's node sends its change back.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
+from functools import partial
+from typing import Any
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from mesh.protocol.archive_io import Search
+from mesh.protocol.commands import FailureKind
+from mesh.protocol.core.context import Context
+from mesh.protocol.core.direct import Direct
+from mesh.protocol.core.service import OnCommand, OnNotice, Service
+from mesh.protocol.effects import RecordKind
+from mesh.protocol.features import Feature, needed_for
+from mesh.protocol.outbox import Outbox
+from mesh.protocol.peers.links import Link
+from mesh.protocol.spending import NO_USAGE
+from mesh.protocol.task_events import escaped
+from mesh.protocol.work.borrower.answers import Answers, Refused, refusable
+from mesh.protocol.work.borrower.attempt import task_of
+from mesh.protocol.work.borrower.notices import (
+    ChangeRequested,
+    OutcomesUsed,
+    StepsDropped,
+    TaskEnded,
+    TaskReviewed,
+    TasksRemoved,
+)
+from mesh.protocol.work.borrower.store import TaskStore
+from mesh.protocol.work.borrower.task import Task
+from mesh.protocol.work.borrower.tasks import Tasks
+from mesh.protocol.work.borrower.views.review import Proposed
+from mesh.protocol.work.commands import TaskState
+from mesh.protocol.work.messages import MAX_FOLLOWS, ReviewState
+from mesh.protocol.work.request_messages import MAX_CANCELLED, OPEN_STATES, RequestCancel, RequestReport, state_after
+from mesh.protocol.work.review_commands import ListSentRequests
+from wire import cbor
+from wire.errors import StoreError
+from wire.ids import PeerId
+from wire.time import Instant, seconds
+from wire.types import MessageType
+from zenmesh import results
+from zenmesh.codes import Code
+
+MAX_REQUESTS = 500  # records; the oldest of those that have left the inbox are dropped first
+MAX_TURNS = 100  # the newest turns of a request that are read
+ADOPTED = 500  # the newest tasks that are searched for requests that an earlier version stored
+CANCEL_AGAIN = seconds(2)  # the initial delay before a cancellation is resent; it doubles each time
+LONGEST_PAUSE = seconds(600)
+
+
+class SentRequest(Struct, frozen=True, array_like=True, kw_only=True):
+    """The body of a SENT_REQUEST record."""
+
+    id: str  # the ID of its first task
+    key: str  # that task's key; it is the same for all requests from one conversation to one project
+    used: bool = False  # its outcome has left the inbox
+    owner: str = ""  # the owner's node, once a task was sent to it
+    cancel: RequestCancel | None = None
+    confirmed: bool = False  # the owner's node has processed `cancel`
+
+    @property
+    def is_cancelling(self) -> bool:
+        return self.cancel is not None and not self.confirmed
+
+
+class SentRequests(Service):
+    """Stores this node's change requests, cancels them at their owners, and handles the `request/sent` operation."""
+
+    name = "sent-requests"
+
+    def __init__(self, context: Context, direct: Direct, store: TaskStore, tasks: Tasks, answers: Answers) -> None:
+        self._context = context
+        self._direct = direct
+        self._store = store
+        self._tasks = tasks
+        self._answers = answers
+        self._requests: dict[str, SentRequest] = {}  # the oldest first
+        self._has_adopted = False
+
+    def commands(self) -> Mapping[type, OnCommand]:
+        return {ListSentRequests: refusable(self._list)}
+
+    def notices(self) -> Mapping[type[Struct], OnNotice]:
+        return {
+            ChangeRequested: lambda notice, now, out: self._renew(notice.task, out),
+            TaskEnded: self._on_ended,
+            StepsDropped: self._on_dropped,
+            TaskReviewed: self._on_reviewed,
+            OutcomesUsed: lambda notice, now, out: self._use(notice.tasks, out),
+            TasksRemoved: self._on_removed,
+        }
+
+    def restore(self, kind: RecordKind, body: bytes) -> bool:
+        if kind is RecordKind.SENT_REQUEST:
+            self._put(cbor.decode_as(body, SentRequest))
+        return kind is RecordKind.SENT_REQUEST
+
+    def records(self) -> Iterable[tuple[RecordKind, bytes]]:
+        return [(RecordKind.SENT_REQUEST, cbor.encode_struct(one)) for one in self._requests.values()]
+
+    def begin(self, now: Instant, out: Outbox) -> None:
+        self._send_cancellations(self._context.me.peer, CANCEL_AGAIN, now, out)
+
+    def linked(self, link: Link, now: Instant, out: Outbox) -> None:
+        self._send_cancellations(link.peer, CANCEL_AGAIN, now, out)
+
+    def followed_by(self, key: str, out: Outbox) -> tuple[Proposed, ...]:
+        """Return the requests with this key whose changes are accepted, or may be. Raises StoreError.
+
+        An open request is included because its owner may already have accepted it.
+        """
+        self._adopt(out)
+        found = (_reviewed(self._turns(one.id)) for one in self._requests.values() if one.key == key)
+        states = ReviewState.ACCEPTED, ReviewState.WAITING
+        turns = [turn for turn in found if turn and turn.review and turn.review.state in states]
+        return tuple(Proposed(turn.swarms[0], turn.conversation) for turn in turns[-MAX_FOLLOWS:])
+
+    # cancellation
+
+    def cancel(self, task: Task, now: Instant, out: Outbox) -> bool:
+        """Cancel the request of an ended task. Return False if the task has no open request. Raises Refused."""
+        turns = [turn for turn in self._turns(task.conversation) if turn.is_open] if task.change.is_request else []
+        for turn in turns:
+            owner = PeerId(turn.lender)
+            if turn.ended and self._direct.reaches(owner) and not self._direct.knows(owner, Feature.REQUESTS):
+                why = f"cancelling a change in review requires {needed_for(Feature.REQUESTS)} at {turn.at}"
+                remedy = f"run `zenmesh conversation rm {task.conversation[:8]}` to delete it instead"
+                raise Refused(FailureKind.REJECTED, f"{why}: {remedy}")
+        for turn in turns:
+            self.withdraw(turn, now, out)
+            self._tasks.terminate(turn, TaskState.CANCELLED, "", now, out)
+        return bool(turns)
+
+    def withdraw(self, turn: Task, now: Instant, out: Outbox) -> None:
+        """Tell the owner's node to stop working on a turn, and to withdraw the turn's change."""
+        if not turn.lender or self.is_withdrawn(turn):
+            return
+        request = replace(self._record(turn), owner=turn.lender)
+        tasks = (*(request.cancel.tasks if request.cancel else ()), turn.id)[-MAX_CANCELLED:]
+        self._tell_owner(request, now, out, tasks=tasks, failed=turn.state is TaskState.FAILED)
+
+    def _on_dropped(self, notice: StepsDropped, now: Instant, out: Outbox) -> None:
+        with suppress(StoreError):
+            for turn in filter(None, map(self._store.get, notice.tasks)):
+                self._tell_owner(replace(self._record(turn), owner=turn.lender), now, out, revoked=True)
+
+    def _tell_owner(self, request: SentRequest, now: Instant, out: Outbox, **fields: Any) -> None:
+        """Add these fields to the request's REQUEST_CANCEL, and send it until the owner's node confirms it."""
+        cancel = replace(request.cancel or RequestCancel(request.id, ()), **fields)
+        self._store.commit(now, out)
+        self._save(replace(request, cancel=cancel, confirmed=False), out)
+        self._send_cancellations(PeerId(request.owner), CANCEL_AGAIN, now, out)
+
+    def is_withdrawn(self, turn: Task) -> bool:
+        request = self._requests.get(turn.conversation)
+        return request is not None and request.cancel is not None and turn.id in request.cancel.tasks
+
+    def confirm(self, peer: PeerId, report: RequestReport, out: Outbox) -> None:
+        """Stop resending a cancellation if a report from the node `peer` shows that it was processed."""
+        request = self._requests.get(report.request)
+        if request is None or request.cancel is None or request.confirmed or request.owner != peer:
+            return
+        if (request.cancel.tasks, request.cancel.revoked) == (report.cancelled, report.revoked):
+            self._save(replace(request, confirmed=True), out)
+
+    def _send_cancellations(self, owner: PeerId, pause: Instant, now: Instant, out: Outbox) -> None:
+        owed = [
+            one.cancel for one in self._requests.values() if one.cancel and one.is_cancelling and one.owner == owner
+        ]
+        sent = [self._direct.send(owner, MessageType.REQUEST_CANCEL, cancel, now, out) for cancel in owed]
+        if any(sent):
+            again = partial(self._send_cancellations, owner, min(2 * pause, LONGEST_PAUSE))
+            self._context.timers.set(("cancel requests", owner), now + pause, again)
+
+    # the inbox
+
+    def _on_ended(self, notice: TaskEnded, now: Instant, out: Outbox) -> None:
+        task = notice.task
+        if task.state is TaskState.DONE:
+            self._use((*map(task_of, task.told[-MAX_TURNS:]), *task.after), out)
+        elif task.change.is_request and task.code != Code.QUEEN_REPLACED:
+            self.withdraw(task, now, out)
+
+    def _on_reviewed(self, notice: TaskReviewed, now: Instant, out: Outbox) -> None:
+        with suppress(StoreError):
+            if notice.is_new and (task := self._store.get(notice.task)) is not None:
+                self._renew(task, out)
+
+    def _renew(self, turn: Task, out: Outbox) -> None:
+        """Create a turn's request, or list it again because the turn will bring a new outcome."""
+        request = self._record(turn)
+        if (request := replace(request, used=False, owner=turn.lender or request.owner)) != self._requests.get(
+            request.id
+        ):
+            self._save(request, out)
+
+    def _use(self, tasks: Iterable[str], out: Outbox) -> None:
+        """Remove the requests of these tasks from the inbox. Requests that are still open stay listed."""
+        if all(one.used for one in self._requests.values()):
+            return
+        with suppress(StoreError):
+            for task in filter(None, map(self._store.get, tasks)):
+                request = self._requests.get(task.conversation)
+                if request and not request.used and not any(turn.is_open for turn in self._turns(request.id)):
+                    self._save(replace(request, used=True), out)
+
+    def _on_removed(self, notice: TasksRemoved, now: Instant, out: Outbox) -> None:
+        for request in [one for one in self._requests.values() if one.id in notice.tasks]:
+            if request.owner and not request.used:  # its change may still be awaiting review
+                self._tell_owner(replace(request, used=True), now, out, revoked=True)
+            elif not request.is_cancelling:
+                del self._requests[request.id]
+
+    def _list(self, request_id: int, asked: ListSentRequests, now: Instant, out: Outbox) -> None:
+        self._adopt(out)
+        if asked.request is None:
+            rows = list(self._rows(asked.all, out))
+        elif (task := self._answers.find(asked.request)).change.is_request:
+            rows = [self.row(self._record(task), self._turns(task.conversation) or [task])]
+        else:
+            raise Refused(FailureKind.USAGE, f"task {asked.request} is not a change request: see `zenmesh task show`")
+        self._answers.reply(request_id, results.ChangeRequests(requests=rows), now, out)
+
+    def _rows(self, with_used: bool, out: Outbox) -> Iterator[results.ChangeRequest]:
+        for request in [one for one in self._requests.values() if with_used or not one.used]:
+            row = self.row(request, turns) if (turns := self._turns(request.id)) else None
+            is_current = row is not None and (row["state"] in OPEN_STATES or row["in_inbox"])
+            if not (is_current or request.used):  # so that later listings do not read its tasks
+                self._save(replace(request, used=True), out)
+            if row is not None and (is_current or with_used):
+                yield row
+
+    def row(self, request: SentRequest, turns: list[Task]) -> results.ChangeRequest:
+        """Format a request as an API result row. `turns` are its tasks, oldest first."""
+        first, reviewed, me = turns[0], _reviewed(turns), self._context.me
+        review, usage = reviewed and reviewed.review, sum((turn.usage for turn in turns), NO_USAGE)
+        state, waits_for, reason = self._state(turns)
+        owner = next((turn.at for turn in turns if turn.at), first.requested.partition("/")[0])
+        if reviewed and self.is_withdrawn(reviewed) and state in ("waiting", "sent_back"):
+            waits_for, reason = "owner", f"you cancelled it, and the node of {owner} has not withdrawn it yet"
+        # A plan shows the outcomes of its own steps, and a user needs no reminder of their own decision.
+        is_news = bool(
+            first.requested or (review and review.lender != me.peer and not (first.in_plan or first.parent))
+        )
+        payer = self._store.get(first.charged_to) if first.requested else None
+        return {
+            "id": request.id,
+            "project": first.requested or f"{owner}/{self._tasks.project_of(first)}",
+            "requester": me.name,
+            "owner": owner,
+            "text": escaped(first.turn.whole_prompt),
+            "state": state,
+            "waits_for": waits_for,
+            "reason": escaped(reason) or None,
+            "review": review.id.hex() if review else None,
+            "comment": (review and review.comment) or None,
+            "branch": (review and review.branch) or None,
+            "usage": usage.tokens_shown() if usage.total else None,
+            "cost": usage.cost_shown() if usage.total else None,
+            "updated_ms": max(turns[-1].ended_ms, turns[-1].submitted_ms, review.updated_ms if review else 0),
+            "conversation": (payer and payer.turn.conversation_id) or None,
+            "in_inbox": is_news and not request.used and state not in (*OPEN_STATES, "cancelled"),
+        }
+
+    def _state(self, turns: list[Task]) -> tuple[results.RequestState, results.RequestParty | None, str]:
+        """Return a request's state, the party that must act next, and an explanation."""
+        last, reviewed = turns[-1], _reviewed(turns)
+        if not last.ended:
+            is_running = last.state is TaskState.RUNNING
+            return "running" if is_running else "queued", "agent", str(self._answers.reason(last) or "")
+        review = reviewed.review if reviewed else None
+        if review is None or (review.state is ReviewState.SENT_BACK and reviewed is not last):
+            if last.state is TaskState.DONE:
+                return "unchanged", None, ""
+            return "failed" if last.state is TaskState.FAILED else "cancelled", None, last.error
+        if review.state is ReviewState.SENT_BACK:  # by an older owner's node, and no next turn could start
+            return "failed", None, review.note
+        if review.revising:
+            return "sent_back", "agent", ""
+        return state_after(review.shown_state), "owner" if review.state is ReviewState.WAITING else None, review.note
+
+    # records
+
+    def _turns(self, id_: str) -> list[Task]:
+        """Return a request's tasks, oldest first. Raises StoreError."""
+        return self._store.search(Search(conversation=id_), MAX_TURNS)[::-1]
+
+    def _adopt(self, out: Outbox) -> None:
+        """Create records for the requests that an earlier version stored only as tasks. Raises StoreError."""
+        if not self._has_adopted:
+            turns = [task for task in self._store.search(Search(), ADOPTED) if task.change.is_request]
+            still_open = {turn.conversation for turn in turns if turn.is_open}
+            for turn in reversed(turns):
+                if turn.conversation not in self._requests and len(self._requests) < MAX_REQUESTS:
+                    self._save(replace(self._record(turn), used=turn.conversation not in still_open), out)
+            self._has_adopted = True
+
+    def _record(self, turn: Task) -> SentRequest:
+        """Return the record of a turn's request, or a new one that is not stored yet."""
+        if (known := self._requests.get(turn.conversation)) is not None:
+            return known
+        with suppress(StoreError):
+            turn = self._store.get(turn.conversation) or turn
+        return SentRequest(id=turn.conversation, key=turn.key if turn.requested else "")
+
+    def _save(self, request: SentRequest, out: Outbox) -> None:
+        self._put(request)
+        out.persist(RecordKind.SENT_REQUEST, cbor.encode_struct(request))
+
+    def _put(self, request: SentRequest) -> None:
+        self._requests[request.id] = request
+        if len(self._requests) > MAX_REQUESTS:
+            del self._requests[min(self._requests.values(), key=lambda one: (one.is_cancelling, not one.used)).id]
+
+
+def _reviewed(turns: list[Task]) -> Task | None:
+    """Return the newest of a request's turns that has a review."""
+    return next((turn for turn in reversed(turns) if turn.review is not None), None)
