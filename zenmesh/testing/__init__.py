@@ -3,6 +3,8 @@
 - `run_worker` and `run_with_crashes` test a worker function without a node.
 - `Federation` runs real nodes and injects faults. In pytest, use it through the `federation` fixture.
 - `run_scenario` runs a scenario file on real nodes.
+
+The names in `__all__` are stable, as described in docs/reference/stability.md. The submodules are internal.
 """
 
 from zenmesh.testing.attempts import Crash, WorkerRun
