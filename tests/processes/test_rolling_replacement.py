@@ -79,23 +79,27 @@ class Users:
 
 
 @pytest.mark.parametrize(
-    "orders",
+    ("orders", "by_dns"),
     [
-        pytest.param([STOP_FIRST, START_FIRST, START_FIRST], id="once"),
-        pytest.param([STOP_FIRST] * 6, id="twice-stop-first", marks=pytest.mark.soak),
-        pytest.param([START_FIRST] * 6, id="twice-start-first", marks=pytest.mark.soak),
+        pytest.param([STOP_FIRST, START_FIRST, START_FIRST], False, id="once"),
+        pytest.param([STOP_FIRST] * 6, False, id="twice-stop-first", marks=pytest.mark.soak),
+        pytest.param([START_FIRST] * 6, True, id="twice-start-first", marks=pytest.mark.soak),
     ],
 )
-def test_every_voter_is_replaced_and_nothing_is_lost(tmp_path: Path, orders: list[str]) -> None:
-    with fleet(tmp_path, 4 + len(orders)) as machines:
-        worker, *homes = machines.homes
+def test_every_voter_is_replaced_and_nothing_is_lost(tmp_path: Path, orders: list[str], by_dns: bool) -> None:
+    count = 5 + len(orders)
+    with fleet(tmp_path, count, seeds=count * by_dns) as machines:
+        worker, sleeper, *homes = machines.homes
         voters, unused = homes[:3], iter(homes[3:])
         for home in voters:
             start_empty(machines, home, *VOTER)
-        start_empty(machines, worker)
-        federation, users = one_federation([worker, *voters], voters=3), Users(worker)
+        for home in worker, sleeper:
+            start_empty(machines, home)
+        federation, users = one_federation([worker, sleeper, *voters], voters=3), Users(worker)
         for home in voters:
             wait_ready(home)
+        sleeper.put("own", 1)
+        sleeper.stop()
         for order, new in zip(orders, unused, strict=True):
             old = voters.pop(0)
             users.work(old)
@@ -107,20 +111,20 @@ def test_every_voter_is_replaced_and_nothing_is_lost(tmp_path: Path, orders: lis
                 destroy(old)
             voters.append(new)
 
-        # The worker expires while it is stopped, as do the old voters. It then rejoins by itself.
-        worker.put("own", 1)
+        # The stopped workers expire, as do the old voters. The sleeper then knows none of the running machines.
         worker.stop()
         names = {home.name: "ACTIVE" for home in voters}
         for home in voters:
             home.wait_until(
                 lambda status: {m["swarm"]: m["state"] for m in status["members"]} == names, "expiry", 120
             )
-        machines.up(worker)
-        voters[0].wait_until(lambda _: voters[0].states()[worker.name] == "LEARNER", "the worker's return", 120)
-        wait_ready(worker)
-        assert worker.get("own") == {worker.name: 1}
-        agree([worker, *voters])
-        for home in worker, *voters:
+        for home in sleeper, worker:
+            machines.up(home)
+            voters[0].wait_until(lambda _, name=home.name: voters[0].states()[name] == "LEARNER", "its return", 120)
+            wait_ready(home)
+        agree([worker, sleeper, *voters])
+        assert sleeper.get("own") == {sleeper.name: 1}
+        for home in worker, sleeper, *voters:
             assert home.status()["federation_id"] == federation
             users.check_nothing_is_lost(home)
 

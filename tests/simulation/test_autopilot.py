@@ -19,6 +19,7 @@ from mesh.protocol.members.fleet.autopilot import Autopilot
 from mesh.protocol.replication.memory import COLLECTION
 from tests.simulation.test_fleet import Fleet
 from tests.support.needs import SOAK
+from wire.time import SECOND
 
 
 def fleet_of(swarms: int, expect: int, founders: int, *, autopilot: bool = True) -> Fleet:
@@ -96,6 +97,28 @@ def test_reboots_partitions_pauses_and_clock_jumps_replace_no_voter() -> None:
     fleet.wait(6)  # there is a quorum again, but the time without one does not count against s3
     fleet.settle("s3")
     assert fleet.chain("s1").height == height
+
+
+def test_voters_agree_on_a_successor_that_all_of_them_can_reach() -> None:
+    fleet = fleet_of(6, expect=3, founders=6)
+    fleet.settle("s4", "s5")
+    fleet.settle("s6")
+    for voter, standby in ("s1", "s4"), ("s2", "s5"):
+        other = member_node(fleet.hosts[voter]).services.find(Autopilot).observed
+        swarm = fleet.hosts[standby].home.swarm
+        other.disconnected(swarm)
+        other.offered = lambda one, now, usual=other.offered, swarm=swarm: one == swarm or usual(one, now)
+    stop(fleet, "s3")
+    assert fleet.run_until(lambda: "s3" not in fleet.voters("s1"), fleet.now + 3600 * SECOND)
+    assert fleet.voters("s1") == ["s1", "s2", "s6"]
+
+
+def test_a_fleet_that_grows_replaces_its_lost_voter_first() -> None:
+    fleet = fleet_of(6, expect=3, founders=6)
+    stop(fleet, "s1", "s2", "s3")
+    fleet.scenario = structs.replace(fleet.scenario, expect=5)
+    fleet.up("s1", "s2", "s4", "s5", "s6")
+    fleet.until(lambda: fleet.voters("s1") == ["s1", "s2", "s4", "s5", "s6"])
 
 
 def test_a_voter_that_leaves_is_replaced() -> None:

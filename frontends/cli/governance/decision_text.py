@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 Names = Mapping[str, str]  # swarm ID to swarm name
 
 CUSTOM = "CUSTOM"
-_NAMED = ("swarm", "lender", "borrower", "inviter")  # details that name a swarm
+_NAMED = ("swarm", "lender", "borrower", "inviter", "old", "new")  # details that name a swarm
 _ID_SHOWN = 8  # ID digits shown on a terminal; `vote` and `decisions --id` accept a prefix
 _SHOWN = 48  # characters of one detail on a terminal
 
@@ -90,6 +90,8 @@ def details_text(details: Mapping[str, object], names: Names, short: bool) -> st
     """
     parts = {name: value if isinstance(value, str) else json.dumps(value) for name, value in details.items()}
     parts |= {name: names.get(part, part) for name, part in parts.items() if name in names_of_swarms(details)}
+    if isinstance(swarms := details.get("swarms"), list):
+        parts["swarms"] = ",".join(names.get(str(swarm), str(swarm)) for swarm in swarms)
     if "certificate" in parts:
         parts["certificate"] = _named_in(parts["certificate"])
     if short:

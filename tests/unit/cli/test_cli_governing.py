@@ -63,6 +63,12 @@ def weigh(sim: SimFederation, alpha: Machine) -> str:
     return str(alpha.json("propose", "FEDERATION_POLICY", *options)["proposal"])
 
 
+def test_autopilot_decisions_are_shown_with_names() -> None:
+    names = {"01": "web1", "02": "web2"}
+    assert details_text({"old": "01", "new": "02"}, names, short=True) == "old=web1 new=web2"
+    assert details_text({"swarms": ["01", "02"]}, names, short=True) == "swarms=web1,web2"
+
+
 def test_every_action_is_listed_wherever_one_is_required() -> None:
     assert ACTIONS.split(", ") == [name for name in actions.ACTIONS if not name.startswith("zenmesh:")]
 

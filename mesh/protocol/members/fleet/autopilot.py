@@ -51,7 +51,7 @@ from zenmesh.codes import Code, Coded
 
 DEADLINE_S = 30
 _TURN = seconds(2)  # each voter waits this long for each voter before it
-_MOST_DOUBLINGS = 7  # the pause after a failed proposal grows to about an hour
+_MOST_DOUBLINGS = 4  # the pause after a failed proposal grows to 8 minutes
 _RETURN_LIFE = seconds(60)  # a worker that is still waiting asks again within this time
 _CHECKS = 8  # a worker that is not a neighbour is dialled at most this many times per `expire_worker_after`
 _CHECKS_PER_PERIOD = 8
@@ -168,9 +168,8 @@ class Autopilot(Service):
             attempt = self._attempts[action] = _Attempt(now + ahead * _TURN)
         if now < attempt.next_try:
             return
-        if attempt.failures and isinstance(details, ExpireWorkers):  # another voter may still reach one of them
-            count = max(1, len(details.swarms) >> attempt.failures)
-            details = ExpireWorkers(swarms=tuple(context.rng.sample(details.swarms, count)))
+        if attempt.failures:
+            details = self._varied(details, attempt.failures)
         with suppress(RemoteError, Overloaded):  # tried again in the next period
             attempt.proposal = self._voting.open(
                 Subject.FEDERATION_POLICY,
@@ -183,6 +182,18 @@ class Autopilot(Service):
             )
             attempt.next_try = now + (DEADLINE_S * SECOND << min(attempt.failures, _MOST_DOUBLINGS))
             attempt.failures += 1
+
+    def _varied(self, details: Details, failures: int) -> Details:
+        """Return a random variant of a change that failed, because other voters may disagree about one member."""
+        rng = self._context.rng
+        match details:
+            case ExpireWorkers(swarms=swarms):
+                return ExpireWorkers(swarms=tuple(rng.sample(swarms, max(1, len(swarms) >> failures))))
+            case ReplaceVoter(old=old, voters=voters):
+                old = old and rng.choice(self._lost_voters()).hex()
+                return ReplaceVoter(old=old, new=rng.choice(self._successors()).hex(), voters=voters)
+            case _:
+                return details
 
     def _vote(self, now: Instant, out: Outbox) -> None:
         context = self._context

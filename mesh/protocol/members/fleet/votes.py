@@ -26,6 +26,7 @@ from consensus.governance.actions import Admit, SetWeight, read_details
 from consensus.governance.proposals import Choice, Proposal, ProposalId, Subject
 from mesh.protocol.commands import Vote
 from mesh.protocol.core.context import Context
+from mesh.protocol.core.reachability import reach
 from mesh.protocol.core.service import OnNotice, Service
 from mesh.protocol.effects import RecordKind
 from mesh.protocol.governance.voting import Voting
@@ -121,6 +122,8 @@ class FleetVotes(Service):
         ]
         candidates = [] if weights else self._candidates()
         next_voter = min(filter(self._clock_agrees, candidates), default=None)
+        if self._holder.has_autopilot and reach(context, now).away:
+            next_voter = None  # the larger quorum could require the missing voter, so autopilot replaces it first
         for proposal, choice in due:
             self._voting.vote(Vote(proposal=proposal.id.hex(), choice=choice, reason=_REASON), now, out)
         if next_voter is not None and self._voting.refusal("cannot grant a vote", now) is None:
