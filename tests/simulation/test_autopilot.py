@@ -18,7 +18,6 @@ from mesh.protocol.commands import Admit, Leave, MemoryPut, Propose, Success, Vo
 from mesh.protocol.members.fleet.autopilot import Autopilot
 from mesh.protocol.replication.memory import COLLECTION
 from tests.simulation.test_fleet import Fleet
-from tests.support.needs import SOAK
 from wire.time import SECOND
 
 
@@ -51,7 +50,8 @@ def decide(fleet: Fleet, action: str, **details: object) -> None:
     fleet.wait(2)
 
 
-@pytest.mark.parametrize("seed", range(1000, 1200) if SOAK else [1])
+@pytest.mark.soak  # other runs cover the scenario with the named scenarios and the injected bugs
+@pytest.mark.parametrize("seed", range(1000, 1200))
 def test_every_voter_is_replaced_twice_despite_faults_and_a_liar(seed: int) -> None:
     assert run(named("rollout", seed=seed)).violation is None
 
