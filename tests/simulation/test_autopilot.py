@@ -214,3 +214,13 @@ def test_a_single_voter_is_ready_but_a_machine_that_cannot_replace_it_is_not() -
     fleet = fleet_of(2, expect=1, founders=2)
     fleet.settle("s2")
     assert [is_ready(fleet, name) for name in fleet.hosts] == [True, False]
+
+
+def test_workers_that_expire_together_cost_one_compaction() -> None:
+    fleet = fleet_of(5, expect=1, founders=1)
+    workers = list(fleet.hosts)[1:]
+    fleet.settle(*workers)
+    stop(fleet, *workers)
+    fleet.until(lambda: members(fleet) == ["s1"])
+    fleet.wait(10)
+    assert fleet.status("s1")["counters"]["compactions"] == 1

@@ -40,6 +40,7 @@ from wire.types import MessageType
 AGAIN = seconds(0.1)  # the initial retry delay while runs or agents are still using the files; it doubles each time
 LONGEST_PAUSE = seconds(30)
 BETWEEN = seconds(1)  # between two deletions, since each compacts the journal
+BETWEEN_DEPARTED = seconds(0.02)  # the pause after a deletion that leaves its compaction to the next one
 
 
 class Deletion(Struct, frozen=True, array_like=True):
@@ -71,6 +72,7 @@ class Deletions(Service):
         self._quota = quota
         # Pending deletions, with the directories found so far; the first is in progress.
         self._waiting: dict[Deletion, list[bytes]] = {}
+        self._owes_compaction = False  # finished deletions still have records in the journal
         self._busy = False
         self._pause = AGAIN
         # A backup first erases its copy of the tasks, and then calls back.
@@ -133,7 +135,9 @@ class Deletions(Service):
         self._busy = True
         self._context.timers.set(self.name, now + pause, self._forget_records)
 
-    def _try_later(self, now: Instant) -> None:
+    def _try_later(self, now: Instant, out: Outbox) -> None:
+        if self._owes_compaction:
+            self._request_compaction(out)
         first = next(iter(self._waiting))
         self._waiting[first] = self._waiting.pop(first)
         self._next_after(self._pause, now)
@@ -147,7 +151,7 @@ class Deletions(Service):
         covers, asked = deletion.covers(), deletion.asked
         arriving = any(covers(one.borrower, "", one.conversation) for one in lender.roster.arriving.values())
         if not self._runs.cancel(covers, now, out) or arriving or lender.reviews.is_accepting(covers):
-            self._try_later(now)
+            self._try_later(now, out)
             return
         roots += lender.reviews.close_all(covers, now, out) if asked is None else lender.reviews.delete(covers)
         roots += lender.results.delete(covers) + self._quota.delete(covers)
@@ -172,16 +176,24 @@ class Deletions(Service):
         if deleted.done:
             self._lender.files.delete(roots, partial(self._compact, deletion), now, out)
         else:
-            self._try_later(now)
+            self._try_later(now, out)
 
     def _compact(self, deletion: Deletion, now: Instant, out: Outbox) -> None:
         del self._waiting[deletion]
         out.trace(
             TraceKind.DELETION, swarm=self._context.name_of(SwarmId(deletion.swarm)), all=deletion.asked is None
         )
-        out.notify(CompactionDue())
+        if deletion.asked is None and self._waiting:  # many workers can expire together, and share one compaction
+            self._owes_compaction = True
+            self._next_after(BETWEEN_DEPARTED, now)
+            return
+        self._request_compaction(out)
         # The compaction runs at the end of this step.
         self._context.timers.set(self.name, now + 1, partial(self._confirm, deletion))
+
+    def _request_compaction(self, out: Outbox) -> None:
+        self._owes_compaction = False
+        out.notify(CompactionDue())
 
     def _confirm(self, deletion: Deletion, now: Instant, out: Outbox) -> None:
         if deletion.asked is not None:
