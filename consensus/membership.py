@@ -22,10 +22,11 @@ parameter resets `peak`.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 from enum import IntEnum
 from functools import cached_property
+from operator import attrgetter
 
 from msgspec.structs import astuple
 
@@ -77,7 +78,7 @@ class Term:
     close: tuple[int, bytes] | None = None
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(frozen=True, kw_only=True)
 class Member:
     """One swarm of the federation."""
 
@@ -103,6 +104,19 @@ class Member:
     @property
     def peer(self) -> PeerId:
         return self.terms[self.term].peer
+
+    def encoded(self, row: Callable[[Member], object]) -> bytes:
+        """Return `row(self)` as CBOR.
+
+        The result is cached, because the hash and the snapshot of each epoch include every past member.
+        """
+        if row not in self._encodings:
+            self._encodings[row] = cbor.encode(row(self))
+        return self._encodings[row]
+
+    @cached_property
+    def _encodings(self) -> dict[object, bytes]:
+        return {}
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -167,11 +181,11 @@ class Membership:
 
     @cached_property
     def _sorted(self) -> tuple[Member, ...]:
-        return tuple(m for _, m in sorted(self.everyone.items()) if m.state not in _GONE)
+        return tuple(sorted((m for m in self.everyone.values() if m.state not in _GONE), key=attrgetter("swarm")))
 
     @cached_property
     def _by_name(self) -> dict[str, Member]:
-        return {m.name: m for m in self.everyone.values() if m.state not in _GONE}
+        return {m.name: m for m in self.members()}
 
     @cached_property
     def _ever_called(self) -> dict[str, tuple[Member, ...]]:
@@ -182,11 +196,11 @@ class Membership:
 
     @cached_property
     def _by_peer(self) -> dict[PeerId, Member]:
-        return {m.peer: m for m in self.everyone.values() if m.state not in _GONE}
+        return {m.peer: m for m in self.members()}
 
     @cached_property
     def _by_backup(self) -> dict[PeerId, Member]:
-        return {PeerId(b.peer): m for m in self.everyone.values() if m.state not in _GONE for b in m.backups}
+        return {PeerId(b.peer): m for m in self.members() for b in m.backups}
 
     @cached_property
     def state_hash(self) -> Digest:
@@ -374,11 +388,12 @@ class Membership:
             counted.append(MemberState.SUSPENDED)
         certified = {m.swarm: m.certified_weight for m in members if m.state in counted}
         weights = clamped(certified) if self.electorate > SMALL_FEDERATION else dict.fromkeys(certified, 1)
-        everyone = {
-            swarm: m if m.weight == (weight := weights.get(swarm, 0)) else replace(m, weight=weight)
+        changed = {
+            swarm: replace(m, weight=weights.get(swarm, 0))
             for swarm, m in self.everyone.items()
+            if m.weight != weights.get(swarm, 0)
         }
-        return replace(self, everyone=everyone).peaked()
+        return replace(self, everyone={**self.everyone, **changed}, peak=max(self.peak, self.electorate))
 
     def peaked(self) -> Membership:
         """Return a copy with `peak` raised to `electorate`, if it is lower.
@@ -411,8 +426,9 @@ def hash_of(membership: Membership) -> Digest:
     spares = [[m.swarm, [[*astuple(backup)] for backup in m.backups]] for m in everyone if m.backups]
     if spares:
         grown.append(spares)
-    parts = [membership.setting.value, [_row(m) for m in everyone], sorted(membership.consumed), *grown]
-    return tagged_hash("zenmesh/membership", cbor.encode(parts))
+    rows = cbor.join([member.encoded(_row) for member in everyone])
+    parts = [cbor.encode(membership.setting.value), rows, *map(cbor.encode, [sorted(membership.consumed), *grown])]
+    return tagged_hash("zenmesh/membership", cbor.join(parts))
 
 
 def _row(member: Member) -> list[object]:

@@ -21,6 +21,7 @@ fields are then ignored, and the parameters come from the genesis.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Annotated
 
 import msgspec
@@ -172,7 +173,7 @@ def encode(state: State, *, whole: bool) -> bytes:
     snapshot = ChainSnapshot(
         quorum=membership.setting,
         peak=membership.peak,
-        members=tuple(_member_snapshot(member) for _, member in sorted(membership.everyone.items())),
+        members=(),  # inserted below, from the cached encoding of each member
         tickets=tuple(sorted(membership.consumed)),
         governed=standing.governed,
         protocol_version=standing.protocol_version,
@@ -191,10 +192,23 @@ def encode(state: State, *, whole: bool) -> bytes:
         ),
     )
     fields = list(msgspec.to_builtins(snapshot, builtin_types=(bytes,)))
-    # Older rules versions lack the last two fields of a member and the last field of a policy. Omit them if unset.
-    for at in map(ChainSnapshot.__struct_fields__.index, ("members", "members", "policies")):
-        fields[at] = [row if row[-1] else row[:-1] for row in fields[at]]
-    return cbor.encode(fields)
+    members, policies = map(ChainSnapshot.__struct_fields__.index, ("members", "policies"))
+    fields[policies] = [_without_unset(row) for row in fields[policies]]
+    encoded = [cbor.encode(field) for field in fields]
+    encoded[members] = cbor.join([member.encoded(_member_row) for _, member in sorted(membership.everyone.items())])
+    return cbor.join(encoded)
+
+
+def _member_row(member: Member) -> Sequence[object]:
+    return _without_unset(_without_unset(msgspec.to_builtins(_member_snapshot(member), builtin_types=(bytes,))))
+
+
+def _without_unset(row: Sequence[object]) -> Sequence[object]:
+    """Omit the last field of a row if it is unset.
+
+    Older rules versions lack the last two fields of a member and the last field of a policy.
+    """
+    return row if row[-1] else row[:-1]
 
 
 def decode(raw: bytes, genesis: Genesis, epoch: int, limit: int | None = None) -> tuple[State, bool]:

@@ -11,7 +11,7 @@ determine how many items a message can have.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from functools import cache, lru_cache
 from typing import Any, NoReturn, TypeVar
 
@@ -76,6 +76,11 @@ def head(major: int, value: int) -> bytes:
     if value < 1 << 16:
         return bytes((lead | 25,)) + value.to_bytes(2, "big")
     return bytes((lead | 26,)) + value.to_bytes(4, "big")
+
+
+def join(encoded: Sequence[bytes]) -> bytes:
+    """Encode an array whose items are already encoded."""
+    return head(4, len(encoded)) + b"".join(encoded)
 
 
 def encode_struct(message: msgspec.Struct) -> bytes:
