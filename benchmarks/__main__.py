@@ -22,7 +22,7 @@ QUICK = (
 LONG = (
     *("hundred", "long_run", "ended_tasks", "ageing", "false_alarms", "healing", "applying", "many_voters"),
     *("world", "month", "web_page", "review_page", "detection", "relay", "images", "large_turns"),
-    *("founding", "targets"),
+    *("founding", "churn", "targets"),
 )
 MODULES = (*QUICK, *LONG)
 
