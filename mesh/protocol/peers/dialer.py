@@ -352,8 +352,8 @@ class Dialer:
         While the link is relayed, use a longer, fixed interval.
         """
         contact = self._book[peer]
-        missing = self._missing.keys() & self._voters if peer in self._voters else self._missing
-        many = len(missing) - _FEW_MISSING
+        unreachable = len(self._missing.keys() & self._voters) if peer in self._voters else len(self._missing)
+        many = unreachable - _FEW_MISSING
         longest = max(self._config.profile.redial_cap, many * SECOND // DIALS_PER_SECOND)
         if contact.refusal:
             longest = max(longest, self._config.refused_cap)
