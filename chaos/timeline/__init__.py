@@ -74,9 +74,7 @@ def page(
         "command": command or again(scenario),
         "inconclusive": list(inconclusive),
     }
-    names = dict.fromkeys(hosts or scenario.hosts) | dict.fromkeys(record.host for record in records if record.host)
-    actions = scenario.actions if faults is None else faults
-    return _html(facts | model(records, list(names), actions, task_labels or {}))
+    return _html(facts | model(records, scenario, hosts, faults, task_labels))
 
 
 def traces_page(records: Sequence[TraceRecord], hosts: Sequence[str], begin_ms: int) -> str:
@@ -84,7 +82,7 @@ def traces_page(records: Sequence[TraceRecord], hosts: Sequence[str], begin_ms: 
     began = datetime.fromtimestamp(begin_ms / 1_000, UTC).strftime("%Y-%m-%d %H:%M:%S UTC")
     return _html(
         {"title": f"{len(hosts)} nodes" if len(hosts) > 1 else hosts[0], "began": began}
-        | model(records, hosts, (), {})
+        | _drawn(records, hosts, [], {})
     )
 
 
@@ -115,12 +113,27 @@ def with_violations(records: Iterable[TraceRecord], violations: Sequence[Violati
 
 
 def model(
-    records: Sequence[TraceRecord], hosts: Sequence[str], faults: Sequence[AnyAction], task_labels: Mapping[str, str]
+    records: Sequence[TraceRecord],
+    scenario: Scenario,
+    hosts: Sequence[str] = (),
+    faults: Sequence[AnyAction] | None = None,
+    task_labels: Mapping[str, str] | None = None,
 ) -> dict[str, Any]:
-    """Return the data that `page.js` draws. Each distinct string of the records is stored only once, in `texts`."""
-    places = {name: place for place, name in enumerate(hosts)} | {"": -1}
+    """Return the data that `page.js` draws. The optional arguments are the same as for `page`."""
+    names = list(dict.fromkeys([*(hosts or scenario.hosts), *(record.host for record in records if record.host)]))
+    return _drawn(records, names, lasting(records, scenario, _places(names), faults), task_labels or {})
+
+
+def _places(hosts: Sequence[str]) -> dict[str, int]:
+    return {name: place for place, name in enumerate(hosts)} | {"": -1}
+
+
+def _drawn(
+    records: Sequence[TraceRecord], hosts: Sequence[str], spans: list[dict[str, Any]], task_labels: Mapping[str, str]
+) -> dict[str, Any]:
+    """Return the page's data. Each distinct string of the records is stored only once, in `texts`."""
+    places, stretches = _places(hosts), lanes(records, hosts)
     end = records[-1].at if records else 0
-    stretches, spans = lanes(records, hosts), lasting(records, faults, places)
     events = node_events(records, task_history.KINDS)
     tasks = task_history.task_histories(events, list(outages(hosts, stretches, spans)), end)
     texts: dict[str, int] = {}

@@ -10,7 +10,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
 from chaos.scenarios.actions import AnyAction, Clog, Cut, Lag, Lie, Link, Pause, Silence
-from chaos.scenarios.scenario import hosts_of
+from chaos.scenarios.scenario import Scenario, hosts_of
 from chaos.simulator.trace import Kind, TraceRecord
 from chaos.timeline.task_history import Outage
 
@@ -56,11 +56,17 @@ def _lifecycle(detail: str) -> str:
 
 
 def lasting(
-    records: Sequence[TraceRecord], faults: Sequence[AnyAction], places: Mapping[str, int]
+    records: Sequence[TraceRecord],
+    scenario: Scenario,
+    places: Mapping[str, int],
+    faults: Sequence[AnyAction] | None = None,
 ) -> list[dict[str, Any]]:
-    """Return each fault that has a duration, with its start and end times, its name, and the affected hosts."""
+    """Return each fault that has a duration, with its start and end times, its name, and the affected hosts.
+
+    `faults` defaults to the scenario's actions.
+    """
     end = records[-1].at if records else 0
-    actions = _by_start(faults)
+    actions = _by_start(scenario.actions if faults is None else faults)
     heals = [
         (record.at, set(str(record.values[1] or "").split()))
         for record in records
