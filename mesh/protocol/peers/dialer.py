@@ -151,8 +151,8 @@ class Dialer:
 
     def lost_track(self) -> list[PeerId]:
         """Return the wanted, unconnected peers that have no known address, or whose last dial failed."""
-        missing = ((peer, self._book.get(peer)) for peer in self._missing)
-        return [peer for peer, contact in missing if contact is None or contact.failures or not contact.addresses]
+        contacts = ((peer, self._book.get(peer)) for peer in self._missing)
+        return [peer for peer, contact in contacts if contact is None or contact.failures or not contact.addresses]
 
     def unwanted(self, now: Instant | None) -> Iterator[PeerId]:
         """Yield the peers that have a known address, but to which this node does not need a permanent connection.
