@@ -12,7 +12,8 @@ member with one link learns all addresses from one response.
 There are two fallbacks. A node with few links dials any member, because in a large federation it may have addresses
 only for members that are not its neighbours. A node with no links dials every peer in its address book. This recovers
 from a disk loss, after which the node's chain lists only the creator, and no member will dial the node if it has been
-replaced in the meantime.
+replaced in the meantime. A node that has links but no quorum still dials the peers that its chain does not list,
+because all of its links may lead to nodes that have also missed the replacement of the voters.
 """
 
 from __future__ import annotations
@@ -21,6 +22,7 @@ from collections.abc import Mapping
 
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.notices import LinkClosed
+from mesh.protocol.core.reachability import quorate
 from mesh.protocol.core.service import Inbound, OnNotice, Service
 from mesh.protocol.discovery.announcing import Announcing
 from mesh.protocol.events import PeerFound
@@ -68,6 +70,8 @@ class AddressQuery(Service):
         links = context.links.members()
         if links:
             self._ask(context.rng.choice(links), now, out)
+            if not quorate(context, now):
+                context.dialer.visit(filter(self._is_unlisted, context.dialer.unwanted(now)), out)
         if len(links) < min(context.config.few_links, len(context.neighbours())):
             context.dialer.visit((PeerId(member.peer) for member in context.chain.members()), out)
 
@@ -92,6 +96,10 @@ class AddressQuery(Service):
             return []
         unwanted = context.dialer.unwanted(now)
         return [peer for peer in unwanted if context.swarm_of(peer) or not context.chain.belonged(peer)]
+
+    def _is_unlisted(self, peer: PeerId) -> bool:
+        """Whether this node's chain lists `peer` neither as a member nor as a former member."""
+        return self._context.swarm_of(peer) is None and not self._context.chain.belonged(peer)
 
     def found(self, found: PeerFound, now: Instant, out: Outbox) -> None:
         """Record the addresses of a discovered peer, if it is a member or claims to be one.

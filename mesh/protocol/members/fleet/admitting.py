@@ -18,14 +18,7 @@ from mesh.protocol.commands import Failure, Invite
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.service import Inbound, OnNotice, Service
 from mesh.protocol.members.fleet.holder import Given, Holder
-from mesh.protocol.members.fleet.messages import (
-    ADDRESSES_OF_ONE,
-    MAX_CONTACTS,
-    OTHER_SECRET,
-    Contact,
-    FleetAnswer,
-    FleetRequest,
-)
+from mesh.protocol.members.fleet.messages import OTHER_SECRET, FleetAnswer, FleetRequest
 from mesh.protocol.members.fleet.notices import HostsTried, SecretChanged
 from mesh.protocol.members.pairing.requests import MakeTicket
 from mesh.protocol.outbox import Outbox
@@ -107,7 +100,7 @@ class FleetAdmission(Service):
             self._context.counters["fleet_wrong_secrets"] += 1
             out.send(link.peer, Channel.PRIORITY, MessageType.REFUSAL, OTHER_SECRET)
             return
-        answer = replace(self._holder.answer_to(link.peer), contacts=self._voters())
+        answer = replace(self._holder.answer_to(link.peer), contacts=self._holder.voter_contacts())
         if request.wants_ticket and answer.votes:
             answer = self._with_ticket(answer, link.peer, request.name, now, out)
         out.send(link.peer, Channel.PRIORITY, MessageType.FLEET_ANSWER, answer)
@@ -133,9 +126,3 @@ class FleetAdmission(Service):
             membership.has_expired(past.swarm) for past in membership.ever_called(name)
         )  # it may return
         return with_suffix(name, peer) if is_reserved or chain.member_by_name(name) else name
-
-    def _voters(self) -> tuple[Contact, ...]:
-        context = self._context
-        peers = [member.peer for member in context.chain.members() if member.weight]
-        contacts = [Contact(peer, tuple(context.dialer.addresses(peer)[:ADDRESSES_OF_ONE])) for peer in peers]
-        return tuple(contact for contact in contacts if contact.addresses)[:MAX_CONTACTS]

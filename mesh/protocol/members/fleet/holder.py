@@ -7,7 +7,7 @@ from typing import NamedTuple
 from consensus.governance.state import AUTOPILOT
 from mesh.protocol.core.context import Context
 from mesh.protocol.governance.voting import Mark
-from mesh.protocol.members.fleet.messages import FleetAnswer
+from mesh.protocol.members.fleet.messages import ADDRESSES_OF_ONE, MAX_CONTACTS, Contact, FleetAnswer
 from mesh.protocol.peers.links import Link
 from wire.ids import PeerId
 from wire.time import Instant
@@ -63,6 +63,13 @@ class Holder:
             votes=self.votes,
             addresses=context.addresses[:16],
         )
+
+    def voter_contacts(self) -> tuple[Contact, ...]:
+        """Return the voters whose addresses this node knows."""
+        context = self._context
+        peers = [member.peer for member in context.chain.members() if member.weight]
+        contacts = [Contact(peer, tuple(context.dialer.addresses(peer)[:ADDRESSES_OF_ONE])) for peer in peers]
+        return tuple(contact for contact in contacts if contact.addresses)[:MAX_CONTACTS]
 
     def mark_for(self, ticket: bytes | None) -> Mark | None:
         """Return the function that derives an admission proposal's ID from the fleet secret.

@@ -14,9 +14,11 @@ import shlex
 from collections.abc import Iterator, Mapping
 from typing import NamedTuple
 
+from msgspec.structs import replace
+
 from consensus.governance.autopilot import can_return
 from mesh.protocol.core.context import Context
-from mesh.protocol.core.reachability import reach
+from mesh.protocol.core.reachability import quorate, reach
 from mesh.protocol.core.service import Inbound, OnNotice, Service
 from mesh.protocol.effects import Dial
 from mesh.protocol.events import PeerFound, PeerUp
@@ -149,13 +151,13 @@ class FleetMeetings(Service):
         if not self._holder.is_proven(link, said.proof):
             return
         if said.federation == self._context.federation:
-            if link.swarm is not None and link.queen and said.expect and not said.votes:
+            if said.contacts:
+                for contact in () if quorate(self._context, now) else said.contacts:
+                    out.notify(PeerFound(source="bootstrap", peer=PeerId(contact.peer), addresses=contact.addresses))
+            elif link.swarm is not None and link.queen and said.expect and not said.votes:
                 out.notify(StandbyOffered(link.swarm) if said.standby else WouldVote(link.swarm))
-            elif link.swarm is None and self._holder.has_autopilot and self._holder.votes:
-                membership = self._context.chain.state.membership
-                for member in membership.everyone.values():
-                    if member.peer == link.peer and membership.has_expired(member.swarm):
-                        out.notify(WorkerReturned(member.swarm))
+            elif link.swarm is None:
+                self._help_to_return(link.peer, out)
             return
         if link.inbound:
             self._tell(link.peer, out)
@@ -164,6 +166,21 @@ class FleetMeetings(Service):
             del self._met[next(iter(self._met))]
         address = f"{_address_of(link, said)}/p2p/{link.peer}"
         self._met[link.peer] = _Met(said, address, now, self._context.live_population())
+
+    def _help_to_return(self, peer: PeerId, out: Outbox) -> None:
+        """If `peer` is an expired worker, start its readmission, or send it the addresses of those who can.
+
+        The voters may all be new to the worker, and only a member can ask for addresses with SEEK.
+        """
+        membership = self._context.chain.state.membership
+        for member in membership.everyone.values():
+            if member.peer != peer or not membership.has_expired(member.swarm):
+                continue
+            if self._holder.has_autopilot and self._holder.votes:
+                out.notify(WorkerReturned(member.swarm))
+            elif contacts := self._holder.voter_contacts():
+                referral = replace(self._holder.answer_to(peer), contacts=contacts)
+                out.send(peer, Channel.PRIORITY, MessageType.FLEET_ANSWER, referral)
 
 
 def _usefulness(met: _Met) -> tuple[bool, Instant]:

@@ -31,7 +31,10 @@ class Observations:
         self.stable: dict[SwarmId, int] = {}  # standby machines that have been healthy without interruption
 
     def offered(self, swarm: SwarmId, now: Instant) -> None:
+        """Record an offer to vote, and probe its sender, because a resting link does not report its chain height."""
         self._offers[swarm] = now
+        if (link := self._context.links.of_swarm(swarm)) is not None and link.resting:
+            self._context.links.ask(link.peer, now)
 
     def disconnected(self, swarm: SwarmId) -> None:
         self._offers.pop(swarm, None)
