@@ -315,6 +315,12 @@ class Membership:
     def in_fleet(self, swarm: SwarmId, fleet: FleetState) -> Membership:
         return self._with(replace(self._require(swarm), fleet=fleet))
 
+    def expel(self, swarm: SwarmId) -> Membership:
+        """Expel a member, or an expired worker, which can then no longer return by itself."""
+        if self.has_expired(swarm):
+            return self._with(replace(self.everyone[swarm], state=MemberState.EXPELLED, fleet=FleetState.MACHINE))
+        return self.put(swarm, MemberState.EXPELLED)
+
     def leave(self, swarm: SwarmId) -> Membership:
         """Remove a member at its own request.
 

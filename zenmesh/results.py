@@ -1964,6 +1964,8 @@ class Member(_Member):
     """The public key that signs for the swarm in this term."""
     version: NotRequired[str | None]
     """The zenmesh version that its node last reported; null if it has never connected."""
+    may_return: NotRequired[bool]
+    """True for a fleet's expired worker, which is LEFT but can rejoin by itself. Absent for other members."""
 
 
 class Members(TypedDict):

@@ -25,7 +25,7 @@ from consensus.certificates import parse_member_cert
 from consensus.fields import NAME_RULE, Natural, is_name
 from consensus.genesis import Params
 from consensus.governance import autopilot, custom
-from consensus.governance.autopilot import ExpireWorkers, ReadmitWorkers, ReplaceVoter
+from consensus.governance.autopilot import ExpireWorkers, ReadmitWorkers, ReplaceVoter, RestoreMajority
 from consensus.governance.custom import Custom
 from consensus.governance.proposals import MAX_DETAILS, ProposalBody, Subject
 from consensus.governance.state import (
@@ -178,6 +178,7 @@ Details = (
     | ReplaceVoter
     | ExpireWorkers
     | ReadmitWorkers
+    | RestoreMajority
     | Custom
 )
 
@@ -233,7 +234,7 @@ def _admit(context: ActionContext, details: Admit) -> Changed:
 
 def _expel(context: ActionContext, details: Expel) -> Changed:
     if not details.with_invited:
-        return context.membership.put(_member(context, details.swarm).swarm, MemberState.EXPELLED), context.standing
+        return context.membership.expel(SwarmId(bytes.fromhex(details.swarm))), context.standing
     if details.swarm == context.creator.hex():
         raise ProtocolViolation("the creator brought in the first members: expel it alone, or them one by one")
     group = _expelled_with(context, details)
@@ -242,16 +243,20 @@ def _expel(context: ActionContext, details: Expel) -> Changed:
     voting = [member for member in group if member.state in VOTING]
     membership = context.membership
     for member in [member for member in group if member not in voting] + voting[:1]:
-        membership = membership.put(member.swarm, MemberState.EXPELLED)
+        membership = membership.expel(member.swarm)
     return membership, context.standing
 
 
 def _expelled_with(context: ActionContext, details: Expel) -> list[Member]:
-    """Return the target of an expulsion, then its direct and indirect invitees. Only current members are listed."""
+    """Return the target of an expulsion, then its direct and indirect invitees.
+
+    Only current members and expired workers, which could otherwise return, are listed.
+    """
     first = SwarmId(bytes.fromhex(details.swarm))
     group = with_invitees(context.membership, first, context.creator)
-    found = [member for member in context.membership.members() if member.swarm in group]
-    return sorted(found, key=lambda member: member.swarm != first)
+    membership = context.membership
+    found = [swarm for swarm in sorted(group) if membership.member(swarm) or membership.has_expired(swarm)]
+    return sorted((membership.everyone[swarm] for swarm in found), key=lambda member: member.swarm != first)
 
 
 def continues_next_block(context: ActionContext, details: Details) -> bool:
@@ -312,6 +317,10 @@ def _readmit_workers(context: ActionContext, details: ReadmitWorkers) -> Changed
     return autopilot.readmit_workers(context.membership, details), context.standing
 
 
+def _restore_majority(context: ActionContext, details: RestoreMajority) -> Changed:
+    return autopilot.restore_majority(context.membership, details), context.standing
+
+
 # Custom actions may use any other name, and existing chains contain such proposals. A new built-in action therefore
 # needs a name that `is_name` rejects, such as `zenmesh:rotate`, or those blocks would become invalid.
 ACTIONS: Mapping[str, Action] = {
@@ -328,6 +337,7 @@ ACTIONS: Mapping[str, Action] = {
     autopilot.REPLACE_VOTER: Action(Subject.FEDERATION_POLICY, ReplaceVoter, _replace_voter),
     autopilot.EXPIRE_WORKERS: Action(Subject.FEDERATION_POLICY, ExpireWorkers, _expire_workers),
     autopilot.READMIT_WORKERS: Action(Subject.FEDERATION_POLICY, ReadmitWorkers, _readmit_workers),
+    autopilot.RESTORE_MAJORITY: Action(Subject.FEDERATION_POLICY, RestoreMajority, _restore_majority),
 }
 
 

@@ -12,16 +12,19 @@ from typing import Annotated
 from msgspec import Meta
 
 from consensus.membership import FleetState, Member, Membership, MemberState
+from consensus.quorum import QuorumSetting
 from wire.errors import ProtocolViolation
 from wire.ids import SwarmId, tagged_hash
 
 REPLACE_VOTER = "zenmesh:replace_voter"
 EXPIRE_WORKERS = "zenmesh:expire_workers"
 READMIT_WORKERS = "zenmesh:readmit_workers"
-AUTOPILOT_ACTIONS = (REPLACE_VOTER, EXPIRE_WORKERS, READMIT_WORKERS)
+RESTORE_MAJORITY = "zenmesh:restore_majority"
+AUTOPILOT_ACTIONS = (REPLACE_VOTER, EXPIRE_WORKERS, READMIT_WORKERS, RESTORE_MAJORITY)
 MAX_WORKERS = 256  # in one proposal
 
 _SwarmHex = Annotated[str, Meta(pattern=r"^[0-9a-f]{32}\Z")]
+_Digest = Annotated[str, Meta(pattern=r"^([0-9a-f][0-9a-f])+\Z", max_length=32)]
 _Workers = Annotated[tuple[_SwarmHex, ...], Meta(min_length=1, max_length=MAX_WORKERS)]
 
 
@@ -34,7 +37,7 @@ class ReplaceVoter:
     """
 
     new: _SwarmHex
-    voters: Annotated[str, Meta(pattern=r"^([0-9a-f][0-9a-f])+\Z", max_length=32)]
+    voters: _Digest
     old: _SwarmHex | None = None
 
 
@@ -50,6 +53,17 @@ class ReadmitWorkers:
     """Readmit expired workers, without a vote. Other swarms in `swarms` are skipped."""
 
     swarms: _Workers
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RestoreMajority:
+    """Base the quorum rule on the current number of voters. `voters` is their `voters_digest`.
+
+    Unlike setting the `quorum` parameter to `auto`, this cannot undo a decision for `byzantine` that is made while
+    the proposal is open.
+    """
+
+    voters: _Digest
 
 
 def voters_digest(membership: Membership) -> str:
@@ -70,8 +84,7 @@ def can_expire(member: Member) -> bool:
 
 def replace_voter(membership: Membership, details: ReplaceVoter, time_ms: int) -> Membership:
     """Move the vote in one step, so that the number of voters and the quorum rule never change in between."""
-    if details.voters != voters_digest(membership):
-        raise ProtocolViolation("the voters have changed since this was proposed")
+    _check_voters(membership, details.voters)
     new, weight = membership.member(SwarmId(bytes.fromhex(details.new))), 1
     if new is None or not can_take_vote(new, time_ms):
         raise ProtocolViolation("the new voter must be a non-voting member with a valid certificate")
@@ -81,6 +94,18 @@ def replace_voter(membership: Membership, details: ReplaceVoter, time_ms: int) -
             raise ProtocolViolation("the member to replace is not a voter")
         membership, weight = membership.reweigh(old.swarm, 0), old.certified_weight
     return membership.reweigh(new.swarm, weight).promote(new.swarm)
+
+
+def restore_majority(membership: Membership, details: RestoreMajority) -> Membership:
+    _check_voters(membership, details.voters)
+    if membership.setting is not QuorumSetting.AUTO:
+        raise ProtocolViolation("this federation has chosen the byzantine quorum rule")
+    return membership.reset_quorum(QuorumSetting.AUTO)
+
+
+def _check_voters(membership: Membership, digest: str) -> None:
+    if digest != voters_digest(membership):
+        raise ProtocolViolation("the voters have changed since this was proposed")
 
 
 def expire_workers(membership: Membership, details: ExpireWorkers) -> Membership:

@@ -215,6 +215,8 @@ def _ask(
     deadline_s = deadline_of(deadline, wait)
     node = node_of(home, credentials)
     rows = node.call("members")["members"]
+    if action == "expel" and any(row["swarm"] == swarm and row.get("may_return") for row in rows):
+        states = (*states, "LEFT")
     whom = swarm_id(rows, swarm, *states)
     is_person = can_ask() and not as_json
     is_immediate = (yes or is_person) and _decides_alone(node, rows, whom)

@@ -37,7 +37,7 @@ def membership(context: Context, health: HealthOf, now: Instant) -> results.Memb
 def _row(context: Context, member: Member, health: HealthOf, now: Instant) -> results.Member:
     chain = context.chain
     belongs = chain.member(member.swarm) is not None
-    return {
+    row: results.Member = {
         "swarm": member.name,
         "swarm_id": member.swarm.hex(),
         "project": member.project,
@@ -54,6 +54,9 @@ def _row(context: Context, member: Member, health: HealthOf, now: Instant) -> re
         "in_reach": belongs and in_reach(context, member.swarm, now),
         "version": VERSION if member.peer == context.me.peer else context.dialer.last_version(member.peer),
     }
+    if chain.state.membership.has_expired(member.swarm):
+        row["may_return"] = True
+    return row
 
 
 def quorum(context: Context, now: Instant) -> results.Quorum:

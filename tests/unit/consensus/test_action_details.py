@@ -28,6 +28,7 @@ GOOD: dict[str, dict[str, object]] = {
     "zenmesh:replace_voter": {"new": BETA, "voters": "ab"},
     "zenmesh:expire_workers": {"swarms": [BETA]},
     "zenmesh:readmit_workers": {"swarms": [BETA]},
+    "zenmesh:restore_majority": {"voters": "ab"},
 }
 
 # (action, field, valid values, invalid values)
@@ -92,6 +93,7 @@ TOLD = {
     "zenmesh:replace_voter": "new, voters, [old]",
     "zenmesh:expire_workers": "swarms",
     "zenmesh:readmit_workers": "swarms",
+    "zenmesh:restore_majority": "voters",
 }
 
 

@@ -6,7 +6,13 @@ import pytest
 
 from consensus import snapshot
 from consensus.blocks import join_tx
-from consensus.governance.autopilot import EXPIRE_WORKERS, READMIT_WORKERS, REPLACE_VOTER, voters_digest
+from consensus.governance.autopilot import (
+    EXPIRE_WORKERS,
+    READMIT_WORKERS,
+    REPLACE_VOTER,
+    RESTORE_MAJORITY,
+    voters_digest,
+)
 from consensus.governance.state import AUTOPILOT
 from consensus.membership import FleetState, MemberState
 from consensus.tickets import fleet_ticket_id, seal_join
@@ -113,6 +119,25 @@ def test_an_expired_worker_cannot_return_if_its_name_was_taken() -> None:
     fleet.decide("admit", certificate=fleet.builder.certificate("other", name="worker").hex(), no_vote=True)
     fleet.decide(READMIT_WORKERS, swarms=hexed("worker"))
     assert fleet.was_void()
+
+
+@pytest.mark.parametrize("details", [{"swarm": "worker"}, {"swarm": "beta", "with_invited": True}])
+def test_an_expired_worker_can_be_expelled_and_then_cannot_return(details: dict[str, object]) -> None:
+    fleet = Fleet(3)
+    fleet.join_by_secret("worker", "beta")
+    fleet.decide(EXPIRE_WORKERS, swarms=hexed("worker"))
+    fleet.decide("expel", **details | {"swarm": swarm(details["swarm"]).hex(), "reason": ""})
+    fleet.decide(READMIT_WORKERS, swarms=hexed("worker"))
+    assert (fleet.was_void(), fleet.chain.member_state(swarm("worker"))) == (True, MemberState.EXPELLED)
+
+
+@pytest.mark.parametrize(("quorum", "rule"), [("auto", "majority"), ("byzantine", "two-thirds")])
+def test_restoring_the_majority_rule_never_undoes_a_decision_for_byzantine_tolerance(quorum: str, rule: str) -> None:
+    fleet = Fleet(4)
+    fleet.decide("set_parameter", name="quorum", value=quorum)
+    fleet.order(fleet.builder.leave("gamma"))
+    fleet.decide(RESTORE_MAJORITY, voters=voters_digest(fleet.chain.state.membership))
+    assert (fleet.chain.validators().rule.name, fleet.chain.standing.params.quorum) == (rule, quorum)
 
 
 def test_older_rules_have_no_autopilot() -> None:

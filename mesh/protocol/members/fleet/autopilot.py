@@ -16,15 +16,17 @@ from dataclasses import dataclass
 
 import msgspec
 
-from consensus.governance.actions import Details, SetParameter, read_details
+from consensus.governance.actions import Details, read_details
 from consensus.governance.autopilot import (
     EXPIRE_WORKERS,
     MAX_WORKERS,
     READMIT_WORKERS,
     REPLACE_VOTER,
+    RESTORE_MAJORITY,
     ExpireWorkers,
     ReadmitWorkers,
     ReplaceVoter,
+    RestoreMajority,
     can_expire,
     can_return,
     voters_digest,
@@ -56,7 +58,6 @@ _RETURN_LIFE = seconds(60)  # a worker that is still waiting asks again within t
 _CHECKS = 8  # a worker that is not a neighbour is dialled at most this many times per `expire_worker_after`
 _CHECKS_PER_PERIOD = 8
 _REASON = "by autopilot"
-_MAJORITY = SetParameter(name="quorum", value=QuorumSetting.AUTO.value)
 
 
 @dataclass(slots=True)
@@ -224,7 +225,7 @@ class Autopilot(Service):
             case ReadmitWorkers():
                 return True  # as with an admission, the proposer has verified that they know the secret
             case details:
-                return details == _MAJORITY and self._needs_majority_rule()
+                return isinstance(details, RestoreMajority) and self._needs_majority_rule()
 
     def _needed_changes(self, now: Instant) -> Iterator[tuple[str, Details]]:
         """Yield the action and details of each change that this voter would propose now."""
@@ -244,7 +245,7 @@ class Autopilot(Service):
         if self._returned:
             yield READMIT_WORKERS, ReadmitWorkers(swarms=_batch(list(self._returned)))
         if self._needs_majority_rule():
-            yield "set_parameter", _MAJORITY
+            yield RESTORE_MAJORITY, RestoreMajority(voters=voters_digest(membership))
 
     def _lost_voters(self) -> list[SwarmId]:
         """Return the voters that have been absent for long enough to be replaced."""
