@@ -86,7 +86,7 @@ def _mistakes(action: AnyAction, scenario: Scenario, folder: Path) -> Iterator[_
 def _in_task(action: Task, type_: str, scenario: Scenario, folder: Path) -> Iterator[_Mistake]:
     given = action.arguments or {}
     if action.targets and "to" in given:
-        yield "targets and to have the same meaning: specify only one of them", ["to"]
+        yield "`targets` and `to` have the same meaning: specify only one of them", ["to"]
     for host in listed(given.get("to")):
         if host not in scenario.hosts:
             yield unknown("host", host, scenario.hosts), ["to"]

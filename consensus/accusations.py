@@ -67,7 +67,7 @@ def open_accusation(raw: bytes, voters: ValidatorSet, federation: bytes, verify:
     if accuser is None or key != accuser.key:
         raise BadSignature("accusation is not signed by a voter's queen")
     if accused is None or accused is accuser or accused.term != body.term:
-        raise ProtocolViolation("accusation must name another voter in that voter's current term")
+        raise ProtocolViolation("accusation must be against another voter and must specify that voter's current term")
     return body
 
 
@@ -95,7 +95,7 @@ def open_certificate(
     bodies = [open_accusation(raw, voters, federation, verify) for raw in raws]
     accusers = dict.fromkeys(SwarmId(body.accuser) for body in bodies)
     if len({body.charge for body in bodies}) != 1 or len(accusers) != len(bodies):
-        raise ProtocolViolation("accusations must have the same charge and distinct accusers")
+        raise ProtocolViolation("accusations must all report the same failure and come from different accusers")
     if not confirmed(SwarmId(bodies[0].accused), accusers, voters):
         raise ProtocolViolation("the accusers do not have enough voting weight to confirm the failure")
     return bodies

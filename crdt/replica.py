@@ -201,7 +201,7 @@ class Replica(Namespace):
 
     def _compare(self, log: OwnerLog | None, signed: batches.SignedHeader) -> Receipt:
         """Compare a verified header with ours at the same seq, and report a duplicate or a fork."""
-        assert log is not None, "a stored sequence number implies a log"
+        assert log is not None, "the log must exist if one of its sequence numbers is already stored"
         author, seq = signed.author, signed.header.seq
         mine = log.head_at(seq)
         if mine is None or mine.hash == signed.hash:

@@ -215,7 +215,7 @@ class Task:
             self._once(key, action, happened, timeout, wait, _refuse_awaitable).send(None)
         except StopIteration as stop:
             return bool(stop.value)
-        raise AssertionError("the blocking form never suspends")
+        raise AssertionError("unreachable: the blocking version of once() must never await")
 
     async def once_async(
         self,
@@ -415,10 +415,13 @@ async def _wait_for_event(event: Any, seconds: float | None) -> None:
 
 def _explain_unknown(key: str, before: str) -> str:
     if before == "unknown":
-        return f"an earlier attempt started {key!r}, and its outcome is unknown: pass happened= to check it"
+        return (
+            f"an earlier attempt started {key!r}, and its outcome is unknown: pass a `happened` callback to check"
+            " whether it completed"
+        )
     return (
-        f"an earlier attempt started {key!r}, and may still be running it: its lender is unreachable, "
-        "or the borrower's node is too old to confirm that it stopped"
+        f"an earlier attempt started {key!r}, and may still be running it: that attempt's lender is unreachable, or"
+        " the borrower's node is too old to confirm that the attempt stopped"
     )
 
 

@@ -50,7 +50,8 @@ class Found:
 def switch_advice(member: Found, home: Path) -> str:
     """Return a message that tells the user that `member` belongs to another federation, and how to switch to it."""
     seen = (
-        f"{member.swarm} is on this LAN but belongs to another federation, {member.federation_name}. To switch to it"
+        f"{member.swarm} is on this LAN but belongs to another federation, {member.federation_name}. To switch to"
+        " that federation"
     )
     address = _address_of(member)
     if not (member.pairs and address):

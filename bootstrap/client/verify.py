@@ -72,7 +72,7 @@ def verify(text: bytes, genesis: bytes) -> Verified:
     proposal = _bytes(said["proposal"], "the proposal ID")
     outcome = chain.standing.outcomes.get(proposal)
     if outcome is None or outcome.height != chain.height:
-        raise NotProven(f"its last block does not decide proposal {said['proposal']}")
+        raise NotProven(f"the last block in the file does not contain the decision on proposal {said['proposal']}")
     proven = proofs.document(chain, proposal, chain.records())
     meant = proven if "votes" in said else portable(proven)
     if text not in (
@@ -139,7 +139,7 @@ def _difference(said: Document, proven: Document) -> str:
             return f"it claims {name} = {_short(said.get(name))}, but its blocks prove {_short(value)}"
     added = sorted(said.keys() - proven.keys())
     if added:
-        return f"it contains the field {added[0]!r}, which its blocks do not prove"
+        return f"the file contains the field {added[0]!r}, which is not covered by its proof"
     return "it was modified or reformatted: a decision file must be kept exactly as zenmesh wrote it"
 
 

@@ -321,7 +321,7 @@ class Daemon:
         return self._loop is not None and self._loop.machine.check_gossip(forwarder, topic, message)
 
     def _notice(self, body: msgspec.Struct) -> None:
-        assert self._loop is not None, "agents only run while the node loop exists"
+        assert self._loop is not None, "the node loop must be running while agents are running"
         self._loop.post(Notice(body=body))
 
     async def _watch_machine(self) -> None:
@@ -455,12 +455,12 @@ class Daemon:
         A node that listens only on loopback does not use the LAN interfaces, unless it needs to find a member on the
         LAN.
         """
-        assert self._network is not None, "mDNS only runs while the network is open"
+        assert self._network is not None, "the network must be open while mDNS is running"
         addresses = self._network.interfaces.addresses()
         return addresses if self._on_lan else tuple(one for one in addresses if one.scope is Scope.LOOPBACK)
 
     def _found_on_lan(self, event: PeerFound) -> None:
-        assert self._loop is not None, "mDNS only runs while the node loop exists"
+        assert self._loop is not None, "the node loop must be running while mDNS is running"
         self._loop.post(event)
         is_met_by_secret = self._secret_file.secret is not None and ADVERTISED in event.attributes
         if isinstance(self._loop.machine, Node) and not is_met_by_secret:
@@ -492,7 +492,7 @@ class Daemon:
 
         Information about the process is added to status results.
         """
-        assert self._loop is not None, "the API is only served while the node loop exists"
+        assert self._loop is not None, "the node loop must be running to serve API requests"
         if isinstance(operation, ReloadAgents):
             return await self._pools.reload()
         if isinstance(operation, ReloadRelays):
@@ -523,7 +523,7 @@ class Daemon:
 
     def metrics(self) -> Metrics:
         """Return all counters and gauges, for Prometheus."""
-        assert self._loop is not None, "the API is only served while the node loop exists"
+        assert self._loop is not None, "the node loop must be running to serve API requests"
         machine = self._loop.machine
         counters: dict[str, int | float] = dict.fromkeys(counted.OFFENCES, 0)
         counters |= {f"offences_{name}": count for name, count in self._reporting.offences.items()}

@@ -66,7 +66,7 @@ class PairingWorker:
         visit = PairingVisit(order.swarm, order.name, order.peer, order.addresses)
         newcomer = visit.newcomer
         await visit.repeat_until(lambda one: one.code)
-        assert newcomer.parties is not None, "the parties are known once there is a code"
+        assert newcomer.parties is not None, "both peers must be identified before a pairing code is computed"
         self._notice(CodeKnown(member=newcomer.parties.member, code=newcomer.code))
         LOGGER.info("asking %s to admit this swarm; the pairing code is %s", newcomer.parties.member, newcomer.code)
         await visit.repeat_until(lambda one: one.ticket)

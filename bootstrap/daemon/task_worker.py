@@ -82,7 +82,7 @@ class TaskWorker:
     async def _read_results(
         self, task: str, work: Callable[[Chunks], msgspec.Struct], failed: Callable[..., msgspec.Struct]
     ) -> None:
-        assert self._chunks is not None, "tasks with files need a store"
+        assert self._chunks is not None, "a chunk store is required to read a task's result files"
         try:
             notice = await trio.to_thread.run_sync(work, self._chunks)
         except (ZenmeshError, OSError) as error:

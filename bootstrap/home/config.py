@@ -512,7 +512,8 @@ POOL_FIELDS: dict[str, _Field] = {
     "mode": _Field(
         _member(Mode),
         "once",
-        "once: one process per task. lines: a long-running process that uses JSON lines. acp: a coding agent.",
+        "How the agent is run. `once` starts one process per task, `lines` keeps a process running and exchanges"
+        " JSON lines with it, and `acp` runs a coding agent.",
     ),
     "cost": _Field(_cost, 0, "The cost of one agent, in resource units per hour."),
     "tags": _Field(_names, [], "Tags shown to borrowers."),
@@ -605,7 +606,7 @@ POOL_FIELDS: dict[str, _Field] = {
     "unpriced_quota": _Field(
         _number(0, 10**15),
         0,
-        "With usd_per_day, the token quota for models with no known price; 0 rejects such models.",
+        "If usd_per_day is set, the token quota for models with no known price; 0 rejects such models.",
     ),
     "prices": _Field(
         _prices, [], 'Prices in dollars per million tokens: "MODEL=INPUT,OUTPUT[,CACHE_READ[,CACHE_WRITE]]".'
@@ -743,7 +744,10 @@ def _conflicts(pool: Pool) -> Iterator[tuple[str, str]]:
     if pool.key_env in pool.environment:
         yield "environment", f"{pool.key_env} contains the API key, which only the gateway may access"
     if not pool.model_api and (pool.key_file or pool.key_env or pool.models or pool.model_url or pool.model_headers):
-        yield "model_api", "the other model settings require it to be one of: " + ", ".join(APIS)
+        yield (
+            "model_api",
+            "this field is required when other model settings are used; expected one of: " + ", ".join(APIS),
+        )
     if pool.model_api and not (pool.key_file or pool.key_env or pool.model_url):
         yield "key_file", "the agent requires an API key, or the URL of your own model server"
     if pool.unpriced_quota and not pool.usd_per_day:
@@ -790,7 +794,8 @@ FIELDS: dict[str, _Field] = {
     "expect": _Field(
         _number(0, MAX_EXPECT),
         0,
-        "With secret_file: how many machines create the federation and vote. With 0, this node only joins.",
+        "The number of machines that create the federation and become its voters; 0 only joins an existing"
+        " federation. Requires secret_file.",
     ),
     "autopilot": _Field(_switch, False, "With secret_file: replace lost voters, and remove dead workers."),
     "replace_voter_after_s": _Field(
@@ -835,7 +840,8 @@ FIELDS: dict[str, _Field] = {
     "govern": _Field(
         _switch,
         True,
-        "Take part in governance with the other queens. false delays the governance transfer in an older federation.",
+        "Take part in governance with the other queens. In an older federation, set this to false to delay the"
+        " transfer of governance from its creator.",
     ),
     "voting.rules": _Field(
         _rules, {}, 'Automatic votes for each action, such as { set_priority = "approve", expel = "reject" }.'

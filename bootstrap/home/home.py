@@ -212,7 +212,10 @@ class Home:
         check_config({**settings, **given})
         for name in ("swarm", "project"):
             if name in settings and given.get(name, settings[name]) != settings[name]:
-                rule = f"{self.config_file} sets it to {given[name]!r}: use that name, or remove it from the file"
+                rule = (
+                    f"{self.config_file} already sets this field to {given[name]!r}: use that name, or remove the"
+                    " field from the file"
+                )
                 raise ConfigError(name, settings[name], rule)
 
     @contextlib.contextmanager
@@ -350,7 +353,7 @@ class Home:
 
     def mark_restored(self) -> None:
         """Mark the home as restored, so that it must begin a new term. Raises StoreError."""
-        note = "this home was restored from an archive and must start in a new term: zenmesh recover --new-term"
+        note = "this home was restored from an archive and must start a new term: run `zenmesh recover --new-term`"
         checksummed_file.write(self.restored_file, "restored home", {"note": note})
 
     def clear_restored(self) -> None:

@@ -63,7 +63,9 @@ class KeyName:
     term: int | None = None
 
     def __post_init__(self) -> None:
-        assert (self.role is Role.QUEEN) == (self.term is not None), "only queen keys have a term, and they always do"
+        assert (self.role is Role.QUEEN) == (self.term is not None), (
+            "a key must have a term if and only if it is a queen key"
+        )
 
     @property
     def file(self) -> str:

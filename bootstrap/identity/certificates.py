@@ -32,7 +32,10 @@ from wire.ids import FederationId, peer_id_of
 from wire.keys import SigningKey
 
 _ONCE = "this operation requires the root key: put it back temporarily, or specify it with --root-key FILE"
-JOINING = "joining requires the root key to sign this swarm's certificate: put it back until the join is complete"
+JOINING = (
+    "joining requires the root key to sign this swarm's certificate: put the key back in the home until the join is"
+    " complete"
+)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

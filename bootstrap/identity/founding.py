@@ -179,8 +179,8 @@ def begin_new_term(home: Home, root_file: Path | None, wall_ms: int, *, alone: b
             raise Rejected(f"this swarm is not the only voter: {names} can confirm the new term; omit --alone")
         if alone and home.restored and any(one.no_vote for one in chain.members()):
             raise Rejected(
-                "other members may have newer blocks than this archive: omit --alone, run the node until they are"
-                " online so that it can catch up, and only then use --alone"
+                "other members may have newer blocks than this archive: omit --alone, keep the node running until it"
+                " has caught up with them, and only then use --alone"
             )
         ordered = member.term if member is not None else FIRST_TERM
         prepared = held is not None and held.term > ordered and held.body.not_after_ms > max(wall_ms, known_ms)

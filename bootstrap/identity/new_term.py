@@ -55,7 +55,7 @@ def order_alone(home: Home, genesis: Genesis, cert: MemberCert, root: SigningKey
 def _bump(chain: Chain, recovered: Recovered, cert: MemberCert, key: SigningKey) -> TermBumpTx:
     """Return the transaction that closes the old term at the last record that this home has stored."""
     member = chain.member(cert.swarm)
-    assert member is not None, "the only voter must be a member"
+    assert member is not None, "the sole voter is missing from the member list"
     logs = Replica(chain.federation_id, chain, limits_of(chain.genesis))
     load_logs(logs, recovered)
     head = logs.head(Author(member.swarm, member.term))

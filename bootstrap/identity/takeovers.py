@@ -50,7 +50,9 @@ class Request:
         """The names of the members that govern after the takeover. Raises RemoteError for a non-takeover block."""
         (raw,) = self.block.txs
         tx = decode_tx(raw)
-        assert isinstance(tx, TakeoverTx), "validated when the file was read"
+        assert isinstance(tx, TakeoverTx), (
+            "expected a takeover transaction, since the file was validated when it was read"
+        )
         statements = [cbor.decode_as(cose.parse(one).payload, SupportStatement) for one in tx.supports]
         return [self.name_of(SwarmId(statement.swarm)) for statement in statements]
 
@@ -81,7 +83,7 @@ class Signature:
 
 def request_of(drafted: Mapping[str, object]) -> Request:
     members = drafted["members"]
-    assert isinstance(members, list), "the API returns a list of members"
+    assert isinstance(members, list), "expected the API to return a list of members"
     return Request(
         bytes.fromhex(str(drafted["federation_id"])),
         str(drafted["federation_name"]),

@@ -22,7 +22,7 @@ _IMAGES = ("REGISTRY_AUTH_FILE", "DOCKER_CONFIG", "CONTAINERS_REGISTRIES_CONF") 
 _EGRESS = (*_NETWORK, *own_settings.VARIABLES, *_IMAGES)
 _ALWAYS = ("PATH", "LANG", *_EGRESS)
 _HEAD = (
-    "# Environment for the service, as NAME='value'. `zenmesh service install` updates the variables set in your"
+    "# Environment variables for the service, as NAME='value'. `zenmesh service install` updates them from your"
     " shell."
 )
 

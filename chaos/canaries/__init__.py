@@ -262,7 +262,9 @@ CANARIES: dict[str, Canary] = {
         Canary(name="merge-forgets-remove", what="removals in a batch are ignored", rules=MergeForgetsRemove),
         Canary(name="dedupe-missing", what="a duplicate batch is applied again", rules=DedupeMissing),
         Canary(
-            name="unbounded-buffer", what="old clock samples of a link are never discarded", rules=UnboundedBuffer
+            name="unbounded-buffer",
+            what="a connection's old clock samples are never discarded",
+            rules=UnboundedBuffer,
         ),
         Canary(
             name="clock-from-the-future",
@@ -271,7 +273,7 @@ CANARIES: dict[str, Canary] = {
         ),
         Canary(
             name="version-vector-ignores-hash",
-            what="logs of equal length are treated as equal",
+            what="two logs of the same length are assumed to have the same contents",
             rules=VectorIgnoresHash,
             swarms=WITH_A_LIAR,
         ),
@@ -355,7 +357,7 @@ CANARIES: dict[str, Canary] = {
         ),
         Canary(
             name="work-left-behind",
-            what="a backup takes over without its queen's tasks",
+            what="a backup takes over as queen but loses the previous queen's tasks",
             rules=WorkLeftBehind,
             govern=True,
             agents=True,
@@ -373,7 +375,7 @@ CANARIES: dict[str, Canary] = {
         ),
         Canary(
             name="effect-for-a-bystander",
-            what="any member is granted a task's effects",
+            what="any member can get permission to run a task's once-only actions",
             rules=AnySender,
             swarms=WITH_A_LIAR,
             agents=True,
@@ -470,7 +472,7 @@ CANARIES: dict[str, Canary] = {
         ),
         Canary(
             name="nothing-reserved",
-            what="the budget that a lost lender may have used is spent again",
+            what="a retry spends budget that an unreachable lender may already have used",
             rules=NothingReserved,
             agents=False,
             coders=("s2", "s3"),
@@ -479,7 +481,7 @@ CANARIES: dict[str, Canary] = {
         ),
         Canary(
             name="retry-asks-again",
-            what="a retried turn pays again for its question to another project",
+            what="a retried turn repeats its question to another project and is charged twice",
             rules=RetryAsksAgain,
             agents=False,
             coders=("s2",),
@@ -501,7 +503,7 @@ CANARIES: dict[str, Canary] = {
         ),
         Canary(
             name="sent-back-counts",
-            what="a step starts although the change that it depends on was sent back",
+            what="a plan step starts even though the reviewer sent back the change that it depends on",
             rules=SentBackCounts,
             agents=False,
             owners=("s2",),
@@ -573,7 +575,7 @@ CANARIES: dict[str, Canary] = {
         ),
         Canary(
             name="claims-bind-for-ever",
-            what="an unproven claim blocks a queen from signing",
+            what="a queen stops signing because of a peer's unproven claim",
             rules=ClaimsBindForever,
             swarms=WITH_A_LIAR,
             govern=True,

@@ -54,7 +54,7 @@ def _add_to_one_area(
 ) -> None:
     """Stage a log's entries in a single area that all sync sessions share."""
     if stream is not None and min(entries, default=b"\xff") <= (staging.last_path(author) or b""):
-        raise ProtocolViolation("streamed entries that do not ascend")
+        raise ProtocolViolation("streamed entries are not in ascending order")
     Staging.add(staging, author, entries, limits, stream)
 
 

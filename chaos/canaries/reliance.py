@@ -34,7 +34,7 @@ def _blame_unknown_ballot(driver: ReplicaDriver, tx: bytes, now: Instant, out: O
     ballot = peek_ballot(body.ballot) if isinstance(body, BallotTx) else None
     known = None if ballot is None else driver._context.chain.standing.open.get(ballot.proposal)
     if ballot is not None and known is not None and known.proposal.hash != ballot.proposal_hash:
-        raise ProtocolViolation("a ballot on another proposal under this id")
+        raise ProtocolViolation("ballot is for a different proposal with the same ID")
     return ReplicaDriver.on_transaction(driver, tx, now, out)
 
 

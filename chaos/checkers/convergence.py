@@ -70,7 +70,7 @@ class Convergence(Checker):
                 yield f"{host.name} is not connected to {', '.join(missed)}"
         if len(_held(hosts)) > 1:
             held = ", ".join(f"{names} at state {what}" for what, names in sorted(_held(hosts).items()))
-            yield f"the healed hosts did not converge: {held}"
+            yield f"the hosts did not converge after the faults ended: {held}"
 
 
 def in_service(world: World, host: Host) -> bool:

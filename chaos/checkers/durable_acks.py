@@ -88,7 +88,10 @@ class DurableAcks(Checker):
             if row.seq > end.seq:
                 yield f"the node acknowledged batch {row.seq} of {whose}, but its last durable batch is {end.seq}"
             elif row.seq and row.seq == end.seq and row.head != end.hash:
-                yield f"the node acknowledged a batch {row.seq} of {whose} that differs from the one it persisted"
+                yield (
+                    f"the node acknowledged one version of batch {row.seq} of {whose}, but persisted a different"
+                    " version"
+                )
 
     def _installs(self, process: Running, blob: bytes) -> None:
         envelope = cbor2.loads(blob)[3]

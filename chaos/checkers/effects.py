@@ -37,14 +37,17 @@ class ChargedOnce(Checker):
         for host in world.hosts.values():
             runs = host.process.workers.paying() if host.process is not None and host.honest else []
             if task in map(task_in, runs) and process.host.honest and _is_covered(world, answer.run):
-                yield f"it lets an agent pay for task {task[:8]}, while an agent at {host.name} is still paying"
+                yield (
+                    f"the node let an agent start a payment for task {task[:8]} while an agent on {host.name} was"
+                    " still making that payment"
+                )
 
     def stepped(self, world: World, process: Running, event: InEvent) -> Iterator[str]:
         while self._seen < len(world.charges):
             charge, self._seen = world.charges[self._seen], self._seen + 1
             if world.hosts[charge.host].honest and _is_covered(world, charge.run):
                 if (task := task_in(charge.run)) in self._first:
-                    yield f"task {task[:8]} is charged at {charge.host}, and was charged at {self._first[task]}"
+                    yield f"task {task[:8]} was charged twice: first on {self._first[task]}, then on {charge.host}"
                 self._first[task] = charge.host
 
 

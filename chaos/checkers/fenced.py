@@ -57,4 +57,7 @@ class Fenced(Checker):
             close = member.terms[row.term].close if member is not None and row.term in member.terms else None
             if close is not None and row.flag is Flag.LIVE and row.seq > close[0]:
                 name = world.owner(row.swarm).name
-                yield f"the node stores batch {row.seq} of {name}'s term {row.term}, which ended at batch {close[0]}"
+                yield (
+                    f"the node stores batch {row.seq} from term {row.term} of {name}, although that term ended at"
+                    f" batch {close[0]}"
+                )

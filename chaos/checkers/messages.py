@@ -109,7 +109,10 @@ class Delivered(Checker):
             if len(closes) == 1:
                 yield f"was told about a gap of unknown size, but the queen of {name} was never replaced"
         elif len(lost) > sum(gap.missed or 0 for gap in gaps):
-            yield f"missed {len(lost)} message(s) of {name} from {lost[0].serial} on, and was not told"
+            yield (
+                f"missed {len(lost)} message(s) from {name}, starting at number {lost[0].serial}, and was not told"
+                " about the gap"
+            )
         elif lost:
             later = sum(size + OVERHEAD for serial, size in self._sizes[swarm].items() if serial >= lost[-1].serial)
             if later < RETAINED - 16 * 1024:  # messages are dropped in chunks of up to this size

@@ -25,7 +25,7 @@ class OneFederation(Checker):
     judges = (Joined,)
 
     def releasing(self, world: World, process: Running, effect: Effect) -> Iterator[str]:
-        assert isinstance(world, FleetWorld), "only the hosts of a fleet can join"
+        assert isinstance(world, FleetWorld), "a Joined effect is only expected in a fleet simulation"
         if isinstance(effect, Joined) and not effect.certificate:
             for host in filter(world.founds, world.hosts.values()):
                 if world.federation_of(host) is not None:

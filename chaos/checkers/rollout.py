@@ -92,7 +92,7 @@ def unfinished_rollout(world: RolloutWorld) -> Iterator[str]:
     chains, living = [node.context.chain for node in nodes.values()], {host.home.swarm for host in hosts}
     longest = max(chains, key=lambda chain: chain.height, default=None)
     if longest is not None and not may_decide(living, longest.state.membership):
-        yield "the rollout destroyed the quorum"
+        yield "the rollout left too few voters to form a quorum"
     if world.progress or longest is None:
         yield f"the rollout is stuck: {world.progress}"
         return

@@ -114,7 +114,10 @@ def certificate_error(world: World, raw: bytes, content: ContentType, voters: Va
     if core.epoch != voters.epoch:
         return f"expected epoch {voters.epoch}, got {core.epoch}"
     if weight < quorum(voters):
-        return f"its signers have weight {weight} of {voters.total}, but a quorum requires {quorum(voters)}"
+        return (
+            f"the certificate's signers have {weight} of {voters.total} voting weight, but a quorum requires"
+            f" {quorum(voters)}"
+        )
     return ""
 
 

@@ -67,7 +67,7 @@ class Inherited(Checker):
         if code_of(event.message) == MessageType.TASK and all(one.honest for one in world.instances(event.peer)):
             run = cbor.decode_as(unpack_message(event.message)[1], TaskOrder).run
             if any(one.order.run == run for one in process.node.services.find(Lending)._roster.runs.values()):
-                yield f"the node accepted run {run} from a queen that it knows was replaced"
+                yield f"the node accepted run {run} from a queen, despite knowing that the queen had been replaced"
 
     def ended(self, world: World, core: Sequence[Host]) -> Iterator[str]:
         for host in core:
@@ -110,4 +110,7 @@ def _orphans(queen: Running, lender: Running) -> Iterator[str]:
     store, earlier = queen.node.services.find(TaskStore), lender.node.context.speaks_for(queen.host.peer)[1:]
     for run in lender.node.services.find(Lending)._roster.runs.values():
         if run.borrower in earlier and store.get(run.order.task) is None:
-            yield f"{lender.host.name} is still running task {run.order.task[:8]}, which {queen.host.name} never had"
+            yield (
+                f"{lender.host.name} is still running task {run.order.task[:8]}, but the new queen {queen.host.name}"
+                " has no record of it"
+            )

@@ -124,7 +124,7 @@ class LiveCluster:
 
     def work(self, pause_s: float) -> None:
         """Start a task submitter on half of the swarms. Each submits one task every `pause_s` seconds."""
-        self.say(f"every second swarm submits {60 / pause_s:.0f} tasks a minute to the federation's agents")
+        self.say(f"half of the swarms each submit {60 / pause_s:.0f} tasks a minute to the federation's agents")
         self.submitters = [Submitter(swarm, pause_s) for swarm in self.swarms[::2]]
         self._began_working = time.monotonic()
         for submitter in self.submitters:

@@ -128,7 +128,9 @@ def _action(kind: FaultKind, hosts: tuple[str, ...], plan: Plan, at_ms: int, for
 STORIES: dict[str, NamedRun] = {
     "happy-path": NamedRun(swarms=3, what="users write and borrow agents, with no faults", script=_happy_path),
     "partition": NamedRun(swarms=7, what="a minority is partitioned off; both sides keep working", script=_partition),
-    "apart": NamedRun(swarms=3, what="every swarm is isolated, and keeps working but cannot decide", script=_apart),
+    "apart": NamedRun(
+        swarms=3, what="every swarm is isolated; each keeps working, but no proposal can be decided", script=_apart
+    ),
     "byzantine": NamedRun(
         swarms=4,
         least=3,

@@ -246,8 +246,8 @@ NAMED: dict[str, Named] = {
     ),
     "month": Named(
         what=(
-            "a server and laptops: nights, weekends, a holiday, a new member, a reinstall and an unannounced"
-            " departure"
+            "simulates a month with a server and laptops that go offline for nights, weekends and a holiday; one"
+            " member joins, one is reinstalled and one leaves without notice"
         ),
         swarms=6,
         least=3 + month.LATE,
@@ -260,7 +260,7 @@ NAMED: dict[str, Named] = {
         faults_s=fleet.FAULTS_S,
     ),
     rollout.NAME: Named(
-        what="a fleet with autopilot has every voter replaced twice, under random faults and with a lying voter",
+        what="autopilot replaces every voter in a fleet twice, despite random faults and a Byzantine voter",
         swarms=6,
         least=rollout.LEAST_SWARMS,
         faults_s=rollout.FAULTS_S,

@@ -154,7 +154,7 @@ class Scenario(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
         if self.autopilot and not self.expect:
             raise ValueError("autopilot requires expect")
         if self.rollout and not (self.autopilot and self.expect + 1 == self.founders <= self.swarms):
-            raise ValueError("rollout requires autopilot, and founders must be one more than expect")
+            raise ValueError("`rollout` requires `autopilot`, and `founders` must equal `expect` + 1")
         if self.liar and not self.rollout:
             raise ValueError("liar requires rollout")
 
@@ -190,7 +190,7 @@ class Scenario(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
         if any(self.backups.count(host) > len(SPARES) for host in self.backups):
             raise ValueError(f"backups: a queen can have at most {len(SPARES)} backups")
         if "s1" in self.late or (self.late and self.handover):
-            raise ValueError("late: cannot include s1, and cannot be used with handover")
+            raise ValueError("`late` cannot include s1, and cannot be used with `handover`")
         for place, action in enumerate(self.actions):
             if isinstance(action, Propose) and action.subject is msgspec.UNSET:
                 try:

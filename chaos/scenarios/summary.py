@@ -11,9 +11,9 @@ from chaos.scenarios.actions import AnyAction, Move, Propose
 from chaos.scenarios.scenario import Scenario
 from mesh.protocol.trace import TraceKind
 
-TOO_LATE = "it is scheduled at or after the end of faults_s"
+TOO_LATE = "the action is scheduled at or after the end of the fault period (faults_s)"
 NO_AGENT = "no agent accepted the task"
-NO_LINK = "it does not specify two different hosts"
+NO_LINK = "the action does not specify two different hosts"
 _OUTCOMES = ("APPROVED", "REJECTED", "EXPIRED")
 
 

@@ -246,7 +246,7 @@ def member_node(host: Host) -> Node | None:
 
 
 def _said(host: Host) -> dict[str, str]:
-    assert isinstance(host.process, FleetProcess), "only a running host can advertise"
+    assert isinstance(host.process, FleetProcess), "a host must be running to advertise itself on the LAN"
     attributes = {ADVERTISED: "1"} if host.process.world.founds(host) else {}
     if (node := member_node(host)) is not None:
         attributes["zm.fed"] = node.context.federation.hex()

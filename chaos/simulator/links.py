@@ -198,11 +198,11 @@ class Links:
         if lost or held:
             connection.disturbed = world.now
         if lost:
-            world.trace.note(world.now, name, Kind.LOST, number, "nobody is there any more")
+            world.trace.note(world.now, name, Kind.LOST, number, "the receiving process no longer exists")
         elif held:
             self._hold(host, connection, channel, message, number)
         elif other.name not in connection.standing:
-            self._broken(host, connection, "the other side knows of no such connection")
+            self._broken(host, connection, "the peer has no record of this connection")
         else:
             self._pass(host, other, connection, channel, message, number)
 
@@ -211,7 +211,7 @@ class Links:
         if len(waiting) < MAX_WAITING:
             waiting.append((channel, message, number))
         elif channel in _LOSSLESS:
-            self._broken(host, connection, f"it does not read what it asked for on {channel}")
+            self._broken(host, connection, f"the peer is not reading the data it requested on {channel}")
 
     def _pass(
         self, host: Host, other: Host, connection: Connection, channel: Channel, message: bytes, number: int
@@ -387,7 +387,7 @@ class Links:
             connection.standing.discard(host.name)
             other = connection.other(host)
             if other is not None and not silently:
-                self._tell(host, other, connection, "the other side went away")
+                self._tell(host, other, connection, "the peer's process has stopped")
         self._links[host.name] = {}
         self._trusted[host.name] = {}
 
@@ -416,7 +416,7 @@ class Links:
                 self._pass(source, target, connection, channel, message, number)
         half = self.of(target).get(source.peer)
         if half is not None and half.other(target) is None:
-            self._tell(source, target, half, "the other side went away")
+            self._tell(source, target, half, "the peer's process has stopped")
         conditions = self.conditions(source, target)
         behind, conditions.behind = conditions.behind, []
         for pass_on in behind:
@@ -452,7 +452,10 @@ class Links:
         """
         conditions, link = self.conditions(carrier, end), self.of(carrier).get(end.peer)
         if conditions.open and link in carried.below and link.other(carrier) is end:
-            self._world.later(conditions.delay, lambda: self._end(end, carried, "its carrier lost the other end"))
+            self._world.later(
+                conditions.delay,
+                lambda: self._end(end, carried, "the relaying member lost its connection to the peer"),
+            )
 
     def _end(self, host: Host, connection: Connection, reason: str) -> None:
         """Notify `host` that a connection has ended."""

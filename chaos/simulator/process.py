@@ -247,7 +247,9 @@ class Process:
         try:
             self.carry_out(self.node.tick(now))
             left = self.node.next_deadline() if self.alive else None
-            assert left is None or left > now, "a tick left a deadline in the past: the node would spin"
+            assert left is None or left > now, (
+                "the next deadline is still in the past after a tick, so the node would busy-loop"
+            )
             self._wake_by(left)
         except _ENDS as end:
             self._ended_by(end)

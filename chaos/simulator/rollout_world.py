@@ -104,7 +104,7 @@ class RolloutWorld(FleetWorld):
     def _obstacle(self, host: Host) -> str:
         node = member_node(host)
         if node is None or not _responds(host):
-            return "it is not a running member"
+            return "the host is not a running member"
         return node.services.find(Readiness).obstacle(host.clocks.monotonic(self.now))
 
     def _destroy(self, host: Host) -> None:

@@ -260,7 +260,7 @@ class World(Simulation):
 
     def fallen(self, process: Running, invariant: str) -> None:
         """Stop a node that detected an invariant violation itself."""
-        self.crashed(process.host, f"a broken invariant of its own: {invariant}")
+        self.crashed(process.host, f"the node detected an internal invariant violation: {invariant}")
         for observer in self.observers:
             observer.fallen(self, process, invariant)
 

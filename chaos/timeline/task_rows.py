@@ -108,7 +108,7 @@ def _start_of(task: TaskHistory, retry: Attempt) -> str:
     if not retry.lender_traced:
         return "replaced it"
     if any(one.lender == retry.lender and one.number < retry.number for one in task.attempts):
-        return "started without a checkpoint, with at most the state that this lender had kept"
+        return "started without a checkpoint, using only whatever state this lender had kept from an earlier attempt"
     return "started from the beginning, without a checkpoint"
 
 

@@ -233,7 +233,7 @@ class ExploredStates:
 
     def _load(self, state: ProcessState, chain: Chain) -> Replica:
         replica, _ = _Loader(state.raw, self._shared(state.process, chain)).load()
-        assert isinstance(replica, Replica), "a pickled state holds a replica and its messages"
+        assert isinstance(replica, Replica), "expected the pickled state to contain a Replica"
         return replica
 
     def _shared(self, process: int, chain: Chain) -> dict[str, object]:

@@ -21,7 +21,7 @@ from mesh.protocol.work.commands import MoveAgent, TaskAnswer, TaskSay, TaskStop
 
 _LOOK_MS, _PATIENCE_MS = 200, 10_000  # the poll interval and timeout of waiting for the last turn to end
 _TURNS = 1_000  # the most turns searched on one host
-_NO_TURN = "the conversation has no turn"
+_NO_TURN = "the conversation has no turns yet"
 
 
 def _last_turn(host: Host, conversation: str) -> Task | None:

@@ -193,7 +193,7 @@ class SafetyRules:
         """Sign the NEW_VIEW that starts `view`, as its leader."""
         if view in self._new_views:
             return _without_record(self._new_views[view])
-        assert view == self.view, "a leader can only start its current view"
+        assert view == self.view, "a leader can only send NEW_VIEW for its current view"
         header = NewViewHeader(self._federation, self.epoch, view, hash_of_changes(changes))
         sealed = cose.seal(ContentType.NEW_VIEW, cbor.encode_struct(header), self._key, self._federation)
         body = cbor.encode_struct(NewView(sealed, changes, certificate, block))

@@ -40,5 +40,5 @@ def remembered(raw: bytes, rules: SafetyRules, chain: Chain, verify: keys.Verify
         bound = core.epoch >= chain.epoch and core.height > chain.height
         known = core.epoch == chain.epoch and rules.voted(phase, core.view, core.height) == core.block_hash
     else:
-        raise ProtocolViolation("HEARD contains a statement that is neither a vote nor a VIEW_CHANGE")
+        raise ProtocolViolation("HEARD message contains a statement that is neither a vote nor a VIEW_CHANGE")
     return known or not bound or envelope.kid != rules.public

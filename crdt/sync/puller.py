@@ -315,7 +315,7 @@ class Puller:
         """Handle a header: either a conflicting header sent instead of batches, or a reply in a fork search."""
         signed = None if message.head is None else self._replica.verify_head(message.head)
         if signed is not None and (signed.author != message.author or signed.header.seq != message.seq):
-            raise ProtocolViolation("received the header of a different batch than the one specified")
+            raise ProtocolViolation("the batch header does not match the author and sequence number in its message")
         if message.answered:
             self._answered(message.answered)
             if signed is not None:

@@ -183,7 +183,7 @@ class Causal(ABC, Generic[StoreT]):
         context, store = CausalContext.parse(vector, cloud), cls.parse_store(plain)
         places = Counter(store.dots())
         if any(count > 1 or dot not in context for dot, count in places.items()):
-            raise DecodeError("dot is duplicated or missing from its causal context")
+            raise DecodeError("a dot (CRDT event ID) appears twice or is missing from the causal context")
         return cls(store, context)
 
     @abstractmethod

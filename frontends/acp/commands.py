@@ -15,7 +15,7 @@ from zenmesh.conversation.words import UserMessage
 COMMANDS = {  # the description, and the hint for the argument
     **{name: (one.help.capitalize(), one.argument) for name, one in shared.COMMANDS.items()},
     "follow": ("Show the rest of a turn that is still running", ""),
-    "model": ("Choose the model, even one that the lender does not list", "NAME"),
+    "model": ("Choose the model, including models that the lender does not list", "NAME"),
 }
 
 

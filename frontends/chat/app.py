@@ -139,7 +139,7 @@ class Chat:
         if self._may_leave():
             return "press ctrl+c again to exit"
         if self._screen.input.text.startswith("!!"):
-            return "runs in your shell, then offers to send the output to the agent"
+            return "runs the command in your shell, then offers to send its output to the agent"
         if self._screen.input.text.startswith("!"):
             return "runs in your shell; start with !! to share the output with the agent"
         return ""

@@ -62,7 +62,9 @@ async def _choose(
     names, is_open = list(dict.fromkeys(one for some in offered for one in some)), not all(offered)
     if not (value or names):
         now = talk.chosen(name) or "the agent's default"
-        talk.view.tell(f"The {name} is {now}. Use `/{name} NAME` to choose any that the agent supports")
+        talk.view.tell(
+            f"The current {name} is {now}. Use `/{name} NAME` to choose any {name} that the agent supports"
+        )
         return
     if not value:
         options = [Option(one, "current" * (one == talk.chosen(name))) for one in names]

@@ -12,7 +12,7 @@ from zenmesh.client.async_client import in_thread
 if TYPE_CHECKING:
     from zenmesh.results import TaskEvent
 
-_VERDICTS = (Option("Approve", "the agent carries it out"), Option("Reject", "the agent makes no changes"))
+_VERDICTS = (Option("Approve", "the agent carries out the plan"), Option("Reject", "the agent makes no changes"))
 _YES, _NO = ("y", "yes", "ok", "approve"), ("n", "no", "reject")
 
 

@@ -177,7 +177,7 @@ class ChatController:
     async def _switch_choices(self, switch: Switch) -> dict[Option, Opener]:
         """Return the choices to offer after the user has switched git branches, each mapped to its handler."""
         work = f" with {counted(len(self.follower.changes), 'file')} to apply" * bool(self.follower.changes)
-        stays, here = f"the current one stays on {branch_text(switch.was)}{work}", self.options.directory
+        stays, here = f"the current conversation stays on {branch_text(switch.was)}{work}", self.options.directory
         openers: dict[Option, Opener] = {}
 
         def own() -> ConversationInfo | None:

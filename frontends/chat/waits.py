@@ -58,7 +58,9 @@ def wait_of_turn(turn: TaskInfo, transcript: Transcript) -> Wait:
     since, reason, lender = turn["submitted_ms"] / 1000, turn["reason"] or "", turn["swarm"]
     if turn["state"] == "QUEUED":
         expected = (
-            f": one will be free by {time_text(at_ms)} at the latest" if (at_ms := turn.get("expected_ms")) else ""
+            f": an agent will be free by {time_text(at_ms)} at the latest"
+            if (at_ms := turn.get("expected_ms"))
+            else ""
         )
         if field_code(turn, "reason") == Code.BAD_KEY:
             reason += f". If you are the lender, {BAD_KEY.remedy} (shown by `zenmesh lend {turn['type']}`)"

@@ -109,7 +109,7 @@ class Bridge:
 
     def _vote(self, proposal: str, ballots: Mapping[str, str]) -> None:
         if proposal not in self._voted and (choice := self._hive.consensus(proposal, ballots)):
-            self._node.vote(proposal, choice, "the consensus of its hive")
+            self._node.vote(proposal, choice, "decided by consensus in this swarm's hive")
             self._voted.add(proposal)
             self._say(f"proposal {proposal[:8]}: voted {choice}")
 

@@ -186,7 +186,7 @@ class Tools:
                 changes = " task_diff shows its change to the lender's project. Only the owner can accept it."
                 compared |= {"review": _only(review, "state", "comment", "branch"), **_only(info, "next_turn")}
             elif later := info.get("next_turn"):
-                changes += f" Your last message arrived too late for it, and became task {later}."
+                changes += f" Your last message arrived too late for this turn, and became task {later}."
             elif info.get("plan"):
                 changes = " No plan has been approved yet: use answer_task to approve one."
             result = {**compared, "answer": found.result()} if compared else found.result()

@@ -522,7 +522,7 @@ class Agents:
         elif not agent.ready:
             error = f"agent {order.agent} is not free"
         elif order.epoch < self._epochs.get(order.agent, 0):
-            error = f"agent {order.agent} has moved: this order is from a previous owner"
+            error = f"agent {order.agent} has migrated, so this request from its previous owner is stale"
         else:
             self._epochs[order.agent] = order.epoch
             agent.context.log.flush()

@@ -43,7 +43,7 @@ class Feature(StrEnum):
     CONVERSATIONS = "conversations", "0.3", "conversations"
     CALLS = "calls", "0.3", "`--memory-prefix`, `--subtask-depth`"
     DEPENDENCIES = "dependencies", "0.3", "checking an agent's dependencies before it migrates"
-    COLLECTOR = "collector", "0.4", "less network traffic to confirm a failure of a member"
+    COLLECTOR = "collector", "0.4", "reduced network traffic when confirming that a member has failed"
     REPORTS = "reports", "0.3", "`status --all`"
     RESTING_LINKS = "resting-links", "0.3", "fewer keepalive pings between members"
     EVENTS = "events", "0.4", "structured events for an agent's tool calls and diffs"
@@ -62,7 +62,7 @@ class Feature(StrEnum):
     BUILDS_ON = "builds-on", "0.5", "plan steps that build on changes that a project's owner has accepted"
     BOOKINGS = "bookings", "0.5", "booking agents in advance"
     DELETION = "deletion", "0.5", "deleting a lender's copies of your tasks"
-    ALLOWANCES = "allowances", "0.5", "spending limits granted in increments"
+    ALLOWANCES = "allowances", "0.5", "granting a task's spending limit to its lender in increments"
     PERSONAL = "personal", "0.5", "sending your personal instructions and skills to an agent"
     SERVICES = "services", "0.5", "a project's background services, such as a database"
     MEMORY_TOOLS = "memory-tools", "0.5", "shared memory tools"
@@ -83,7 +83,7 @@ class Feature(StrEnum):
     REVOCATIONS = "revocations", "0.7", "revoking tickets"
     PROJECTS = "projects", "0.7", "asking questions about another swarm's project, and `--read-only`"
     SAVED_PROGRESS = "saved-progress", "0.7", "resuming a task from its saved progress on another lender"
-    STANDBY = "standby", "0.7", "an agent that starts in advance while you type your prompt"
+    STANDBY = "standby", "0.7", "starting an agent in advance while you type your prompt"
     EXCLUSIVE_EFFECTS = (
         "exclusive-effects",
         "0.8",

@@ -97,8 +97,8 @@ def lifecycle_reason(state: Lifecycle, seen: LifecycleInputs) -> str:
         case Lifecycle.RECOVERING:
             if seen.fenced:
                 return (
-                    "another node has taken over as this swarm's queen: see `read-only` in `zenmesh status` for what"
-                    " to do"
+                    "another node has taken over as this swarm's queen: run `zenmesh status` and follow the advice"
+                    " under `read-only`"
                 )
             if seen.missing:
                 return _too_few_voters(seen)

@@ -36,18 +36,18 @@ from typing import Any
 OFF_SWITCH = "ZENMESH_NO_STUBS"
 
 STUBBED: Mapping[str, str] = {
-    "Crypto": "RSA keys, and the ciphers of secio and of private networks",
+    "Crypto": "RSA keys, and the ciphers used by secio and private networks",
     "aioquic": "QUIC and WebTransport; brings pyOpenSSL and service_identity",
     "anyio": "services on event loops other than trio",
     "coincurve": "secp256k1 keys",
     "cryptography.x509": "certificates from ACME servers",
-    "dns": "names in addresses: resolved before libp2p sees them",
-    "fastecdsa": "ECDSA keys, key exchange of secio",
+    "dns": "DNS lookups for multiaddrs, which zenmesh resolves before passing them to libp2p",
+    "fastecdsa": "ECDSA keys and the secio key exchange",
     "httpx": "certificates from ACME servers",
-    "importlib.metadata": "the version of libp2p, for Identify; brings email and zipfile",
+    "importlib.metadata": "looking up the libp2p version for the Identify protocol; also imports email and zipfile",
     "libp2p.crypto.keystore": "keys in files",
-    "libp2p.discovery": "mDNS, UPnP and bootstrap lists of libp2p; brings zeroconf and miniupnpc",
-    "libp2p.kad_dht": "the distributed hash table; brings Bitswap and IPNS",
+    "libp2p.discovery": "libp2p's own mDNS, UPnP and bootstrap discovery; also imports zeroconf and miniupnpc",
+    "libp2p.kad_dht": "the distributed hash table; also imports Bitswap and IPNS",
     "libp2p.peer.persistent": "persistent peer stores",
     "libp2p.relay": "circuit relays of libp2p",
     "libp2p.security.tls": "TLS",
@@ -55,7 +55,7 @@ STUBBED: Mapping[str, str] = {
     "libp2p.transport.quic": "QUIC; brings X.509",
     "libp2p.transport.websocket": "the WebSocket transport",
     "prometheus_client": "metrics of libp2p",
-    "psutil": "memory limits and health checks of the resource manager; wildcard listen addresses",
+    "psutil": "the resource manager's memory limits and health checks, and expanding wildcard listen addresses",
     "requests": "certificates from ACME servers, observability",
     "sqlite3": "persistent peer stores",
     "trio_websocket": "the WebSocket transport; brings wsproto",
@@ -68,9 +68,9 @@ DEFERRED: Mapping[str, str] = {
     "calendar": "timestamps of protobuf",
     "google.protobuf.text_format": "messages as text",
     "idna": "trio's support for non-ASCII host names",
-    "pickle": "an error of protobuf's containers",
+    "pickle": "an exception class used by protobuf's containers",
     "ssl": "TLS, in trio and libp2p",
-    "statistics": "the median score of gossip peers; brings fractions",
+    "statistics": "computing the median score of gossip peers; also imports fractions",
 }
 
 _PINNED = ("libp2p", "multiaddr")  # only their modules get stubs

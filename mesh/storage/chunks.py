@@ -126,7 +126,7 @@ class ChunkStore:
             WrongChunk: the chunk's hash is not `name`. It is not stored.
             StoreError: the write failed.
         """
-        assert not self._read_only, "another store owns the directory"
+        assert not self._read_only, "cannot write a chunk to a read-only store"
         assert len(chunk) <= CHUNK, f"a chunk must be at most {CHUNK} bytes"
         found = sha256(chunk).digest()
         if name is not None and found != name:

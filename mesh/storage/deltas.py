@@ -73,7 +73,7 @@ def unpack_delta(delta: Delta, allowed: Collection[bytes], store: ChunkStore, li
     if a disk operation fails.
     """
     if sum(len(part.slices) for part in delta.parts) > MAX_SLICES:
-        raise DecodeError(f"a delta has more than {MAX_SLICES} slices")
+        raise DecodeError(f"delta exceeds the limit of {MAX_SLICES} slices")
     readable = chunks_of_all([base for base in delta.bases if base in allowed], store)
 
     @lru_cache(maxsize=2)
@@ -92,7 +92,7 @@ def unpack_delta(delta: Delta, allowed: Collection[bytes], store: ChunkStore, li
         if (name := sha256(chunk).digest()) not in named:
             if has_gaps:  # the part that names it may be missing
                 continue
-            raise DecodeError("a delta has a chunk that is not in its directory")
+            raise DecodeError("delta contains a chunk that is not listed in the directory's manifest")
         store.put(chunk, fetched=True)
         size += len(chunk)
         try:
@@ -110,7 +110,7 @@ def unpack_delta(delta: Delta, allowed: Collection[bytes], store: ChunkStore, li
 
 def _dictionary(slices: Sequence[Slice], get: Callable[[bytes], bytes]) -> bytes:
     if sum(max(0, one.end - one.start) for one in slices) > MAX_DICTIONARY:
-        raise DecodeError(f"a delta has a dictionary of more than {MAX_DICTIONARY} bytes")
+        raise DecodeError(f"delta's compression dictionary exceeds the limit of {MAX_DICTIONARY} bytes")
     return b"".join([get(one.name)[one.start : one.end] for one in slices])
 
 

@@ -193,7 +193,7 @@ def test_an_accepted_review_becomes_a_pull_request_into_the_base_of_its_pool(cli
     assert "updated the pull request into dev" in owner("review", "accept", review, "--pr").out
     (pull,) = server.get(f"{path}/pulls").json()
     assert pull["title"].startswith("echo 1 >> a; git commit")
-    assert "`bob` has asked for this change" in pull["body"]
+    assert "`bob` requested this change" in pull["body"]
     assert ACTIVE not in pull["title"] + pull["body"] + sh(repo, "git log")
     assert pull["head"]["ref"] == accepted["branch"]
 

@@ -43,7 +43,7 @@ def test_monthly_usage_matches_what_the_model_served(tmp_path):
         typed(bob, "conversation", "rm", first["id"])
         assert (journal.exists(), other.exists()) == (False, True)
         assert not [one for one in (bob.directory / "chunks").iterdir() if b"decoy" in one.read_bytes()]
-        assert "only counts remain" in typed(alice, "lent", "show", first["id"]).out
+        assert "only the usage counts are kept" in typed(alice, "lent", "show", first["id"]).out
         assert "(deleted)" in typed(alice, "lent", "list").out
         typed(alice, "lend", "slow", "--to", "bob", "--", "sleep", "600")
         bob.wait_until(lambda _: len(bob.call("agents")["offers"]) == 2, "the second offer")

@@ -67,7 +67,7 @@ def test_local_sandbox_opens_only_what_the_user_allowed(swarms, tmp_path):
 def test_build_that_needs_tags_suggests_history(swarms, tmp_path):
     files = {".zenmesh.toml": 'setup = "git describe --tags"', "pyproject.toml": "[tool.setuptools_scm]"}
     subprocess.run(["git", "tag", "v1"], cwd=(shop := repository(tmp_path / "shop", files)), check=True)
-    assert "sent only with --history" in typed(swarms[1], "project", "check", shop, check=False).err
+    assert "not sent by default. Add --history" in typed(swarms[1], "project", "check", shop, check=False).err
     assert "the setup passed" in typed(swarms[1], "project", "check", shop, "--history").out
 
 

@@ -162,10 +162,10 @@ def test_a_later_task_starts_from_the_accepted_commits(lent):
     assert "+# currency" in shown
     assert "a/orders.py" not in shown
     assert re.search(r"(?m)^warning .*\.env", shown)
-    assert "main has moved on" in typed(alice, "review", "accept", second["review"]["id"], "--branch", "docs").err
+    assert "main has advanced" in typed(alice, "review", "accept", second["review"]["id"], "--branch", "docs").err
     assert git(repo, "rev-parse", "docs^^1", "docs^^2") == git(repo, "rev-parse", "main^", "model")
     typed(bob, "task", "wait", second["id"], "--review")
-    assert "warning: main has moved on" in typed(bob, "task", "show", second["id"]).out
+    assert "warning: main has advanced" in typed(bob, "task", "show", second["id"]).out
 
 
 def test_owners_check_runs_even_if_the_agent_changes_it(lent):

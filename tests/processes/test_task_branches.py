@@ -86,7 +86,7 @@ def test_parallel_steps_merge_into_one_branch_and_an_agent_resolves_conflicts(cl
     second = cli("plan", "run", str(file), "--wait")
     steps = cli.json("plan", "status", "both")["steps"]
     (listed,) = cli.json("plan", "list")["plans"]
-    assert "merge-1  shell  one, two  runs if there is a conflict or its check fails" in order
+    assert "merge-1  shell  one, two  runs only if the merge has a conflict or fails its check" in order
     assert [(step["name"], step["swarm"]) for step in first["steps"]][-1] == ("merge-1", None)
     assert [branch["directory"] for branch in first["branches"]] == [str(repo)]
     assert sh(repo, "git fsck --strict --no-dangling; git status -s; git show both:a both:b") == "a\n1\nb\n2\n"

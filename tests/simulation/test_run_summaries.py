@@ -50,10 +50,10 @@ def test_each_action_that_cannot_happen_has_its_reason() -> None:
     assert did_nothing(report) == [
         ("start", "s1 is running"),
         ("write", "s2 is down"),
-        ("cut", "it does not specify two different hosts"),
+        ("cut", "the action does not specify two different hosts"),
         ("pause", "no task is running"),
         ("vote", "no proposal is waiting for s1's vote"),
-        ("stop", "it is scheduled at or after the end of faults_s"),
+        ("stop", "the action is scheduled at or after the end of the fault period (faults_s)"),
     ]
 
 

@@ -56,7 +56,7 @@ class Memory:
         start = key if prefix is None else prefix
         if start is None or None not in (key, prefix):
             raise UsageError("watch requires either a key or a prefix")
-        deadline = Deadline(timeout, f"the watch of {start!r} did not end")
+        deadline = Deadline(timeout, f"the watch on {start!r} did not finish")
         # Compare digests of reprs, because the caller may mutate a value and because 1 == True.
         known: dict[str, bytes] = {}
         for values, complete in self._changes(start, prefix is None, swarm, deadline, interval_s):

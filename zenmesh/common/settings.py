@@ -167,9 +167,9 @@ def _all(decision: Gets | str, **others: Gets | str) -> Decisions:
 SAME, WITHIN, SHARE = Gets.SAME, Gets.WITHIN, Gets.SHARE
 _LOCAL = "A check run executes on your own machine, and uses no agent or model."
 _EACH_TURN = "Each `task submit` command specifies its own value for this setting."
-_OWN_WORK = "A subtask is a separate piece of work, so it specifies its own value."
+_OWN_WORK = "A subtask is a separate piece of work, so it does not inherit this setting."
 _ONE_TASK = "The setting applies only to the task for which you specified it."
-_AS_NOW = "Each turn sends the current version of your personal files instead of the parent's copy."
+_AS_NOW = "Each turn sends the current version of your personal files instead of inheriting an earlier copy."
 _ON_REQUEST = "An agent has this permission only in the tasks for which you grant it."
 
 _FILES = _all(SAME, subtask=WITHIN)
@@ -334,11 +334,11 @@ _ROWS = (
         _all(_ONE_TASK), "submit mcp hive plan", bounds=(1, 16),
     ),
     Setting(
-        "name", str, "", "Set the name by which later tasks and messages refer to the task.",
+        "name", str, "", "Name the task. Later tasks and messages refer to it by this name.",
         _all(_ONE_TASK, send_back=SAME, retry=SAME), stored="name",
     ),
     Setting(
-        "handover", tuple, "", "Start a new conversation with this preset and these messages.",
+        "handover", tuple, "", "Start a new conversation from imported messages, using the given preset.",
         _all("The imported messages are already in the agent's history for later turns and attempts."),
     ),
     Setting(
@@ -357,8 +357,8 @@ _ROWS = (
         _all("The setting is in effect only while a client is following the task."),
     ),
     Setting(
-        "despite_block", list, "", "Allow these blocked swarms in `to`. Default: all.",
-        _all("Only the command that names a blocked swarm bypasses the block. Derived tasks do not."),
+        "despite_block", list, "", "The blocked swarms that `to` may select despite the block. Default: all.",
+        _all("Only the command that explicitly names a blocked swarm bypasses the block; derived tasks do not."),
     ),
     Setting(
         "read_only", bool, "--read-only", "Ask a question only, with no changes and no review.",

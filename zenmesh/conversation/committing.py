@@ -57,7 +57,10 @@ class Committing:
             return True
         if planned.rewrite and planned.rewrite.pushed:
             if not await self._may_rewrite(planned.rewrite.pushed):
-                user.tell("Nothing was committed. Use /rewind to undo that turn, then ask for a merge instead")
+                user.tell(
+                    "Nothing was committed. Use /rewind to undo the turn that rewrote your commits, then ask for a"
+                    " merge instead"
+                )
                 return False
             commits.rewrites_pushed = True
         if (accepted := message or await self._message(planned)) is None or not await self._decide(known):

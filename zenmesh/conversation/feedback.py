@@ -112,7 +112,7 @@ def prepare(
     status.checkout.run()
     why = _why_not_continued(conversation, status)
     if commits and not why and _has_uncommitted_work(conversation):  # it would be pushed with the fix, unreviewed
-        why = "the previous one has uncommitted changes. They remain uncommitted"
+        why = "the previous conversation has uncommitted changes. They remain uncommitted"
     conflicts = start_merge(to.top, to.base_commit, status.base) if fix.merges else []
     if why:
         tell(f"Starting a new conversation, because {why}")

@@ -67,7 +67,7 @@ def kept_of(content: object) -> list[OmittedEntry]:
         else []
     )
     files = [OmittedEntry(IMAGE if "image" in kind else "an attachment") for kind in kinds if kind != "text"]
-    return [*(OmittedEntry("text in the agent's own tags", text) for text in added), *files]
+    return [*(OmittedEntry("text that the agent inserted in its own markup tags", text) for text in added), *files]
 
 
 def texts_of(content: object) -> list[str]:

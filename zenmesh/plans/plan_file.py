@@ -195,7 +195,8 @@ class PlanFile:
             return
         if any("max_usd" not in step.fields for step in written):
             remedy = (
-                "move it above the first step to limit the plan, or above this step's text to limit only the step"
+                "move it above the first step to limit the whole plan, or above this step's `text` field to limit"
+                " only this step"
             )
             self.fault(
                 ("steps", written[-1].name, "max_usd"), f"max_usd at the end of the file is ambiguous: {remedy}"

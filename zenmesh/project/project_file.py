@@ -77,7 +77,7 @@ def project_fields(directory: Path, warn: Callable[[str], None], own_check: bool
         raise UsageError(f"{path} is not a regular file or a symlink to one: replace it or remove it")
     if problem := _misplaced(directory):
         if not own_check:
-            raise UsageError(f'{problem}. Alternatively, specify a check for the task, or "" for none')
+            raise UsageError(f'{problem}. Alternatively, specify a check command for the task, or "" to run no check')
         warn(problem)
     return {}
 

@@ -52,7 +52,7 @@ def write_new(wanted: Path, scenario: Scenario) -> Path:
         except FileExistsError:
             continue
         return path
-    raise AssertionError("unreachable: the sequence of names is infinite")
+    raise AssertionError("unreachable: the loop over candidate file names never ends")
 
 
 def command(name: str, file: Path) -> str:

@@ -93,13 +93,16 @@ def _summary(outbound: Outbound) -> Iterator[str]:
     older = f", the {counted(outbound.older, 'oldest message')}" * bool(outbound.older)
     yield f"Not sent: tool calls and results, images, instructions, settings, account data{older}"
     if kinds := Counter(kind for kind, _ in outbound.kept):
-        yield "Your own entries that are not sent: " + ", ".join(
+        yield "These parts of your own input are not sent: " + ", ".join(
             f"{kind} ({kinds[kind]:,})" for kind in sorted(kinds)
         )
     masked = ", ".join(f"{label} ({counted(count, 'time')})" for label, count in sorted(outbound.masked.items()))
     yield f"Masked: {masked or 'nothing (no known secrets found)'}"
     if outbound.damaged:
-        yield f"Corrupt: {counted(outbound.damaged, 'line')} of the transcript, so messages may be missing"
+        yield (
+            f"Could not read {counted(outbound.damaged, 'corrupt line')} in the transcript, so messages may be"
+            " missing"
+        )
 
 
 def _show_messages(outbound: Outbound) -> None:

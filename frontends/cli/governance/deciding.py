@@ -101,7 +101,7 @@ def approve(
         asked,
         result,
         as_json,
-        "You voted to approve it. The other voters can approve it by running the same command.",
+        "You voted to approve the proposal. The other voters can approve it by running the same command.",
     )
 
 

@@ -65,7 +65,7 @@ def _ballots(result: Result, names: Names) -> list[str] | str | None:
     if "votes" not in result:  # from an older node
         return None
     if result["votes"] is None:
-        return "this node does not have the blocks that contain them: query another member's node"
+        return "this node does not have the blocks that contain the votes: query another member's node"
     return [ballot_text(ballot, names) for ballot in result["votes"]]
 
 

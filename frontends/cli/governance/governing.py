@@ -128,7 +128,7 @@ def vote(
 
 
 def _show_vote(result: Result) -> None:
-    kept = "saved. It will count if this node is online together with a quorum before the deadline"
+    kept = "saved. It will be counted if this node can reach a quorum before the deadline"
     print(f"{result['choice']}: your vote on {result['proposal']} was {kept if result.get('kept') else 'cast'}.")
     if note := adoption_text(result):
         say(note)
@@ -158,8 +158,8 @@ def upgrade(home: NodeOption = None, as_json: JsonOption = False, credentials: C
     if behind := [row for row in node.call("members")["members"] if row["state"] not in GONE and is_behind(row)]:
         names = ", ".join(sorted(f"{row['swarm']} ({row['version'] or 'version unknown'})" for row in behind))
         warn(
-            f"the new rules require zenmesh {needed} or newer, and older nodes will stop until upgraded. Not known"
-            f" to be upgraded: {names}"
+            f"the new rules require zenmesh {needed} or newer, and older nodes will stop until upgraded. These"
+            f" members may not have upgraded yet: {names}"
         )
         if can_ask() and not as_json and not confirm("A vote cannot be changed. Vote for the new rules now?"):
             raise Rejected("no vote was cast")

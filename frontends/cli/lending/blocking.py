@@ -96,8 +96,8 @@ def _show_blocked(result: Result) -> None:
         + (f". It can no longer borrow {types}, and its tasks on this node will stop" if types else "")
     )
     say(
-        "Swarms that it invites from now on can use only pools that list them by name. Check `zenmesh members` for"
-        " swarms that it has already invited"
+        "Any swarm that the blocked swarm invites from now on can use only pools that list it by name. Check"
+        " `zenmesh members` for swarms that were invited earlier"
     )
     say(
         "Your new tasks are sent to the blocked swarm, or to swarms that it invites from now on, only if you specify"

@@ -27,7 +27,8 @@ Number = int | None
 Switch = bool | None
 
 _TERMS = (
-    "your vendor's terms may forbid paying for outsiders' usage; see docs/start/coding-agents.md#whom-you-may-lend-to"
+    "your model vendor's terms may forbid sharing your API access with outsiders; see"
+    " docs/start/coding-agents.md#whom-you-may-lend-to"
 )
 _TRIED = {"preset", "key_file", "key_env", "model_api", "model_url", "models", "model_headers", "context_window"}
 
@@ -79,7 +80,7 @@ def lend(
         Text, _option("--available WHEN", 'Lend to others only at these times, for example "Mon-Fri 19:00-07:00".')
     ] = None,
     move_to: Annotated[
-        Texts, _option("--move-to SWARM", "Allow its work to migrate to this swarm. Repeatable.")
+        Texts, _option("--move-to SWARM", "Allow the agent's tasks to migrate to this swarm. Repeatable.")
     ] = None,
     mode: Annotated[Text, _option("--mode MODE", "How COMMAND receives tasks: once (default), lines or acp.")] = None,
     runs_code: Annotated[
@@ -162,7 +163,8 @@ def lend(
         Text,
         _option(
             "--works-on REPO",
-            "Have the agent work on this git repository of yours. It answers questions, and you review its changes.",
+            "Have the agent work on your own git repository. It answers borrowers' questions and proposes changes"
+            " for you to review.",
         ),
     ] = None,
     base: Annotated[
@@ -313,7 +315,7 @@ def _try_hard_work(home: Home, pool: Pool, lent: Lent) -> str:
     if not model_for_hard_work(pool):
         return ""
     tried = try_model(home, home.config(), pool.type)
-    lent["trial"] = f"{lent['trial']}; testing its model for hard tasks cost {tried.cost}"
+    lent["trial"] = f"{lent['trial']}; a second test, of the model used for hard tasks, cost {tried.cost}"
     return str(tried) if tried.problem else ""
 
 

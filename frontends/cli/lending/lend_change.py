@@ -311,7 +311,10 @@ def _warnings(pool: Pool, sandbox: Sandbox) -> Iterator[str]:
     for host in filter(is_loopback, pool.allow_hosts):
         if not is_bridged(host):
             ports = f"a port of {FIRST_FREE_PORT} or higher, other than {GATEWAY_PORT}"
-            yield f"agents can reach your {host} only through their proxy: for most programs, use {ports}"
+            yield (
+                f"agents can reach {host} on this machine only through the sandbox's proxy. For most programs to"
+                f" connect, the server must use {ports}"
+            )
     yield from price_warnings(pool)
     yield from index_hints(pool)
     if pool.vendor_tools:
@@ -332,8 +335,8 @@ def _key_warnings(home: Home, pools: Sequence[Pool]) -> Iterator[str]:
     for key in dict.fromkeys(real(pool.key_file) for pool in pools if pool.key_file):
         if any(map(key.is_relative_to, seen)) and not key.is_relative_to(real(home.path)):
             yield (
-                f"{key} is in a directory that agents can read, so a running task can read it if an editor or `mv`"
-                f" replaces the file: move it to {home.path}"
+                f"{key} is in a directory that agents can read. If an editor or `mv` replaces the file, a running"
+                f" task could read the key: move the file to {home.path}"
             )
 
 

@@ -124,7 +124,7 @@ def _show_runs(result: Result) -> None:
                 "changed": _listed(run, "files"),
                 "hosts": _listed(run, "hosts"),
                 "refused": _listed(run, "refused_hosts"),
-                "deleted": "the borrower removed the task or left the federation; only counts remain"
+                "deleted": "the borrower removed the task or left the federation, so only the usage counts are kept"
                 if run.get("deleted")
                 else None,
             }

@@ -121,7 +121,9 @@ def try_agent(home: Home, config: Config, type_: str) -> str:
     pool = replace(pool, key_file="", key_env="", model_headers=(), allow_hosts=(), indexes=(), index_tokens=())
     with serving(_scripted) as (host, port):
         tried = _try(replace(pool, count=1, knows="", model_url=f"http://{host}:{port}"), sandbox)
-    return tried.problem or ("" if ANSWER in tried.answer else "the agent did not run the model's command")
+    return tried.problem or (
+        "" if ANSWER in tried.answer else "the agent did not run the command that the test model requested"
+    )
 
 
 def _scripted(request: Request) -> Raw:

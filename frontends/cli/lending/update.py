@@ -17,14 +17,14 @@ def update(
     ] = None,
     agent: Annotated[
         str | None,
-        typer.Option("--agent", metavar="VERSION", help="Update only the agent, to this version or to latest."),
+        typer.Option("--agent", metavar="VERSION", help="Update only the agent, to this version or `latest`."),
     ] = None,
     prices: Annotated[
         str | None,
         typer.Option(
             "--prices",
             metavar="VERSION",
-            help="Update only the prices, to this version of genai-prices or to latest.",
+            help="Update only the model prices, using this version of genai-prices or `latest`.",
         ),
     ] = None,
     home: HomeOption = None,

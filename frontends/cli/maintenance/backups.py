@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 _NO_COPY = {
     "too_old": f"no copy: requires {needed_for(Feature.TAKEOVERS)}",
-    "expired": "no copy: the backup has expired",
+    "expired": "no copy: the backup's registration has expired",
 }
 _STATES = {"unreachable": "unreachable", "copying": "copying finished tasks"}
 _FIRST_COPY_S, _LOOK_S = 15, 0.2
@@ -39,7 +39,10 @@ def add(
         typer.Option("--rank", min=0, metavar="N", help="The failover order; 0 takes over first. Default: last."),
     ] = None,
     expires: Annotated[
-        str, typer.Option("--expires", metavar="DURATION", help="How long it remains a backup, up to 365d.")
+        str,
+        typer.Option(
+            "--expires", metavar="DURATION", help="How long the node stays registered as a backup, up to 365d."
+        ),
     ] = "365d",
     home: HomeOption = None,
     as_json: JsonOption = False,

@@ -167,7 +167,10 @@ def _join_advice(subject: _Subject) -> str:
     if subject.home.pending_join():
         return "a join request is pending: see `zenmesh status`. To use a different ticket, run `zenmesh join -`"
     if subject.home.config().secret_file or (subject.status or {}).get("pending_join"):
-        return "the node will create or join one using its secret: run `zenmesh status` to see who it is waiting for"
+        return (
+            "the node will create or join a federation using its secret: run `zenmesh status` to see which machines"
+            " it is waiting for"
+        )
     return "run `zenmesh up` to create one, or `zenmesh up --join -` to join one with a ticket"
 
 

@@ -23,8 +23,8 @@ from wire.errors import ZenmeshError
 from zenmesh.common import launch
 
 _RESTART = (
-    "it is reachable from this shell, so the node is missing your proxy or CA certificate settings: run `zenmesh"
-    " down` and `zenmesh up` in this shell, or `zenmesh service install` for a service"
+    "the host is reachable from this shell, so the node is missing your proxy or CA certificate settings: run"
+    " `zenmesh down` and `zenmesh up` in this shell, or `zenmesh service install` for a service"
 )
 _EGRESS_ADVICE = (
     "start the node from a shell where curl can reach it: the node uses HTTPS_PROXY, NO_PROXY and SSL_CERT_FILE. A"

@@ -20,16 +20,22 @@ _NEW_ADDRESS = "pass its new address to `zenmesh up --relay -`"
 _ADVICE: Mapping[str, str] = {
     Code.RELAY_TOKEN_REFUSED: _NEW_ADDRESS,
     Code.OTHER_PEER: f"the relay's key has changed. Start it with its previous --dir, or {_NEW_ADDRESS}",
-    Code.RELAY_FULL: "start the relay with a higher --max-nodes, or change its token if non-members are filling it",
+    Code.RELAY_FULL: (
+        "start the relay with a higher --max-nodes, or change its token if non-members are using up its slots"
+    ),
     Code.RELAY_MEMBER_GONE: (
         "to use the relay again, ask the members to run `zenmesh federation reinstate`, or get a new ticket"
     ),
     Code.RELAY_MEMBERS_ONLY: (
-        "join with a new ticket. If the relay serves another federation, start it with one --federation for each"
+        "join with a new ticket. If the relay serves another federation, restart the relay with a --federation"
+        " option for each federation"
     ),
     Code.RELAY_IN_USE: "stop the other node, or ask for a new ticket",
 }
-_FOLLOW = "upgrade the relay. If it also serves another federation, start it with one --federation for each"
+_FOLLOW = (
+    "upgrade the relay. If it also serves another federation, restart it with a --federation option for each"
+    " federation"
+)
 
 
 def relay_findings(status: Row) -> Iterator[Finding]:
@@ -40,7 +46,9 @@ def relay_findings(status: Row) -> Iterator[Finding]:
         name, error = relay["name"], relay["error"]
         if relay["connected"] and relay.get("dropped_by"):
             dropped = f"{name} is connected, but was dropped by {', '.join(relay['dropped_by'])}"
-            yield Finding(dropped, f"to drop it too, run `zenmesh federation drop-relay {name}`")
+            yield Finding(
+                dropped, f"to stop using this relay on your node too, run `zenmesh federation drop-relay {name}`"
+            )
         elif relay["connected"] and not relay.get("checks_members", True) and status["role"] != "applicant":
             yield Finding(f"{name} is connected, but does not track which members have left this federation", _FOLLOW)
         elif relay["connected"]:

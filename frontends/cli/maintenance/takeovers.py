@@ -36,8 +36,8 @@ def _show(result: Result) -> None:
     say("")
     if others := [name for name in result["out_of_reach"] if name != result["creator"]]:
         say(
-            f"{', '.join(others)} may have a newer block from {result['creator']}: start their nodes first, or ask"
-            " their operators."
+            f"{', '.join(others)} may have received a newer block from {result['creator']}: start their nodes first,"
+            " or check with their operators."
         )
     say(
         f"{result['needed']} of {len(result['members'])} members must sign it with `zenmesh takeover sign"

@@ -60,7 +60,7 @@ def create(
             metavar="N",
             min=0,
             max=1000,
-            help="The number of swarms that each member can invite as voters without a vote by the other members.",
+            help="The number of voting members that each member can invite without the other members' approval.",
         ),
     ] = 3,
     rules: Annotated[
@@ -69,7 +69,7 @@ def create(
             "--rules",
             help=(
                 "The protocol rules version. Choose 2 if old nodes must be able to join. `invite --no-vote` requires"
-                " 6."
+                " version 6."
             ),
         ),
     ] = "2",
@@ -203,7 +203,10 @@ def _vote_for(node: Client, fields: dict[str, Any]) -> Result:
 
 
 _ADMITTED = {
-    "invited": "%s can now join. If its terminal is asking to confirm the code, it will join once that is confirmed.",
+    "invited": (
+        "%s can now join. If the joining machine is prompting to confirm the pairing code, it will join once the code"
+        " is confirmed."
+    ),
     "admitted": "Admitted %s.",
     "approved": "you voted to approve; %s will be admitted once enough other voters approve: see `zenmesh proposals`",
 }
@@ -317,7 +320,10 @@ def join(
         bool,
         typer.Option(
             "--switch",
-            help="With TICKET, switch from a federation that this swarm has left or is the only member of.",
+            help=(
+                "Switch to the federation in TICKET. This swarm must have left its current federation or be its only"
+                " member."
+            ),
         ),
     ] = False,
     abandon: AbandonOption = False,

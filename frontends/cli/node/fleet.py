@@ -43,7 +43,7 @@ AutopilotOption = Annotated[
     bool | None,
     typer.Option(
         "--autopilot/--no-autopilot",
-        help="With --secret-file, give the vote of a lost voter to another machine, and remove dead workers.",
+        help="Automatically replace unreachable voters and remove unreachable workers. Requires --secret-file.",
         show_default=False,
     ),
 ]

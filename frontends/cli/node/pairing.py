@@ -133,8 +133,8 @@ def join_at(home: Home, members: Sequence[str]) -> Join:
         # A member behind a router may not know its own external address.
         return Join(ticket=pair_at(home, member).text, peer=member)
     _say(
-        "Your node will keep trying in the background. Only the member confirms the code in that case, and you are"
-        " not asked, so use only addresses that you trust."
+        "Your node will keep trying in the background. You will not be asked to confirm the pairing code (only the"
+        " member will), so use only addresses that you trust."
     )
     return Join(ask=tuple(members))
 
@@ -173,7 +173,7 @@ def pair(
     except Rejected as refusal:
         raise Rejected(for_home(str(refusal), home_option(home.path))) from None
     parties, code = visit.newcomer.parties, visit.newcomer.code
-    assert parties is not None, "the parties are known once there is a code"
+    assert parties is not None, "both peers must be identified before a pairing code is computed"
     member = parties.member
     _say(f"Asking {member} to admit {name} to the federation {parties.federation_name}. Your code is:")
     _say(f"\n    {code_text(code)}\n")
@@ -185,7 +185,7 @@ def pair(
         )
     _say(f"Waiting for {member} to run `{admit_command(name, code)}`.")
     visit.until(lambda newcomer: newcomer.ticket)
-    assert visit.newcomer.ticket is not None, "the visit waited for the ticket"
+    assert visit.newcomer.ticket is not None, "expected a ticket after waiting for pairing to finish"
     return visit.newcomer.ticket
 
 

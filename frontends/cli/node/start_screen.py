@@ -277,7 +277,7 @@ class StartScreen:
             self._view.close()
 
     def _watch(self) -> None:
-        assert self._view is not None, "the thread starts only if there is a view"
+        assert self._view is not None, "the watcher thread must not be started without a view to update"
         # A full client would add to the node's memory use.
         node = SocketTransport(lambda: find_socket(self._home.path))
         pause: float | None = _STARTING_S

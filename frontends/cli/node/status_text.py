@@ -130,8 +130,10 @@ def other_version(status: Result) -> Iterator[str]:
 def without_vote_text(member: dict[str, str], *, own: bool) -> str:
     """Explain why a member has no vote, and how it can get one."""
     name = member["swarm"]
-    where = "on the voters' nodes to give it one" if own else "to approve giving it one"
-    give = f"A laptop does not need a vote. If it is always on, run `zenmesh federation admit {name}` {where}"
+    where = "on the voters' nodes to grant it a vote" if own else "to approve granting it a vote"
+    give = (
+        f"A laptop does not need a vote. If this machine is always on, run `zenmesh federation admit {name}` {where}"
+    )
     return f"{name} is a non-voting member: {member['reason']}. {give}"
 
 

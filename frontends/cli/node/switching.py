@@ -98,7 +98,7 @@ def offer_switch(home: Home, leaving: MembershipStatus, to: Ticket | str, tell: 
     """
     root = root_for_switch(home, leaving, None)
     announce_switch(home, leaving)
-    other = to.federation_name if isinstance(to, Ticket) else "the one at this address"
+    other = to.federation_name if isinstance(to, Ticket) else "the federation at this address"
     if not agrees_to_switch(leaving.genesis.name, other):
         return False
     ticket = to if isinstance(to, Ticket) else pair_at(home, to)

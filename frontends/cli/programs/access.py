@@ -26,8 +26,8 @@ def grant(
         typer.Option(
             "--scope",
             help=(
-                "What the client may do. read: view everything. tasks: also submit tasks and write memory. admin:"
-                " also migrate agents and vote."
+                "What the client may do: `read` can view everything, `tasks` can also submit tasks and write memory,"
+                " and `admin` can also migrate agents and vote."
             ),
         ),
     ],

@@ -55,7 +55,9 @@ def attach(
     lend: Annotated[
         Texts, typer.Option(metavar="ROLE", help="Lend this role: researcher, coder, analyst or tester. Repeatable.")
     ] = None,
-    preset: Annotated[Text, typer.Option(metavar="NAME", help="Use this coding agent for the lent roles.")] = None,
+    preset: Annotated[
+        Text, typer.Option(metavar="NAME", help="Use this coding agent for the roles specified with --lend.")
+    ] = None,
     to: Annotated[Texts, typer.Option(metavar="SWARM", help="Lend the roles to this swarm. Repeatable.")] = None,
     key_file: Annotated[Text, typer.Option(metavar="FILE", help="Read your API key from this file.")] = None,
     model: Annotated[Texts, typer.Option(metavar="NAME", help="Allow only this model. Repeatable.")] = None,

@@ -345,7 +345,7 @@ def _show_order(file: PlanFile, agents: Agents, plan: Result) -> None:
         if step["name"] not in plan["new"]:
             what = step["reason"] if step.get("review") == "waiting" else f"already {step['state'].lower()}"
         elif own is None:
-            what = "runs if there is a conflict or its check fails"
+            what = "runs only if the merge has a conflict or fails its check"
         elif works_on(own, types, agents):
             what = "runs, then waits for the owner's review"
         else:

@@ -175,7 +175,10 @@ def fix(
     if len(feedback.comments) < len(status.comments):
         warn("comments that were already sent are not sent again: use --again to include them")
     if status.conflicts and not chosen.merges:
-        warn("the conflict is not sent: use --apply or --pr to merge the base and have the agent resolve it")
+        warn(
+            "the merge conflict is not sent to the agent: use --apply or --pr to merge the base branch and have the"
+            " agent resolve it"
+        )
     if not chosen.summary:
         warn(fixes.nothing_to_send(status))
         if as_json:
@@ -263,7 +266,10 @@ def _conversation(node: Client, options: ConversationOptions, id_: str | None) -
         try:
             node.conversation(id_)
         except UsageError as error:
-            hint = "ID names a conversation. To select a pull request, check out its branch and omit ID"
+            hint = (
+                "The ID argument must be a conversation ID. To select a pull request, check out its branch and omit"
+                " the ID"
+            )
             raise type(error)(Coded(error.error_code, f"{error}. {hint}")) from error
         return options.resumed(node, id_)
     if any(next(iter(node.conversations(directory=place)), None) for place in {Path.cwd(), options.directory}):

@@ -119,7 +119,8 @@ class Publisher:
 
         if not (places := dict.fromkeys(step.repo for step in file.steps if step.repo)):
             raise UsageError(
-                "--pr requires a step with a `repo`. For a step in another project, its owner opens the pull request"
+                "--pr requires a step with a `repo`. For a step in another project, the project's owner opens the"
+                " pull request"
             )
         ended = []
         for place in places:

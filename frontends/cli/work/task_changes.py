@@ -94,7 +94,7 @@ def apply(
             "--from",
             metavar="NAME",
             help=(
-                "With --branch, take the commits from this branch, created by the agent, instead of from its current"
+                "With --branch, take the commits from the agent's branch NAME instead of from the agent's current"
                 " branch."
             ),
         ),

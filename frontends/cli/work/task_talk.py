@@ -67,7 +67,7 @@ def answer(
         typer.Option(
             "--question",
             metavar="ID",
-            help="Answer only the question with this ID. Required to approve a consent request from your node.",
+            help="Answer only the question with this ID. Required when your node is asking for your permission.",
         ),
     ] = None,
 ) -> int:
@@ -137,8 +137,8 @@ def _delivery_text(node: Client, turn: Task, *, is_new: bool) -> str:
     info, short = turn.info, turn.id[:8]
     if info.get("comparison"):
         return (
-            f"the attempts of task {short} cannot receive messages: your message will become the winning attempt's"
-            " next turn"
+            f"task {short} is running several attempts, which cannot receive messages: your message will become the"
+            " winning attempt's next turn"
         )
     if is_new or info["state"] != "RUNNING":
         what = "was submitted as the next turn" if is_new else "will include your message when it starts"

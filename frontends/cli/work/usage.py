@@ -29,7 +29,8 @@ def usage(
     month: Annotated[
         str | None,
         typer.Argument(
-            metavar="MONTH", help="The month for --month: this, last, or a month such as 2026-03. Default: this."
+            metavar="MONTH",
+            help="The month to show with --month: `this`, `last`, or a month such as 2026-03. Default: `this`.",
         ),
     ] = None,
     as_csv: Annotated[bool, typer.Option("--csv", help="Print the month's usage as CSV.")] = False,

@@ -130,7 +130,7 @@ def _describe_answer(asked: Mapping[str, Any], offset: int) -> str:
     id_ = asked["task"] if _ID.fullmatch(asked["task"] or "") else ""
     if asked["state"] == "answered":
         is_known = _COMMIT.fullmatch(asked["commit"] or "")
-        about = f"commit {asked['commit']} of the project" if is_known else "the project; its commit is unknown"
+        about = f"commit {asked['commit']} of the project" if is_known else "an unknown commit of the project"
         lines = [f"This answer is about {about}."]
         if asked.get("truncated"):
             lines.append("The answer was too long and is truncated. Ask a narrower question for the missing part.")
@@ -142,7 +142,10 @@ def _describe_answer(asked: Mapping[str, Any], offset: int) -> str:
     elif id_:
         advice = f"The answer is not ready yet. Call wait_answer or cancel_question with the question ID {id_}."
     else:
-        advice = "The question is still pending. Call ask again with exactly the same question, which is free."
+        advice = (
+            "The question is still pending. Call ask again with exactly the same question; repeating it costs"
+            " nothing."
+        )
     return f"{advice}\n{quoted(asked['text'], max_bytes=_REASON_BYTES)}"
 
 

@@ -39,12 +39,15 @@ UNKNOWN_OUTCOME = (
     " progress, its outcome is unknown regardless of its result: check the files before you repeat it."
 )
 CONTINUE = "Continue with this request, and keep the work that is already done:"
-UNHEARD = "The user sent this earlier, and it did not reach you. Act on it only if the new message asks for that:"
+UNHEARD = (
+    "The user sent the following message earlier, but it did not reach you. Act on it only if the new message asks"
+    " you to:"
+)
 DECIDE = "No user is available to answer. Decide for yourself, continue, and state your decision in your answer."
 APPROVED = "The plan is approved. Carry it out."
 REJECTED = "The plan is not approved. Revise it, and propose it again:"
 NOBODY = "nobody is attached"
-NOT_APPROVED = "the answer is a plan that has not been approved yet"
+NOT_APPROVED = "the agent replied with a plan that has not been approved yet"
 NO_TOOLS = "the shared memory tools are unavailable, because this agent does not support MCP servers over HTTP"
 PROJECTS = (
     "If your work depends on another team's project, do not guess how it works. The zenmesh MCP server has tools for"

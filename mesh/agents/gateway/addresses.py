@@ -97,7 +97,7 @@ def request_url(api: str, url: str, target: str, model: str) -> str:
     if api == "openai" and (azure := _OF_AZURE.fullmatch(base)):
         if is_dated and path.endswith("/chat/completions"):
             if not (azure["deployment"] or _DEPLOYMENT.fullmatch(model)):
-                raise ValueError("the model must be the name of a deployment")
+                raise ValueError("the model must be the name of an Azure deployment")
             base = f"{azure['root']}/deployments/{azure['deployment'] or model}"
         else:
             base = azure["root"]

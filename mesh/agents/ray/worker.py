@@ -89,7 +89,9 @@ class Worker:
         await self._channel.run(self._take, self._start)
 
     async def _start(self, order: msgspec.Struct) -> str:
-        assert isinstance(order, StartAgent), "apart from chunk requests, the node only sends StartAgent"
+        assert isinstance(order, StartAgent), (
+            "expected StartAgent, the only message that the node sends apart from chunk requests"
+        )
         sandbox = await in_thread(find_sandbox, self._directory.parent, *ray_secrets(), *map(Path, order.hidden))
         if sandbox.problem and wants_closed(order.pool):
             raise RemoteError(f"it requires the closed sandbox, but {sandbox.problem}")

@@ -380,14 +380,16 @@ class Dialogue:
     def _on_effect(self, said: _Line) -> None:
         key, limit = _text(said.key), said.timeout_s
         if len(key) > EFFECT_CHARS:  # a truncated key could collide with another
-            self._context.log.note(f"refused an effect: its key exceeds the limit of {EFFECT_CHARS} characters")
+            self._context.log.note(
+                f"refused a once-only action: its key exceeds the limit of {EFFECT_CHARS} characters"
+            )
             self.say("effect", key=key, granted=False, before="unknown")
         elif len(self.asked) + len(self._held or ()) >= MAX_ASKED:
-            self._kill(f"the agent requested more than {MAX_ASKED} effects without waiting for the answers")
+            self._kill(f"the agent sent more than {MAX_ASKED} `effect` requests without waiting for the answers")
         elif self._run is None:
             return
         elif limit is not None and not (type(limit) in (int, float) and 0 < limit <= MAX_TIMEOUT_S):
-            self._kill(f"timeout_s of an effect must be a number above 0 and at most {MAX_TIMEOUT_S}")
+            self._kill(f"timeout_s in an `effect` request must be a number above 0 and at most {MAX_TIMEOUT_S}")
         else:
             timeout_ms = math.ceil((limit or 0) * 1000)
             self._ask(EffectAsked(run=self._run.order.run, key=key, timeout_ms=timeout_ms, polls=said.poll is True))

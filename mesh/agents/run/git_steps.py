@@ -91,7 +91,7 @@ class GitSteps:
         """
         space, repository = self._context.workspace, self._repository
         if any(map(_READ_AT_START.search, difference.kinds)):
-            raise DirectoryError("the project's instructions or settings for agents have changed")
+            raise DirectoryError("the project's agent instructions or agent settings have changed")
         if repository is not None:
             repository.stale |= difference.kinds
         if not difference.in_git:

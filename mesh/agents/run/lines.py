@@ -468,7 +468,7 @@ class LinesAgent:
             return
         self._move = Move.NONE
         dialogue.release_effects()
-        error = "the agent is still waiting for the borrower to answer an effect request"
+        error = "the agent is still waiting for the borrower's permission to run a once-only action"
         self.context.report(RunCopied(run=run.order.run, error=error, final=True))
 
     async def _drain(self, dialogue: Dialogue) -> None:

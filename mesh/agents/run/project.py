@@ -154,7 +154,7 @@ class ProjectSteps:
         key = files.key("setup", inputs.key)
         judges = self._context.pool.type == CHECKER and order.changes  # a verdict must not depend on an earlier run
         if not (files.is_warm or judges) and await self._reuse(key):
-            same = "commit" if order.works_on else "rules for which files are sent"
+            same = "commit" if order.works_on else "rules for selecting the files to send"
             used = {*inputs.files, *(path for path in files.about.reads if not path.endswith(b"/"))}
             names = f"the same {_kinds(used)}" if used else "the setup depends on no files (see setup_files)"
             self._tell(f"reused the setup result from a task with the same {same}, and {names}")
@@ -352,7 +352,7 @@ class ProjectSteps:
         files, space = self._files, self._context.workspace
         edited = await in_thread(files.edited)
         if needed := set(edited).difference(setup_files.chosen(Project(), edited)):  # except lock files
-            return f"it modifies {_some(needed)}, and only new files can be cached"
+            return f"the setup modifies {_some(needed)}, and only new files can be cached"
         await in_thread(lambda: space.set_aside(files.ignored, _names(space.state)))
         saved = await self._context.host.workspaces.keep_copy(key, space.kept, await in_thread(files.describe))
         await in_thread(files.add_kept)

@@ -413,7 +413,7 @@ class Run:
         If `in_place` is true, the files remain in the agent's directories for its paused process.
         """
         await self.close()
-        assert self.outcome is not None, "the mode sets the outcome before finishing"
+        assert self.outcome is not None, "the run's outcome must be set before the run finishes"
         ended = replace(self.outcome, commit=self._commit)
         # A run that has moved here may load its baseline only later.
         untouched = self._context.workspace.untouched() if self.order.checkpoint is None else None
@@ -463,7 +463,7 @@ class Run:
         if not self.order.works_on or self._is_complete:
             return self.order
         if context.shared.own is None:
-            raise ZenmeshError("the lender's agents no longer work on its own project")
+            raise ZenmeshError("the lender has stopped offering agents for its own project")
         order = await context.shared.own.completed(self.order, context.report)
         self.order, self._files, self._is_complete = order, RunFiles(order, context), True
         self._project = ProjectSteps(order, context, self._files, self.live, self._step, self.note)

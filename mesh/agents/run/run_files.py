@@ -51,8 +51,8 @@ NEW_WORKSPACE = (
     "output, are gone."
 )
 OTHER_WORKSPACE = (
-    "This workspace was left by another turn. Your edits are here, but files that git ignores, such as installed "
-    "packages and build output, may be missing or out of date."
+    "This workspace is reused from another turn. Your edits are here, but files that git ignores, such as installed"
+    " packages and build output, may be missing or out of date."
 )
 OTHER_COMMIT = (
     "The user has committed or switched branches since your last turn, and this repository was updated to match. Its"

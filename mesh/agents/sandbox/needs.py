@@ -48,7 +48,10 @@ def request_text(type_: str, lack: Lack) -> str:
 def explained(type_: str, lack: Lack, awaits_consent: bool = False) -> str:
     """Return the error that tells the borrower about a project's unmet requirements."""
     if awaits_consent:
-        remedy = f"run `zenmesh project check --allow` in it. {effect_of(lack.hosts, lack.tools, 'its checks')}"
+        remedy = (
+            "run `zenmesh project check --allow` in the project's directory."
+            f" {effect_of(lack.hosts, lack.tools, 'its checks')}"
+        )
         return (
             f"the project requires {lack}, which your local sandbox does not provide. If you trust the project,"
             f" {remedy}"

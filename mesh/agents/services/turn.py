@@ -29,7 +29,7 @@ async def running(prefix: Sequence[str], directory: str) -> AsyncIterator[Starte
     process = await asyncio.create_subprocess_exec(
         *prefix, *_UNTIL_CLOSED, stdin=pipe, stdout=pipe, stderr=pipe, cwd=directory, start_new_session=True
     )
-    assert process.stdin and process.stdout and process.stderr, "all three streams must be pipes"  # noqa: PT018
+    assert process.stdin and process.stdout and process.stderr, "stdin, stdout and stderr must all be pipes"  # noqa: PT018
     reports = asyncio.create_task(_pass_on(process.stderr))
     try:
         is_ready = await process.stdout.readline()

@@ -141,7 +141,7 @@ def change_of(
     `ran` is the outcome of the project's check. `unpacked` contains notes about the agent's files that were left out
     of `result`. This blocks, and raises ZenmeshError.
     """
-    assert order.files is not None, "the order must include its files"
+    assert order.files is not None, "the task order must include the task's files"
     notes, check = list(unpacked), (order.project or Project()).check
     proposal = Proposal(order.files, result, store, notes.append, None if ran is None else ran.passed_on)
     if not (paths := proposal.paths()):

@@ -30,7 +30,10 @@ FEW = 3  # the average number of nodes for which `is_randomly_selected` is True
 MUTE = "not currently voting"
 REMEDY = "start their nodes or fix the network connection (see `zenmesh peers`)"
 REMEDY_FOR_ONE = "start its node or fix the network connection (see `zenmesh peers`)"
-SUSPENDED = "A suspended member regains its vote only after it has been online together with a quorum of the others"
+SUSPENDED = (
+    "A suspended member regains its vote only after it has been online at the same time as a quorum of the other"
+    " voters"
+)
 LONE = (
     "this node has no record of any other voting member. If there is none, wait until the non-voting members have"
     " been online, then stop this node and run `zenmesh recover --new-term --alone` with the root key"
@@ -229,7 +232,7 @@ def quorum_loss(context: Context, now: Instant) -> str:
         return ""
     return (
         f"with one more member, a decision would require {grown.needed(seen.total)} of {seen.total} voting weight,"
-        f" which is more than is reachable: waiting for {', '.join(seen.away)}; start their nodes, or expel members"
+        f" and too few voters are reachable: waiting for {', '.join(seen.away)}; start their nodes, or expel members"
         " that are permanently gone"
     )
 

@@ -408,7 +408,9 @@ class Handshake(Service):
             if link.swarm is not None:
                 context.links.wait_on(link, now)
                 out.disconnect(
-                    link.peer, "timed out waiting for HELLO, which a full channel may have dropped", Excuse.SILENCE
+                    link.peer,
+                    "timed out waiting for HELLO, which may have been dropped because a channel's queue was full",
+                    Excuse.SILENCE,
                 )
             else:
                 context.counters["strangers_timed_out"] += 1

@@ -289,7 +289,7 @@ class Detector(Service):
             out.trace(TraceKind.SUSPECTED, swarm=context.name_of(swarm), silent_ms=silent_ms)
         case.accused_at = now
         accused = voters.validator(swarm)
-        assert accused is not None, "only voters can be accused"
+        assert accused is not None, "the accused swarm must be a voter"
         head = context.replica.head(Author(swarm, accused.term))
         body = Accusation(
             federation=context.federation,

@@ -50,7 +50,7 @@ from zenmesh.codes import Code, Coded
 class Reach(Enum):
     """Specifies which validators a transaction is first sent to. Retries always go to all validators."""
 
-    LEADERS = "of this view and of the next"
+    LEADERS = "the leaders of the current view and the next view"
     ALL = "all validators"
 
 

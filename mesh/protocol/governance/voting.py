@@ -649,7 +649,7 @@ class Voting(Service):
         if choice is Choice.APPROVE and decisions.adopted_rules(self._context, proposal):
             choice = self._context.config.voting.rules.get(deferred.ADOPTION, choice)
         if choice is None:
-            choice, reason = self._answered(proposal), "the same answer as on an equal proposal"
+            choice, reason = self._answered(proposal), "repeating this swarm's vote on an identical proposal"
         try:
             if choice is Choice.APPROVE and self._why_not_approvable(proposal, shown):
                 choice = None

@@ -178,7 +178,7 @@ class CreatorRule(Service):
 
     def _decide(self, request: JoinRequest, now: Instant, out: Outbox) -> tuple[JoinStatus, str]:
         context = self._context
-        assert request.certificate is not None, "a request that needs a decision must have a certificate"
+        assert request.certificate is not None, "a join request must include a certificate before it can be decided"
         certificate = parse_member_cert(request.certificate, context.federation, context.verify)
         if refusal := too_heavy(context, certificate):
             return JoinStatus.REJECTED, refusal

@@ -88,7 +88,7 @@ class Progress:
     code: str = ""  # the pairing code that a member's operator must confirm
 
     def row(self, reason: str) -> results.Joining:
-        assert self.state != "none", "the join must have started"
+        assert self.state != "none", "join status was requested before the join started"
         return {"state": self.state, "reason": reason}
 
 
@@ -167,7 +167,7 @@ def unreached(targets: dict[PeerId, Target], relays: tuple[RelayState, ...], *, 
         if not cause:
             return ""
         if recognise("relay", cause) == Code.RELAY_NOT_LINKED:
-            cause = "the member is not connected to it"
+            cause = "the member is not connected to this relay"
         tried[f"the relay {state.relay.name}"] = cause
     advice = "Is the member's node running? Run `zenmesh doctor` on it to check whether it is reachable"
     if not relays and widest(addresses) is Reach.MACHINE:

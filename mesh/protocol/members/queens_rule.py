@@ -175,7 +175,7 @@ class QueensRule(Service):
     def apply(self, peer: PeerId, request: JoinRequest, now: Instant, out: Outbox) -> None:
         """Submit a join request, or propose the admission if it requires a vote."""
         context = self._context
-        assert request.certificate is not None, "a request that needs a decision must have a certificate"
+        assert request.certificate is not None, "a join request must include a certificate before it can be decided"
         certificate = parse_member_cert(request.certificate, context.federation, context.verify)
         if refusal := too_heavy(context, certificate):
             respond(self._context, peer, JoinStatus.REJECTED, refusal, out)

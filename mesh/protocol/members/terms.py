@@ -170,7 +170,7 @@ class Terms(Service):
         context = self._context
         chain, me = context.chain, context.me
         member = chain.member(me.swarm)
-        assert member is not None, "only a member can have a pending transaction"
+        assert member is not None, "this swarm must be a member to have a pending transaction"
         if requests := self._open_requests():
             # Leaving supersedes the other requests.
             return self._transaction_for(Leave() if Leave() in requests else requests[0])

@@ -224,7 +224,7 @@ class AntiEntropy(Service):
 
         A session is also needed if the peer makes a claim about our own log that it must prove.
         """
-        assert link.hello is not None, "an established link must have a HELLO"
+        assert link.hello is not None, "a link must have received HELLO before it is established"
         assert link.swarm is not None, "an established link must belong to a member"
         informed = link.queen or link.swarm == self._context.me.swarm
         if informed and self._own_log.answer(link.swarm, link.hello.yours):

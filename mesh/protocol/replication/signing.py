@@ -184,6 +184,6 @@ class Signing(Service):
             return ""
         names = ", ".join(map(context.name_of, in_newer_term))
         return (
-            f"this cannot happen, because {names} also lost its term and the remaining voters have no quorum: create"
-            " a new federation"
+            f"the new term cannot be confirmed, because {names} also lost its term and the remaining voters have no"
+            " quorum: create a new federation"
         )

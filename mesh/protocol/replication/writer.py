@@ -210,7 +210,7 @@ class Writer(Service):
         context = self._context
         batch = context.replica.compose(context.me.author, ops, stamp, context.me.queen_key)
         head = context.replica.head(context.me.author)
-        assert head is not None, "compose must apply the batch that it signs"
+        assert head is not None, "the log must have a head after compose() has written a batch"
         out.persist(RecordKind.BATCH, batch)
         out.trace(TraceKind.BATCH_WRITTEN, seq=head.seq, term=context.me.author.term, ops=len(ops))
         return batch, head.seq

@@ -63,7 +63,7 @@ class Permit(Struct, frozen=True, array_like=True, kw_only=True):
     def objection(self, swarm: bytes | None, cost_milli: int, at_ms: int, *, idle: bool) -> str:
         """Return why the work may not move to this swarm, or "". `idle` means a conversation between turns."""
         if not self.admits(swarm):
-            return "the borrower did not name it with --to"
+            return "the borrower did not specify this swarm with --to"
         if self.budget_milli is not None and cost_milli > self.budget_milli:
             return (
                 f"it costs {cost_milli / 1000:g} an hour, and the borrower's budget is {self.budget_milli / 1000:g}"

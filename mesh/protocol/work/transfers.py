@@ -384,7 +384,9 @@ class Transfers(Service):
             elif stored.wrong:
                 self._drop_source(fetch, stored, now, out)
             elif fetch.received > fetch.limit + OVERHEAD:
-                self._finish(fetch, "the directory's chunks are much larger than its files", now, out)
+                self._finish(
+                    fetch, "received much more chunk data than the directory's file sizes account for", now, out
+                )
             elif not (fetch.wanted or fetch.asked or fetch.storing or fetch.listing):
                 self._find_missing(fetch, out)
         for peer in self._sources:

@@ -352,7 +352,7 @@ async def test_order_from_an_earlier_owner_is_refused(tmp_path: Path) -> None:
     async with working(tmp_path, speaker(ECHO)) as driver:
         await driver.result("test-1", epoch=2)
         ended = await driver.work("test-1", epoch=1)
-    assert ended.error == "agent test-1 has moved: this order is from a previous owner"
+    assert ended.error == "agent test-1 has migrated, so this request from its previous owner is stale"
 
 
 @pytest.mark.long

@@ -148,7 +148,10 @@ async def test_setup_is_not_reused_under_different_rules(driver, tmp_path):
     first = turn(driver, tmp_path, "1", more={"src/secret": "s"}, project=project)
     assert await driver.printed("ls deps", **first) == "a.c\nsecret"
     ended = await driver.script("true", **first | {"conversation": "2"})
-    assert "with the same rules for which files are sent, and the same deps.lock, src/a.c, src/secret" in ended.log
+    assert (
+        "with the same rules for selecting the files to send, and the same deps.lock, src/a.c, src/secret"
+        in ended.log
+    )
     copying = Project(setup="cp -r src deps")
     await driver.printed("true", **first | {"project": copying})
     await driver.printed("true", **first | {"project": copying, "conversation": "3"})

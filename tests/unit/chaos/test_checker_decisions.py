@@ -89,7 +89,9 @@ CERTIFIED = {
     "a block is certified by a quorum": Rule(
         good=(Holds("s1", A, proof(A, "s2", "s3", "s4")),),
         bad=(Holds("s1", A, proof(A, "s2", "s3")),),
-        said=("block 8 is not certified: its signers have weight 2 of 4, but a quorum requires 3",),
+        said=(
+            "block 8 is not certified: the certificate's signers have 2 of 4 voting weight, but a quorum requires 3",
+        ),
     ),
     "of its epoch": Rule(
         good=(Holds("s1", A, proof(A, view=3)),),
@@ -110,8 +112,8 @@ CERTIFIED = {
         good=(Is("s1", byzantine=True), news(A, "s1")),
         bad=(news(A, "s1", "s4"),),
         said=(
-            "the node sent an invalid certificate for height 8: its signers have weight 2 of 4, but a quorum"
-            " requires 3",
+            "the node sent an invalid certificate for height 8: the certificate's signers have 2 of 4 voting weight,"
+            " but a quorum requires 3",
         ),
     ),
 }

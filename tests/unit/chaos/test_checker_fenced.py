@@ -54,6 +54,6 @@ class Closed(CheckerHarness):
 def test_a_batch_after_the_end_of_its_term_is_reported() -> None:
     assert Closed().play(Holds("s1", row("s2", 4)), Holds("s1", row("s3", 9))) == []
     assert Closed().play(Holds("s1", row("s2", 5))) == [
-        "the node stores batch 5 of s2's term 1, which ended at batch 4"
+        "the node stores batch 5 from term 1 of s2, although that term ended at batch 4"
     ]
     assert Closed().play(Holds("s1", row("s2", 5, flag=Flag.FORKED))) == [], "that log counts for nothing anyway"

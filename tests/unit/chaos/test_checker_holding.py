@@ -100,7 +100,7 @@ RULES = {
     "it is that very batch": Rule(
         good=(STARTS, Persists("s1", FOURTH), held(FOURTH)),
         bad=(STARTS, Persists("s1", OTHER_FOURTH), held(FOURTH)),
-        said=("the node acknowledged a batch 4 of s2 that differs from the one it persisted",),
+        said=("the node acknowledged one version of batch 4 of s2, but persisted a different version",),
     ),
     "a start holds what it found, not what was there before": Rule(
         good=(STARTS, Persists("s1", FOURTH), Restarts("s1"), Holds("s1", served(FOURTH)), STARTS, held(FOURTH)),

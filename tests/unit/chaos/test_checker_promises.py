@@ -234,7 +234,7 @@ MORE = sha256(b"more")
 def differ(*groups: tuple[str, bytes, bytes]) -> str:
     """The expected message for these groups of hosts, each with its state root and block."""
     held = (f"{hosts} at state {root.hex()[:8]} at block {block.hex()[:8]}" for hosts, root, block in groups)
-    return f"the healed hosts did not converge: {', '.join(held)}"
+    return f"the hosts did not converge after the faults ended: {', '.join(held)}"
 
 
 EMPTY = (bytes(32), sha256(b"genesis"))

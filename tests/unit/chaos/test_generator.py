@@ -431,7 +431,10 @@ GARBAGE: dict[str, tuple[str, str]] = {
         "unknown host 's7'",
     ),
     "a handover by one who keeps it": ('{"seed": 1, "swarms": 3, "handover": true}', "require govern to be true"),
-    "a creator that is late": ('{"seed": 1, "swarms": 3, "govern": true, "late": ["s1"]}', "late: cannot include s1"),
+    "a creator that is late": (
+        '{"seed": 1, "swarms": 3, "govern": true, "late": ["s1"]}',
+        "`late` cannot include s1",
+    ),
     "three backups of one queen": (
         '{"seed": 1, "swarms": 3, "govern": true, "backups": ["s2", "s2", "s2"]}',
         "at most 2 backups",

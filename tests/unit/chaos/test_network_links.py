@@ -180,7 +180,7 @@ def test_a_partition_fills_a_channels_queue(world: World, channel: Channel) -> N
     say(world, "s1", "s2", *[b"x"] * (MAX_WAITING + 1), channel=channel)
     world.run(world.now + SECOND)
     kept = channel is Channel.MESH
-    assert losses(world, "s1") == ([] if kept else [f"it does not read what it asked for on {channel}"])
+    assert losses(world, "s1") == ([] if kept else [f"the peer is not reading the data it requested on {channel}"])
     world.run(world.now + 5 * SECOND)
     assert len(heard(world, "s2")) == (MAX_WAITING if kept else 0)
 
@@ -303,7 +303,7 @@ def test_a_dial_times_out_across_a_one_way_partition_in_either_direction(source:
 
 
 def test_peers_notice_a_dead_process_unless_its_power_was_cut() -> None:
-    for silently, missed in ((False, ["the other side went away"]), (True, [])):
+    for silently, missed in ((False, ["the peer's process has stopped"]), (True, [])):
         world = pair()
         world.links.gone(world.hosts["s1"], silently=silently)
         world.hosts["s1"].process = None
@@ -316,7 +316,7 @@ def test_sending_on_a_half_open_link_reveals_that_it_is_closed(world: World) -> 
     awake(world, world.hosts["s1"])
     say(world, "s2", "s1", b"are you there?")
     world.run(world.now + SECOND)
-    assert losses(world, "s2") == ["the other side knows of no such connection"]
+    assert losses(world, "s2") == ["the peer has no record of this connection"]
     assert heard(world, "s1") == []
 
 
@@ -374,7 +374,7 @@ def test_a_relayed_connection_ends_when_the_relay_loses_the_other_end() -> None:
     world.links.disconnect(world.hosts["s3"], world.hosts["s1"].peer, "no answer")
     world.run(world.now + SECOND)
     assert sorted(losses(world, "s1")) == ["its carrier is gone", "the other side closed"]
-    assert losses(world, "s2") == ["its carrier lost the other end"]
+    assert losses(world, "s2") == ["the relaying member lost its connection to the peer"]
 
 
 def test_a_member_that_silently_changes_address_stops_relaying() -> None:

@@ -126,7 +126,7 @@ def test_alternative_toml_syntax_can_be_edited(home, pools):
         ("x --preset codex --key-file key --model-header team", '--model-header: expected "name: value"'),
         ("x --preset codex --key-file key --model-header Host:a", "Host header is set by the gateway"),
         ("x --try --open -- cat", "do not use a model"),
-        ("x --key-file key -- cat", "--model-api: the other model settings require it"),
+        ("x --key-file key -- cat", "--model-api: this field is required when other model settings"),
         (f"x --key-file lost --model-url {URL} -- cat", "lost cannot be read"),
         (f"x --key-env KEY --env KEY --model-url {URL} -- cat", "only the gateway may access"),
         ("x --model-url localhost:11434 -- cat", "--model-url: expected a URL"),
@@ -251,7 +251,7 @@ def test_a_tool_is_tried_before_it_is_lent(home, tmp_path):
     lent = lend("x", "--tool", "./tool", "--tool", "./helper", "--allow-host", "localhost", "--", "cat")
     assert lent["pool"]["tools"] == [f"{tmp_path}/tool", f"{tmp_path}/helper"]
     (warning,) = lent["warnings"]
-    assert warning.startswith("agents can reach your localhost")
+    assert warning.startswith("agents can reach localhost")
     assert "tools" not in lend("x", "--tool", "")["pool"]
 
 

@@ -84,7 +84,7 @@ def test_takeover_is_described_before_and_after_signing(
     assert "voters       beta, delta, gamma\n" in asked.out
     assert "learners     alpha\n" in asked.out
     assert mentions(asked.out, "3 of 4", "`zenmesh takeover sign takeover.request`")
-    assert "may have a newer block" not in asked.out
+    assert "may have received a newer block" not in asked.out
     ran = command("takeover", "sign", "takeover.request", "--root-key", roots["beta"])
     assert "voters beta, delta, gamma learners alpha" in " ".join(ran.out.split())
     assert "delete takeover-beta.signed" in ran.out

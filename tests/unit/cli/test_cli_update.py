@@ -110,7 +110,7 @@ def test_update_that_fails_its_test_changes_nothing(home, tmp_path):
     prices, agent = ran.json["updates"]
     assert (ran.code, agent["version"]) == (1, "1.0.0")
     assert mentions(prices["problem"], "cannot use", "price table")
-    assert mentions(agent["problem"], "did not run", "model's command")
+    assert mentions(agent["problem"], "did not run", "command that the test model requested")
     assert "failed to install" in command("lent", "update", "--agent", "3.0.0").out
     assert "such as 1.2.3" in command("lent", "update", "--agent", "../x").error(2)
     assert mentions(command("lent", "update", "codr").error(2), "no agents", "codr")

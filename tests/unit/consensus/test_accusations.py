@@ -33,8 +33,8 @@ def test_accusation_round_trips_to_the_same_bytes(harness: ReplicaHarness) -> No
         pytest.param(lambda c, a, b: accusation(c, a, b, epoch=99), "from epoch 99", id="epoch"),
         pytest.param(lambda c, a, b: accusation(c, a, b, signer=b), "not signed by a voter's queen", id="signer"),
         pytest.param(lambda c, a, b: accusation(c, "eve", b), "not signed by a voter's queen", id="stranger"),
-        pytest.param(lambda c, a, b: accusation(c, a, a), "must name another voter", id="itself"),
-        pytest.param(lambda c, a, b: accusation(c, a, "eve"), "must name another voter", id="nobody"),
+        pytest.param(lambda c, a, b: accusation(c, a, a), "must be against another voter", id="itself"),
+        pytest.param(lambda c, a, b: accusation(c, a, "eve"), "must be against another voter", id="nobody"),
         pytest.param(lambda c, a, b: accusation(c, a, b, term=2), "voter's current term", id="term"),
     ],
 )

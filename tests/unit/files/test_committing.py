@@ -92,7 +92,7 @@ def test_user_edit_of_the_agents_lines_is_committed_and_reported(talk):
     assert (talk.commit(), talk.changed("show --format=")) == (["one"], ["+better"])
     assert talk.told == [
         "a was committed with your edits, because they overlap the agent's. "
-        "These lines are not the agent's: `+better`"
+        "The agent did not write these lines: `+better`"
     ]
 
 
@@ -288,7 +288,7 @@ def test_user_lines_staged_by_a_hook_are_reported(talk):
     gone = LINES.splitlines()[2]
     talk.work("echo theirs >> a; echo new > n")
     talk.commit(own=hook(talk, "git add a b; git rm -q --cached n"))
-    hooks = "was staged by a git hook, and that version was committed. These lines are not the agent's:"
+    hooks = "was staged by a git hook, and that version was committed. The agent did not write these lines:"
     assert talk.told == [
         f"a {hooks} `+debug`, `-{gone}`",
         f"b {hooks} `+mine`",
@@ -304,6 +304,6 @@ def test_user_lines_and_restored_files_are_reported_after_a_retry(talk):
     talk.at_home("git restore b")
     talk.commit(whole={b"a"})
     assert talk.told == [
-        "b lacks the agent's change in your files, or git ignores it: not committed",
-        "a was committed as it is in your working tree. These lines are not the agent's: `+debug`",
+        "b is ignored by git, or your copy does not contain the agent's change: not committed",
+        "a was committed as it is in your working tree. The agent did not write these lines: `+debug`",
     ]

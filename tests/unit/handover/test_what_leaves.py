@@ -202,7 +202,10 @@ def test_pasted_text_is_sent_and_each_withheld_record_is_shown(shop, capsys):
     assert leaving(shop) == ["<my-cart> is empty"]
     handover.show_all(prepare("claude", shop))
     shown = capsys.readouterr().out
-    assert "a prompt before a gap in the file (1), an image (1), text in the agent's own tags (1)" in shown
+    assert (
+        "a prompt that precedes a missing section of the transcript (1), an image (1), text that the agent inserted"
+        " in its own markup tags (1)" in shown
+    )
     assert "Before the gap." in shown
 
 

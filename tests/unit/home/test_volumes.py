@@ -98,7 +98,7 @@ def test_the_config_takes_precedence_over_the_first_options(volume: Path) -> Non
 
 
 @pytest.mark.parametrize(
-    ("text", "error"), [('swarm = "beta"', "sets it to 'beta'"), ("mnds = true", "did you mean mdns")]
+    ("text", "error"), [('swarm = "beta"', "sets this field to 'beta'"), ("mnds = true", "did you mean mdns")]
 )
 def test_incompatible_config_leaves_the_volume_unchanged(volume: Path, make: Make, text: str, error: str) -> None:
     (volume / "config.toml").write_text(text)

@@ -150,10 +150,12 @@ def test_a_directory_over_the_limit_ends_after_its_root(nodes: Nodes, delta: Del
 
 
 BAD = {
-    "not in its directory": [DeltaPart((), packed(b"a lie", b""))],
+    "not listed in the directory's manifest": [DeltaPart((), packed(b"a lie", b""))],
     "size of 1048577 bytes": [DeltaPart((), packed(bytes(CHUNK + 1), b""))],
     "invalid zstd": [DeltaPart((), b"a lie")],
-    "a dictionary of more": [DeltaPart((Slice(bytes(32), 0, CHUNK),) * 3 + (Slice(bytes(32), CHUNK, 0),), b"")],
+    "dictionary exceeds the limit": [
+        DeltaPart((Slice(bytes(32), 0, CHUNK),) * 3 + (Slice(bytes(32), CHUNK, 0),), b"")
+    ],
     "slices": [DeltaPart((Slice(bytes(32), 0, 1),) * 64, b"")] * 17,
 }
 

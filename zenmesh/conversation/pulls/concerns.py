@@ -57,7 +57,11 @@ def concerns_of(push: Push, base: str, work: Work) -> Iterator[Concern]:
             "private", f"it contains files that you exclude, or that look like keys or .env files: {private}"
         )
     if removed := some(list(map(clean, work.removed))):
-        advice = "Commit your edits first" if work.is_user_branch else "Send another turn to continue without them"
+        advice = (
+            "Commit your edits first"
+            if work.is_user_branch
+            else "Send another turn to continue without those changes"
+        )
         yield Concern(
             "removed", f"it contains changes that you have since reverted or corrected: {removed}. {advice}"
         )
@@ -93,7 +97,7 @@ def concerns_of(push: Push, base: str, work: Work) -> Iterator[Concern]:
         yield Concern("private", f"a commit message appears to contain a secret: {some(secret)}")
     if active := [one for one, message in messages.items() if inert(message) != message]:
         yield Concern(
-            "messages", f"a commit message may mention somebody, close an issue or skip CI: {named(active)}"
+            "messages", f"a commit message may @-mention a user, close an issue or skip CI: {named(active)}"
         )
     if applied := some(list(map(clean, push.within_reach_of_hook(made, uncommitted)))):
         yield Concern("hook", f"your pre-push hook may run the agent's changes in your working tree: {applied}")

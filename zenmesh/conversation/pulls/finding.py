@@ -52,8 +52,8 @@ def find_pull_request(top: Path, owner: str, *, prefer_owner: bool = False, prom
 def _check_pushable(to: Destination, branch: str) -> None:
     if to.remotes.tracked_ref.startswith(_FORGE_REFS):
         raise UsageError(
-            f"{branch} is a pull request from a fork that you cannot push to. "
-            "Use `/pr BRANCH` to open a new one with its commits and yours"
+            f"{branch} is a pull request from a fork that you cannot push to. Use `/pr BRANCH` to open a new pull"
+            " request that contains both its commits and yours"
         )
 
 

@@ -138,7 +138,9 @@ class Fix:
             yield _quoted("Files with conflicts", "\n".join(map(clean, conflicts)))
         for check in self.checks[:MAX_CHECKS]:
             heading = "A check timed out" if check.state == "timed_out" else "A check failed"
-            yield _quoted(f"{heading}. Its name and the end of its log", f"{check.name}\n{tail_of(check.log, tail)}")
+            yield _quoted(
+                f"{heading}. Here are its name and the end of its log", f"{check.name}\n{tail_of(check.log, tail)}"
+            )
         for comment in self.comments:
             kind = "A comment" if comment.can_write else "A comment from a user without write access"
             yield _quoted(kind, f"{place_of(comment)}\n{comment.text}")

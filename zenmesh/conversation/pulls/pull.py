@@ -161,7 +161,7 @@ class Pull:
         if self.tip != self._original:
             commits = counted(len(push.between(self.tip, to.base_commit)), "commit")
             news.append(
-                f"{to.base} already contains the earlier work, so only the new work is put on top of it, as {commits}"
+                f"{to.base} already contains the earlier work, so only the new work is rebased onto it, as {commits}"
             )
         if self._lacks_signature:
             news.append("these commits are not signed, because git could not use your key without prompting")

@@ -128,7 +128,8 @@ class Push:
         if self.between(remote, self._tip, *earlier_tips(to.top, to.local_branch)):
             pull = shlex.join(["git", "pull", "--rebase", to.source.name, to.branch])
             raise OperationFailed(
-                f"nothing was pushed: {to.source.name}/{to.branch} has commits that you lack. Run `{pull}` first"
+                f"nothing was pushed: {to.source.name}/{to.branch} has commits that are not in your local branch."
+                f" Run `{pull}` first"
             )
 
     def _continues(self, remote: str) -> bool:

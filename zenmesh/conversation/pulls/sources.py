@@ -98,7 +98,7 @@ def task_facts(task: Task, unchecked: Sequence[str], to: Destination) -> tuple[F
     if (state := task.info["state"]) != "DONE":
         notes.append(f"**The turn {UNFINISHED.get(state, 'has not ended')}, so the work may be unfinished.**")
     if earlier := {one for turn in turns for one in turn.get("after", ())} - {turn["id"] for turn in turns}:
-        notes.append(f"It builds on {counted(len(earlier), 'earlier task')}, which the cost does not include.")
+        notes.append(f"This work builds on {counted(len(earlier), 'earlier task')}, whose cost is not included.")
     facts = Facts(
         agents=[_agent(turn) for turn in turns if turn["swarm"] and turn["id"] not in earlier_turns],
         check=task.info.get("check"),
@@ -191,7 +191,7 @@ def review_work(review: Review, to: Destination) -> Work:
     for text in (*(one["text"] for one in review["requests"]), *review.get("earlier_answers", ()), review["answer"]):
         secrets.add_seen(text)
     facts = Facts(
-        notes=[f"{code(review['swarm'])} has asked for this change, and its owner has reviewed it."],
+        notes=[f"{code(review['swarm'])} requested this change, and the project's owner has reviewed it."],
         agents=[review["type"]],
         check=review["check"],
         checker="",

@@ -91,7 +91,7 @@ def apply(
                 tell(
                     Serious(
                         Code.WORK_AT_RISK,
-                        "an earlier apply of another task to this directory was interrupted. Apply that task again,"
+                        "applying another task's changes to this directory was interrupted. Apply that task again,"
                         " or revert it with --undo",
                     )
                 )

@@ -210,8 +210,8 @@ def _tell_moved_base(place: Path, tip: str, tell: Tell) -> None:
         tell(
             Serious(
                 Code.OTHER_FILES,
-                f"the branch does not include your current commit {head[:8]}. The check did not run on a merge of"
-                " both",
+                f"the branch does not include your current commit {head[:8]}, and the check did not run on the"
+                " result of merging the two",
             )
         )
 

@@ -192,7 +192,7 @@ class _History:
         conflicts = tuple(f"{shown(path)}: {why}" for path, why in sorted(self._conflicts.items()))
         commits = [self._commits[one] for one in reversed(self.ancestors(self._tip)) if one != BASE]
         if len(commits) > MAX_COMMITS:
-            raise ManifestError(f"together they exceed the limit of {MAX_COMMITS} commits")
+            raise ManifestError(f"the combined changes exceed the limit of {MAX_COMMITS} commits")
         branch = (self._tree.record or Sent()).branch
         work = Work(
             tuple(commits), branch or self._tip, {branch: self._tip} if branch else {}, forced=self._ignored(writes)

@@ -82,7 +82,7 @@ class CommitNotes:
         named = [f"`{self._shown(line)}`" for line in lines[:_MAX_LINES]]
         if more := len(lines) - len(named):
             named.append(f"and {counted(more, 'more line')}")
-        return f". These lines are not the agent's: {', '.join(named)}"
+        return f". The agent did not write these lines: {', '.join(named)}"
 
     def _shown(self, line: bytes) -> str:
         return shown(shortened(self._mask(line.decode(errors="replace")), _MAX_LINE).encode())

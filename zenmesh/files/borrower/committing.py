@@ -155,7 +155,7 @@ class Commits:
                 for path, why in sorted(plan.refused.items()):
                     report(path, f"{why}: not committed")
                 for path in sorted(plan.lacking()):
-                    report(path, "lacks the agent's change in your files, or git ignores it: not committed")
+                    report(path, "is ignored by git, or your copy does not contain the agent's change: not committed")
                 yield conversation, plan, report
 
 
@@ -236,13 +236,17 @@ class _Maker:
         message = writer.ask("log", "-1", "--encoding=UTF-8", "--format=%B", tip, "--")
         parents = writer.ask("rev-parse", f"{tip}^@").split()
         amended = self._own.commit_aside(self._top, tree, parents, message, writer.identity, self._tell)
-        writer.ask("update-ref", "-m", "zenmesh: leave out the work of later commits", "HEAD", amended, tip)
+        writer.ask(
+            "update-ref", "-m", "zenmesh: amend to remove changes that belong to later commits", "HEAD", amended, tip
+        )
         return amended
 
     def _move_branch(self, tip: str) -> None:
         plan = self._plan
         with self._staged(plan.head, plan.writer.tree_of(tip)):
-            plan.writer.ask("update-ref", "-m", "zenmesh: take the agent's rebase", "HEAD", tip, plan.head)
+            plan.writer.ask(
+                "update-ref", "-m", "zenmesh: move the branch to the agent's rebased commits", "HEAD", tip, plan.head
+            )
         self._head = tip
         if replaced := len(plan.history.replaced):
             self._tell(

@@ -218,7 +218,7 @@ class Merge:
             path: blob for path, blob in self.writes.items() if path not in edits or blob is not edits[path].result
         }
         refused = fork.refusals(new) if new else {}
-        self.conflicts |= {path: f"the merge would write it, but it {why}" for path, why in refused.items()}
+        self.conflicts |= {path: f"the merge would write this file, but it {why}" for path, why in refused.items()}
         self._withhold(refused)
 
     def _check_places(self) -> None:

@@ -211,5 +211,5 @@ def why_git_refuses(path: bytes, blob: Blob | None) -> str:
     if name == ".gitattributes" and (
         blob.size > MIB or max(map(len, blob.read().split(b"\n"))) > _MAX_ATTRIBUTE_LINE
     ):
-        return "is too large, or has a line that is too long, for git"
+        return "exceeds git's limit on file size or line length"
     return ""

@@ -92,9 +92,7 @@ def _shell_path(pattern: str, directory: Path, start: Path) -> str:
     if not (os.path.lexists(path) and path.is_relative_to(top)):
         return ""
     meant = "/".join((*path.relative_to(top).parts, *names[len(plain) :]))
-    return (
-        meant and f"a path that is not relative to the directory that the pattern applies to: write /{meant} instead"
-    )
+    return meant and f"a path that is not relative to the pattern's base directory: write /{meant} instead"
 
 
 def _flaw_in_path(pattern: str) -> str:

@@ -103,7 +103,10 @@ class Ignores:
     def _spend(self, steps: int) -> None:
         self._steps += steps
         if self._steps > MAX_STEPS:
-            raise DirectoryError("there are too many new files and .gitignore rules to match them against each other")
+            raise DirectoryError(
+                "matching the new files against the .gitignore rules would take too long, because there are too many"
+                " files and rules"
+            )
 
 
 def rule_for(path: bytes) -> bytes:

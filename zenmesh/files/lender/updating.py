@@ -198,7 +198,9 @@ def _with_repository(
     ):
         raise ManifestError("the new ignore rules may exclude a file that would remain in git's object store")
     if (work or Work()).worktrees:
-        raise ManifestError("the agent may be inside one of its worktrees, which must be recreated")
+        raise ManifestError(
+            "the agent's git worktrees must be recreated, but the agent may be working inside one of them"
+        )
     in_head = (before.record.head, before.record.branch) != (after.record.head, after.record.branch)
     return difference._replace(in_git=True, in_head=in_head)
 

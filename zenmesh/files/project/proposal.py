@@ -196,7 +196,8 @@ class Proposal:
             shown(path) for how, path in zip(rows[::2], rows[1::2], strict=True) if how != b"A" and path not in had
         ]:
             raise DirectoryError(
-                f"the change would replace {some(lost)}, which its diff does not show: send it back for revision"
+                f"the change would overwrite {some(lost)}, but the diff does not show this: send the change back for"
+                " revision"
             )
         if rules_in(repository, tree) != rules_in(repository, self.commit):
             raise DirectoryError(

@@ -60,7 +60,7 @@ class Claude(Program):
         while isinstance(at, str) and at in nodes:
             at, messages = nodes.pop(at)  # popping guards against cycles
             found += reversed(messages)
-        why = "a prompt before a gap in the file" if at else TAKEN_BACK
+        why = "a prompt that precedes a missing section of the transcript" if at else TAKEN_BACK
         reader.kept += [
             OmittedEntry(why, text) for _, rest in nodes.values() for role, text in rest if role is Role.USER
         ]

@@ -48,7 +48,9 @@ class IndexToken(NamedTuple):
     def parse(cls, entry: str) -> IndexToken:
         """Parse "KIND=URL,FILE". Raises ValueError."""
         if not (found := _ENTRY.fullmatch(entry)):
-            raise ValueError("pypi=URL,FILE or npm=URL,FILE, with the index's address and the path of its token")
+            raise ValueError(
+                "pypi=URL,FILE or npm=URL,FILE, where URL is the package index and FILE contains its token"
+            )
         token = cls(*found.groups())
         if token.url.startswith("http:") and not is_loopback(token.host):
             raise ValueError(f"an https URL, because {token.url} would send the token unencrypted")

@@ -107,7 +107,7 @@ class ImageStore:
                 if self._find(image) is None:
                     await self._pull(image, pool, sandbox, tell)
         path = self._find(image)
-        assert path is not None, "the image cannot have been evicted since it was found or pulled"
+        assert path is not None, "the image must still be in the store right after it was found or pulled"
         stored = self._stored[path] = self._stored.pop(path)
         os.utime(path / _RECORD)
         self._held[agent] = path

@@ -102,7 +102,11 @@ class Autopilot(Service):
         if member is not None and can_expire(member):
             self.observed.absent.pop(link.swarm, None)
         if self._checked.pop(link.swarm, None) is not None and not link.inbound:
-            out.disconnect(link.peer, "this connection only checked that the node is running", Excuse.NO_ROOM)
+            out.disconnect(
+                link.peer,
+                "closing a connection that was opened only to check that the node is running",
+                Excuse.NO_ROOM,
+            )
 
     def unlinked(self, link: Link, now: Instant, out: Outbox) -> None:
         if link.swarm is not None and link.queen:

@@ -109,10 +109,10 @@ class FleetMeetings(Service):
 
     def _way_back(self) -> str:
         if not can_return(self._context.chain.state.membership, self._context.me.swarm):
-            return "another member has taken its name, so it can only join again with a new home"
+            return "another member has taken this swarm's name, so it can only join again with a new home"
         if self._holder.secret is None:
             return "restart it with --secret-file to rejoin"
-        return "it rejoins once a quorum of voters with --autopilot and the same secret is reachable"
+        return "this node will rejoin once it can reach a quorum of voters that use --autopilot and the same secret"
 
     def _secret_changed(self, changed: SecretChanged, now: Instant, out: Outbox) -> None:
         self._met.clear()

@@ -40,7 +40,7 @@ from wire.ids import SwarmId
 from wire.time import Instant, seconds
 from zenmesh.codes import Code, Coded
 
-_REASON = "by the secret of the fleet"
+_REASON = "approved automatically using the fleet's shared secret"
 _CLOCKS_AGAIN = seconds(0.25)
 
 

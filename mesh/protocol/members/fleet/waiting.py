@@ -58,7 +58,7 @@ def expect_mismatch(own: int, others: Mapping[str, int]) -> str:
 def _for_a_ticket(answers: list[FleetAnswer]) -> Wait:
     name = answers[0].federation_name
     if not any(answer.votes for answer in answers):
-        return Wait(f"the federation {name} has this secret; waiting for one of its voters to respond", [])
+        return Wait(f"the federation {name} uses the same secret; waiting for one of its voters to respond", [])
     return Wait(f"requesting to join the federation {name}", [])
 
 
@@ -74,9 +74,14 @@ def _for_the_founding(election: Election, contacts: Contacts) -> Wait:
         here = sorted(one.said.name for one in heard.values() if one.said.expect)
         machines = "1 more machine" if missing == 1 else f"{missing} more machines"
         present = f" (found so far: this one, {', '.join(here[:MOST_NAMED])})" if here else ""
-        reason = f"waiting for {machines} with this secret and --expect{present}, or for their federation"
+        reason = (
+            f"waiting for {machines} with this secret and --expect{present}, or for an existing federation with this"
+            " secret"
+        )
         mismatch = expect_mismatch(election.expect, {one.said.name: one.said.expect for one in heard.values()})
-        return Wait(f"{reason}; {mismatch}. Until then, the highest value applies" if mismatch else reason, [])
+        return Wait(
+            f"{reason}; {mismatch}. Until then, the highest --expect value applies" if mismatch else reason, []
+        )
     if names := election.undecided(heard):
         return Wait(f"waiting for {', '.join(names[:MOST_NAMED])} to agree on the founder", names)
     return Wait("looking for a federation with this secret", [])

@@ -143,7 +143,7 @@ class PairingRequests(Service):
             message = (
                 f"cannot admit the swarm: no request from {command.swarm!r} has the code {command.code}. If the"
                 " joining node shows this code, its request has expired or reached a different machine: its operator"
-                " must answer no and try again"
+                " must answer no at the prompt and try again"
             )
             return Failure(kind=FailureKind.REJECTED, message=message)
         pairing = self._revealed[peers[0]]

@@ -211,8 +211,8 @@ class Copier(Service):
             if behind > PATIENCE and self._is_awaited(backup, now) and not self._held.is_empty:
                 yield Coded(
                     Code.BACKUP_NOT_READY,
-                    f"tasks are paused until more members or the backup {peer} respond, because the backup may have"
-                    " taken over",
+                    f"tasks are paused because the backup {peer} may have taken over; they resume when that backup"
+                    " or more members respond",
                 )
             elif self._position and (behind > WARN_AFTER or backup.missing):
                 yield Coded(

@@ -188,7 +188,7 @@ class Receiver(Service):
 
     def _store_parcel(self, incoming: _Incoming, now: Instant, out: Outbox) -> None:
         parcel, roots, removed = incoming.parcel, incoming.roots, self._removed
-        assert parcel is not None, "a parcel is pending while its directories are fetched"
+        assert parcel is not None, "expected a pending parcel after fetching its directories"
         incoming.parcel, incoming.roots, self._removed = None, [], set()
         self._copy.add(parcel.records, removed, now, out)
         if parcel.snapshot is not None:
@@ -202,7 +202,7 @@ class Receiver(Service):
 
     def _store_extras(self, incoming: _Incoming, now: Instant, out: Outbox) -> None:
         parcel, removed = incoming.parcel, self._removals.unconfirmed(incoming.sender)
-        assert parcel is not None, "a parcel is pending while its directories are fetched"
+        assert parcel is not None, "expected a pending parcel after fetching its directories"
         self._extras.take(parcel, removed, incoming.missing, now, out)
         incoming.roots = []
         wanted = tuple(id_ for id_, sum_ in parcel.listed if id_ not in removed and self._lacks(id_, sum_))

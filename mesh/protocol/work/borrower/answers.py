@@ -194,7 +194,7 @@ class Answers:
         if task.state is TaskState.QUEUED and task.budget.is_all_reserved:
             return Coded(
                 Code.LIMIT_RESERVED,
-                f"the rest of its limit is reserved until {task.at} reports the usage of the last attempt",
+                f"the rest of the task's limit is reserved until {task.at} reports the usage of the last attempt",
             )
         group, running = self._tasks.queue.group_of(task), task.state is TaskState.RUNNING
         pause = (

@@ -61,7 +61,10 @@ def charge_to(task: Task, asker: Task, limits: Limits) -> None:
     The task does not inherit that turn's permissions.
     """
     if 0 in (limits.tokens, limits.micro_usd):
-        raise Refused(FailureKind.REJECTED, "cannot send a task to another project: this turn has reached its limit")
+        raise Refused(
+            FailureKind.REJECTED,
+            "cannot send a task to another project: this turn has reached its token or spending limit",
+        )
     task.charged_to, task.max_tokens, task.max_micro_usd = asker.id, limits.tokens, limits.micro_usd
     task.priority, task.budget_milli = asker.priority, asker.budget_milli
 
@@ -147,7 +150,7 @@ def _check_subtask(task: Task, parent: Task) -> None:
         f"its subtask_depth must be less than {parent.subtask_depth}": task.subtask_depth < parent.subtask_depth,
         "it specifies a swarm that its parent is not allowed to use": all(map(parent.admits, task.swarms)),
         "its memory_prefix is outside its parent's": prefix is None or parent.may_use_key(prefix),
-        "it can only use the files that were sent to its parent": task.files in (None, parent.files),
+        "a subtask can only use the files that were sent to its parent": task.files in (None, parent.files),
         "it cannot ask other projects": not (task.askable or task.options.project_tools),
         "it cannot have attachments": not task.attachments,
         "it cannot have personal files": not task.personal,

@@ -231,7 +231,7 @@ class ReceivedOffers:
             if others and not self._away_with(want):
                 return f"the {want.type} agent of {self._names(peer for peer, _ in others)} {TEXT_ONLY}"
         if want.works_on and self.matching(want._replace(works_on=False)):
-            return f"the {want.type} agent of this conversation no longer works on its lender's project"
+            return f"this conversation's {want.type} agent is no longer configured to work on the lender's project"
         if (
             not (want.choices or want.image)
             or self.matching(want._replace(budget_milli=None))
@@ -383,7 +383,9 @@ class ReceivedOffers:
         total = sum(offer.total for offer in candidates.values())
         why = [f"no agent of type {want.type} is free: all are busy or have not started ({total} in total)", *stated]
         if want.prefers in candidates:
-            return f"it is waiting for {self._names(candidates)}, so that each attempt runs at a different lender"
+            return (
+                f"the task is waiting for {self._names(candidates)}, so that each attempt runs on a different lender"
+            )
         if skipped := [peer for peer, offer in matching.items() if offer.free and peer not in candidates]:
             why.append(f"skipped after repeated failures: {self._names(skipped)}")
         return "; ".join(why)
@@ -423,8 +425,8 @@ class ReceivedOffers:
             return f"no swarm with {want.type} agents is reachable: {self._names(away)}"
         if want.coding_agent and self.matching(want._replace(coding_agent="")):
             return (
-                f"it was started with {want.coding_agent}, and no reachable agent of type {want.type} runs that"
-                " coding agent"
+                f"the conversation was started with {want.coding_agent}, and no reachable agent of type {want.type}"
+                " runs that coding agent"
             )
         if over_budget := self.matching(want._replace(budget_milli=None)):
             cheapest = min(offer.cost_milli for _, offer in over_budget) / 1000

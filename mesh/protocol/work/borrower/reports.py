@@ -398,7 +398,7 @@ def _without(missing: list[bytes], result: TaskResult) -> TaskResult:
     in `missing`.
     """
     saved = result.checkpoint
-    assert saved is not None, "only a checkpoint has other directories"
+    assert saved is not None, "a result with missing extra directories must have a checkpoint"
     changes = None if saved.changes in missing else saved.changes
     return replace(result, checkpoint=None if changes is None else replace(saved, changes=changes, state=None))
 

@@ -133,7 +133,7 @@ class AskedReviews(Service):
             return
         with suppress(StoreError, Refused):  # without an answer, the lender resends it
             task = self._answers.whole(self._answers.find(decision.task))
-            assert task.review is not None, "the sender has its review"
+            assert task.review is not None, "a task must have a review before a review decision arrives for it"
             if task.change.waits:
                 self.take(task, decision, now, out)
             self._store.commit(now, out)

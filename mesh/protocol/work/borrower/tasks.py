@@ -428,7 +428,7 @@ class Tasks(Service):
                 f"; one agent is waiting for your answer in another turn: run `zenmesh task answer {asking.id[:8]}`"
             )
         more = f"zenmesh lend {want.type} --count {pools[PeerId(own[0].lender)].total + 1}"
-        return f"; one agent is running your task {own[0].id[:8]}, and {own[0].at} can add another with `{more}`"
+        return f"; one agent is running your task {own[0].id[:8]}. {own[0].at} can add another agent with `{more}`"
 
     def _plan_look(self, now: Instant) -> None:
         if self.queue and self._context.timers.when("tasks") is None:
@@ -1043,9 +1043,11 @@ class Tasks(Service):
         if task.lease is not None and self.borrowing.find(task.lease) is None:
             return LEASE_ENDED
         if task.budget.micro_usd_left == 0:
-            return Coded(task.budget.limit_code, "the spending limit leaves nothing for another attempt")
+            return Coded(
+                task.budget.limit_code, "the spending limit is used up, so there is no budget for another attempt"
+            )
         if task.budget.tokens_left == 0:
-            return Coded(Code.OUT_OF_TOKENS, "the token limit leaves nothing for another attempt")
+            return Coded(Code.OUT_OF_TOKENS, "the token limit is used up, so there is no budget for another attempt")
         return ""
 
     # the end of a task

@@ -279,7 +279,7 @@ class Removals(Service):
         rest = [task for task in tasks if task.id not in handed]
         if any(queen or (is_backup and task.copied) for task in rest):
             removal.warnings.append(
-                "the queen and the lenders still have their copies: run this command on the queen's node too"
+                "the queen and the lenders still have copies of these tasks: run this command on the queen's node too"
             )
 
     def _ask_lenders(self, tasks: list[Task], removed: set[str], now: Instant) -> Iterator[Request]:

@@ -55,8 +55,8 @@ class Availability:
             opens_ms = self.changes_ms(pool, now) or 0
             hours, cost = clipped(pool.available, 200), pool.cost_milli / 1000
             reason = (
-                f"it is available only {hours}; the next window opens {self._clock(opens_ms)}, at a cost of {cost:g}"
-                " an hour"
+                f"the pool is available only {hours}; the next window opens {self._clock(opens_ms)}, at a cost of"
+                f" {cost:g} an hour"
             )
             return Pause(reason, opens_ms)
         if (quota := self.quota(peer, pool, now)) and (limit := quota.limits.reached_by(quota.spent)):

@@ -139,8 +139,8 @@ class Conversations(Service):
             return Unavailable(f"the conversation has moved to {name}", moved_to=one.moved_to)
         days = CONVERSATION_S // (24 * 3600)
         rule = (
-            f"it keeps up to {MAX_CONVERSATIONS} of your conversations, subject to a disk quota, for {days} days"
-            " after their last turn"
+            f"a lender keeps up to {MAX_CONVERSATIONS} of your conversations, subject to a disk quota, for {days}"
+            " days after their last turn"
         )
         return Unavailable(f"{me} no longer has the conversation: {rule}", gone=True)
 

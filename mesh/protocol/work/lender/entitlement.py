@@ -141,7 +141,7 @@ class Entitlement:
         if pool is None or not self.may_borrow(peer, pool):
             return f"{self._context.me.name} does not lend agents of type {type_} to {name}"
         if budget_milli is not None and self.cost_milli(peer, pool) > budget_milli:
-            return f"an agent of type {type_} costs {pool.cost_milli / 1000:g} an hour here"
+            return f"an agent of type {type_} costs {pool.cost_milli / 1000:g} an hour on this lender"
         return ""
 
     def room(self, peer: PeerId, *, booked: bool = False) -> int:

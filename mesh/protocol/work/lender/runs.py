@@ -97,7 +97,8 @@ MAX_STOPPED = 1000  # tasks that the lender stopped, and whose next attempts are
 OFFERED_CHECKPOINTS = 3  # per run: the borrower may still be fetching an older one
 LEASE_ENDED = "the lease for this task has ended"
 NOT_ALLOWED = (
-    "the task spent the portion of its limit granted so far, and the lender could not reach your node to request more"
+    "the task used up the part of its budget that was granted so far, and the lender could not reach your node to"
+    " request more"
 )
 
 _TASK_ID = re.compile(r"\w[\w.-]*", re.ASCII)  # the lender must be able to type it, to stop the task

@@ -122,7 +122,7 @@ class Departures:
         names = None if pool is None else pool.move_to
         if names is None:
             return (
-                "the agent has read a lender's project, so this swarm must be listed in move_to"
+                "the agent has read a lender's project, so the destination swarm must be listed in move_to"
                 if request.confined
                 else ""
             )

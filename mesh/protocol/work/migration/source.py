@@ -370,7 +370,7 @@ class Moves(Service):
         """Handle an unresponsive destination: try another node if no files have been sent yet, otherwise abort."""
         if move.step is Step.VALIDATE:
             assert move.destination is not None, "a destination has been chosen"
-            abort = MoveAbort(move=move.id, reason="the source is trying another node")
+            abort = MoveAbort(move=move.id, reason="the source node is trying a different destination")
             self._direct.send(move.destination, MessageType.MOVE_ABORT, abort, now, out)
             move.tried[move.destination] = why
             self._ask_next(move, now, out)

@@ -214,7 +214,8 @@ class Arrivals(Service):
             if not arrival.ours:
                 yield (
                     arrival.source,
-                    f"an agent is reserved for the run {arrival.request.order.run}, which has not arrived",
+                    f"an agent is reserved for run {arrival.request.order.run}, which has not finished migrating to"
+                    " this node",
                 )
 
     # sender checks
@@ -290,10 +291,10 @@ class Arrivals(Service):
     def _conflict(self, peer: PeerId, request: MoveRequest) -> str:
         lease, borrower = request.lease.id, PeerId(request.borrower)
         if self._lender.entitlement.blocks.why_distrusted(self._context.swarm_of(peer)):
-            return "it has blocked the source swarm, or the swarm that invited it"
+            return "the destination has blocked the source swarm or the source's inviter"
         leaving = any(not handoff.over for handoff in self._moves.handoffs(request))
         if leaving or lease in self._roster.arriving or lease in self._roster.leases:
-            return "an earlier migration of this agent has not finished there"
+            return "an earlier migration of this agent has not finished on the destination"
         if request.state is not None and self._lender.conversations.held(borrower, request.order.conversation):
             return "it already has this conversation"
         if sum(one.source == peer and not one.ours for one in self._arrivals.values()) >= MAX_CONVERSATIONS:
@@ -335,7 +336,7 @@ class Arrivals(Service):
         if availability.draining:
             return DRAINING_REASON
         if not request.idle_s and entitlement.room(borrower) <= 0:
-            return "the borrower has reached the per-member limit on agents there"
+            return "the borrower has reached the destination's per-member limit on agents"
         pause = availability.pause(borrower, pool, now)
         return "" if pause is None else pause.reason
 
@@ -547,7 +548,7 @@ class Arrivals(Service):
             self._resume(arrival, now, out)
 
     def _give_up_later(self, arrival: Arrival, now: Instant) -> None:
-        give_up = partial(self._forget, arrival, "the borrower did not ask for the run")
+        give_up = partial(self._forget, arrival, "the borrower did not claim the migrated run in time")
         self._context.timers.set(("arrival", arrival.request.move), now + LEASE_TTL + OWNER_GRACE, give_up)
 
     def _has_left(self, arrival: Arrival) -> bool:

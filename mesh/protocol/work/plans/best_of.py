@@ -280,7 +280,7 @@ class BestOf(Service):
         else:
             with suppress(StoreError):  # after an error, the result is measured again later
                 if (attempt := self._store.get(one.task)) is not None:
-                    names = one.task[:8], f"{one.task[:8]} without its changes of tests"
+                    names = one.task[:8], f"{one.task[:8]} without its changes to the tests"
                     pairs = zip(names, measured.changes, strict=False)
                     one.checks = tuple(
                         self._checks.of(task, name, attempt, root, now, out).id for name, root in pairs
@@ -351,7 +351,7 @@ def _doubt(comparison: Comparison, winner: Candidate) -> str:
     elif winner.verdict is Verdict.OWN_TESTS:
         doubts.append(f"task {winner.task[:8]} passes only with its own changes to the tests: review those changes")
     if winner.size and winner.size.unreadable:
-        doubts.append(f"in the change of task {winner.task[:8]}, {winner.size.unreadable[0]}")
+        doubts.append(f"in the change from task {winner.task[:8]}, {winner.size.unreadable[0]}")
     return "; ".join(doubts)
 
 

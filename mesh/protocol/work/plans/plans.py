@@ -236,7 +236,7 @@ class Plans(Service):
             if last.state in (TaskState.FAILED, TaskState.CANCELLED):
                 return "it failed" if last.state is TaskState.FAILED else "it was cancelled"
             return (
-                "its last result is no longer valid"
+                "the step's last result is no longer valid"
                 if self._store.has_files(turn, now)
                 else "its result is more than 7 days old"
             )

@@ -429,7 +429,7 @@ def test_a_task_is_warned_if_it_starts_without_a_change(world):
     sim, agents = world
     first = request(sim)
     second = request(sim, after=(first["id"],), before_acceptance=True)
-    warning = f"the agent started without the change of task {first['id'][:8]}, which has not been accepted"
+    warning = f"the agent started without the change from task {first['id'][:8]}, which has not been accepted"
     assert (built_on(agents), waiting(sim)[1]["warnings"]) == ([], [warning])
     assert warning in second["warnings"][0]
 
@@ -475,5 +475,5 @@ def test_a_review_says_when_its_base_has_moved(sim):
 
     intercept(sim, CompareBases, lambda order: sim.world.later(1, partial(compare, order)))
     (review,) = waiting(sim)
-    assert review["warnings"] == ["the base has moved on to abababab, which the change lacks"]
+    assert review["warnings"] == ["the base has advanced to abababab, which the change lacks"]
     assert ask(sim, "beta", ShowReview(review=review["id"]))["warnings"] == review["warnings"]

@@ -153,7 +153,7 @@ class Gitea(Forge):
         attempt = _ATTEMPT.search(self._login.anonymous(job).url.path)  # Forgejo redirects to the last one
         answer = self._login.anonymous(f"{job}{attempt[0] if attempt else ''}/logs")  # web pages do not accept tokens
         if not (answer.is_success and answer.headers.get("Content-Type", "").startswith("text/plain")):
-            raise OperationFailed("the forge only shows it in the browser")
+            raise OperationFailed("the forge only shows this log in the browser")
         return answer.text
 
     def _comments(self, found: PullRequestInfo) -> Iterator[Comment]:

@@ -181,7 +181,7 @@ class GitHub(Forge):
                 nodes = self._api("POST", "graphql", {"query": _HIDDEN, "variables": {"ids": ids}})["data"]["nodes"]
                 is_hidden |= {node["id"]: bool(node.get("isMinimized")) for node in nodes if node}
         if unknown := sum(comment.id not in is_hidden for comment in comments):
-            self.warnings.append(f"Withheld: {counted(unknown, 'comment')} that a maintainer may have hidden")
+            self.warnings.append(f"Skipped {counted(unknown, 'comment')} that a maintainer may have hidden")
         return [comment for comment in comments if not is_hidden.get(comment.id, True)]
 
     def _reviews(self, number: int) -> Iterator[Comment]:

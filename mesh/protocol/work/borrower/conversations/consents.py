@@ -88,13 +88,15 @@ class Consents:
         """Store the user's answer to a confirmation question from this node. Raises Refused."""
         asked, id_, yes = self._store.question(task), self._id_in(task, operation), _is_yes(operation)
         if yes and not operation.id:
-            raise Refused(FailureKind.USAGE, "approving a question from your node requires the question's `id`")
+            raise Refused(
+                FailureKind.USAGE, "to approve a permission request from your node, specify the question's `id`"
+            )
         if asked is not None and asked.id == id_:
             task.consents = (*task.consents, (id_, yes))[-MAX_CONSENTS:]
             self._show(task, Answered(id=id_, text="Yes" if yes else "No"), now, out)
             out.notify(Consented(task, asked.text, yes))
         elif (id_, yes) not in task.consents:
-            raise Refused(FailureKind.REJECTED, f"that question of task {task.id[:8]} is no longer open")
+            raise Refused(FailureKind.REJECTED, f"that question is no longer open in task {task.id[:8]}")
 
     def _show(self, task: Task, event: Question | Answered, now: Instant, out: Outbox) -> None:
         task.set_waiting(isinstance(event, Question), self._context.wall_ms(now))

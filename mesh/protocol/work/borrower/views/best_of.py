@@ -66,7 +66,7 @@ class BestOf:
         Each attempt has the deadline instead, so that one slow attempt does not fail the whole task.
         """
         task = self._task
-        assert task.comparison is not None, "only a best-of has attempts"
+        assert task.comparison is not None, "only a --best-of task can have candidate attempts"
         task.comparison.candidates = tuple(Candidate(task=one.id, type=one.type) for one in attempts)
         task.comparison.start = changes_of(task.given)
         task.subtasks += len(attempts)

@@ -131,7 +131,7 @@ class Turn:
     def keep_work(self, result: TaskResult) -> None:
         """Store the checkpoint and the conversation's lender from a result, for the next attempt or turn."""
         task, attempt = self._task, self._task.attempt_of(result.run)
-        assert attempt is not None, "its lender was given the run"
+        assert attempt is not None, "the result must belong to one of the task's attempts"
         task.attempts[-1].checkpoint = LAST
         if not result.lost:  # the saved progress may be the cause of an error
             task.saved_progress = None

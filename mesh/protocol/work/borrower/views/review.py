@@ -137,7 +137,7 @@ class Change:
     def decide(self, decision: ReviewDecision, note: str, wall_ms: int = 0) -> Review:
         """Store the owner's decision, and return the review."""
         review = self._task.review
-        assert review is not None, "only a proposed change is decided"
+        assert review is not None, "cannot record a decision for a task that has no review"
         if decision.warning:
             review = replace(review, warnings=(*review.warnings, decision.warning))
         withdrawn = decision.state == ReviewState.WITHDRAWN

@@ -168,7 +168,7 @@ class Review(Struct, frozen=True, array_like=True, kw_only=True):
         base = clipped(self.draft.start.branch, 255) or "the base"
         if moved == NO_ANSWER:
             return f"git timed out while checking whether {base} has new commits"
-        lacks = f"{base} has moved on to {moved[:8]}, which the change lacks"
+        lacks = f"{base} has advanced to {moved[:8]}, which the change lacks"
         return Coded(Code.UNCHECKED, f"{lacks}. The check did not run on a merge of both") if self.check else lacks
 
     def row(self, *, with_diff: bool = True, moved: str = "") -> results.Review:

@@ -174,7 +174,7 @@ class Reviews(Service):
                 found.append(accepted[-1])  # it includes the turns before it
             elif conversation in required and (here or not own):
                 why = "has not been accepted" if here else "is no longer stored"
-                lacking.append(f"the change of task {escaped(conversation[:8])}, which {why}")
+                lacking.append(f"the change from task {escaped(conversation[:8])}, which {why}")
         found.sort(key=lambda review: review.decided_ms)
         changes: dict[str, Accepted] = {}  # by review
         for one in found:

@@ -183,7 +183,7 @@ def test_an_isolated_queen_starts_nothing_and_abandons_its_tasks():
     cut_off(sim, "alpha")
     late = submit(sim, type="own")
     await_queen(sim)
-    assert any("tasks are paused until" in one for one in ask(sim, "alpha", GetStatus())["warnings"])
+    assert any("tasks are paused because" in one for one in ask(sim, "alpha", GetStatus())["warnings"])
     sim.world.heal()
     sim.world.run(20 * SECOND)
     assert [shown(sim, one)["state"] for one in (task, late)] == ["CANCELLED"] * 2

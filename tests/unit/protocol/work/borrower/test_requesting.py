@@ -86,7 +86,7 @@ def test_request_cannot_be_approved_by_the_model_or_by_an_unrelated_yes(tmp_path
         with pytest.raises(UsageError, match="only your user"):
             Tools(Client(alpha.home.path), tmp_path).answer_task(id_, text="yes")
         for fields in {"text": "yes"}, {"approve": True}, {"answers": {"allow": "Yes"}}:
-            with pytest.raises(UsageError, match="requires the question's `id`"):
+            with pytest.raises(UsageError, match="specify the question's `id`"):
                 Client(alpha.home.path).task(id_).answer(**fields)
         for blind in "yes", "--approve":
             refusal = alpha("task", "answer", id_, blind).err

@@ -48,7 +48,10 @@ def test_a_block_stops_the_task_of_a_pool_that_is_gone():
 def test_blocked_swarm_cannot_move_in_other_borrowers_tasks():
     sim, _ = lenders(beta=pool(), gamma=pool(lend_to=("alpha",), blocked=("beta",)))
     task = start_at(sim, "beta")
-    assert "it has blocked" in ask(sim, "beta", MoveAgent(agent="indexer-1", swarm="gamma", wait=True))["cause"]
+    assert (
+        "the destination has blocked"
+        in ask(sim, "beta", MoveAgent(agent="indexer-1", swarm="gamma", wait=True))["cause"]
+    )
     assert ended(sim, task)["result"] == {"by": "beta"}
 
 

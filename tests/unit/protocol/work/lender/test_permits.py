@@ -55,7 +55,7 @@ from wire.types import MessageType
 @pytest.mark.parametrize(
     ("demands", "terms", "why"),
     [
-        ({"swarm": "beta"}, {}, "gamma: the borrower did not name it with --to"),
+        ({"swarm": "beta"}, {}, "gamma: the borrower did not specify this swarm with --to"),
         ({"budget": 1.0}, {}, "gamma: it costs 50 an hour, and the borrower's budget is 1"),
         ({}, {"knows": "shop"}, "gamma: the agent has read a lender's project"),
         ({}, {"move_to": ("alpha",)}, "gamma: it is not listed in move_to"),
@@ -152,7 +152,7 @@ def test_third_party_cannot_affect_a_lease_or_a_run() -> None:
     forge(sim, "delta", "beta", MessageType.TASK, replace(order, run="other"))
     own = with_permit(sim.node("delta").context, order, "indexer", (), None, sim.world.now)
     forge(sim, "delta", "beta", MessageType.MOVE_REQUEST, replace(request, borrower=sim["delta"].peer, order=own))
-    assert "has not finished there" in tap.to("delta", MessageType.MOVE_ANSWER, MoveAnswer)[0].reason
+    assert "has not finished on the destination" in tap.to("delta", MessageType.MOVE_ANSWER, MoveAnswer)[0].reason
     assert (ended(sim, task)["state"], len(agents.runs)) == ("DONE", 1)
 
 
