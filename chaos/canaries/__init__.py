@@ -512,7 +512,7 @@ CANARIES: dict[str, Canary] = {
         ),
         Canary(
             name="revision-paid-twice",
-            what="a requester pays for a revision again with each report",
+            what="a requester is charged for the same revision each time it is reported",
             rules=RevisionPaidTwice,
             agents=False,
             owners=("s2",),
@@ -521,7 +521,7 @@ CANARIES: dict[str, Canary] = {
         ),
         Canary(
             name="cancellation-wins",
-            what="a requester ignores an acceptance that crossed its cancellation",
+            what="a requester ignores an acceptance that was sent before its cancellation arrived",
             rules=CancellationWins,
             agents=False,
             owners=("s2",),

@@ -100,7 +100,9 @@ def run_with_crashes(
             resolve(reset())
         runs.append(run := execution.execute())
         if run.crash != execution.crash:
-            raise AssertionError("this run did not reach the crash: does `reset` restore all that the worker uses?")
+            raise AssertionError(
+                "this run did not reach the crash point: does `reset` restore all the state that the worker uses?"
+            )
         if check is None:
             _compare(run, runs[0])
         elif resolve(check(run)) is False:
@@ -111,7 +113,9 @@ def run_with_crashes(
     if not crashes:
         raise CrashTestFailed("no crash was tested, because the worker called neither task.save nor task.once", {})
     if len(crashes) > MAX_CRASHES:
-        raise UsageError(f"there are {len(crashes)} possible crashes, and the limit is {MAX_CRASHES}: use less input")
+        raise UsageError(
+            f"there are {len(crashes)} possible crash points, and the limit is {MAX_CRASHES}: use a smaller input"
+        )
     failures: dict[Crash, BaseException] = {}
     for crash in crashes:
         try:
@@ -176,7 +180,7 @@ def _compare(run: WorkerRun, expected: WorkerRun) -> None:
     __tracebackhide__ = True
     for key in Counter(run.actions) - Counter(expected.actions):
         times, normally = run.actions.count(key), expected.actions.count(key)
-        raise AssertionError(f"calls of the action {key!r}: got {times}, but {normally} without a crash")
+        raise AssertionError(f"the action {key!r} ran {times} time(s), but runs {normally} time(s) without a crash")
     for name in ("result", "files") if run.error is None else ():
         if (actual := getattr(run, name)) != (wanted := getattr(expected, name)):
             raise AssertionError(f"{name}: got {reprlib.repr(actual)}, but {reprlib.repr(wanted)} without a crash")

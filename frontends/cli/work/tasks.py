@@ -397,7 +397,10 @@ def cancel(
     node = node_of(home, credentials)
     row = node.call("task/cancel", {"task": _id_of(node, task)})
     if row.get("works_on") and row["state"] != "CANCELLED":
-        told = f"asked {row['swarm']} to withdraw request {row['id'][:8]}. An earlier decision stands"
+        told = (
+            f"asked {row['swarm']} to withdraw request {row['id'][:8]}. If the owner has already decided on it, that"
+            " decision stands"
+        )
     else:
         told = f"cancelled task {row['id'][:8]}"
     print_result(row, as_json, lambda row: say(told))

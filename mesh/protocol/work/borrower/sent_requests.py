@@ -247,7 +247,7 @@ class SentRequests(Service):
         state, waits_for, reason = self._state(turns)
         owner = next((turn.at for turn in turns if turn.at), first.requested.partition("/")[0])
         if reviewed and self.is_withdrawn(reviewed) and state in ("waiting", "sent_back"):
-            waits_for, reason = "owner", f"you cancelled it, and the node of {owner} has not withdrawn it yet"
+            waits_for, reason = "owner", f"you cancelled the request, but {owner}'s node has not withdrawn it yet"
         # A plan shows the outcomes of its own steps, and a user needs no reminder of their own decision.
         is_news = bool(
             first.requested or (review and review.lender != me.peer and not (first.in_plan or first.parent))

@@ -98,8 +98,8 @@ NO_SETTINGS = (
     "command not found in the sandbox: {}. This project has no settings: run `zenmesh project init` to generate them"
 )
 NOT_FOLLOWED = (
-    "the agent sees the changes that this conversation requested earlier only after the owner has merged them. To"
-    f" include them as soon as they are accepted, the owner needs {needed_for(Feature.REQUESTS)}"
+    "the agent will not see changes requested earlier in this conversation until the owner merges them. To include"
+    f" them as soon as they are accepted, the owner needs {needed_for(Feature.REQUESTS)}"
 )
 RESTORED = Coded(
     Code.RESTORED,

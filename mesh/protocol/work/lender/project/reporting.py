@@ -101,7 +101,7 @@ class RequestReporting(Service):
 
     def _on_cancel(self, peer: PeerId, cancel: RequestCancel, now: Instant, out: Outbox) -> None:
         request = self._requests.get(peer, cancel.request)
-        assert request is not None, "the sender has made this request"
+        assert request is not None, "a cancellation must refer to a request made by its sender"
         outcome = request.outcome
         if cancel.tasks[-1:] == (request.task,):
             outcome = "failed" if cancel.failed else "cancelled"

@@ -412,7 +412,10 @@ class Reviews(Service):
             out.reply(request_id, review)
         elif review.is_open and not review.id.hex().startswith(asked.review) and self._was_amended(review):
             short = review.id.hex()[:8]
-            why = f"{review.swarm} has amended this request: specify the review that you read. The newest is {short}"
+            why = (
+                f"{review.swarm} has amended this request: specify the ID of the review that you read. The newest is"
+                f" {short}"
+            )
             out.reply(request_id, Failure(kind=FailureKind.USAGE, message=why))
         elif review.is_open:
             self._accepting.setdefault(review.id, []).append(request_id)
@@ -539,7 +542,7 @@ class Reviews(Service):
         """Like `_find`, but reopen a review whose revision is still waiting for an agent."""
         review = self._find(beginning)
         if isinstance(review, Review) and review.revising and not self._roster.has_turn(*review.draft.key):
-            return self.reopen(review, "the owner did not wait for it", now, out)
+            return self.reopen(review, "the owner did not wait for the revision", now, out)
         return review
 
     # the borrower
@@ -636,5 +639,6 @@ def waiting_for_requester(swarm: str) -> str:
     """Explain why the revision of a change that was sent back has not started."""
     return (
         f"the revision starts when the node of {swarm} is online. Your node cannot start it, because the request"
-        f" reserves no budget for revisions. Usually, it comes from a version before {Feature.REQUESTS.since}"
+        " reserves no budget for revisions. This usually means that the requester runs a version before"
+        f" {Feature.REQUESTS.since}"
     )

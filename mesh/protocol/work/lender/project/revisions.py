@@ -82,7 +82,7 @@ class Revisions(Service):
         if review.draft.task in request.cancelled:
             return "the request was cancelled"
         if request.revoked:
-            return f"{review.swarm} no longer reserves a budget for it"
+            return f"{review.swarm} no longer reserves a budget for revisions"
         if request.revised.attempts >= MAX_ATTEMPTS:
             return f"{MAX_ATTEMPTS} attempts ended without a result: {request.revised.error or 'the agent stopped'}"
         if limits_for_revision(request, review.draft.task, review.terms).reached_by(NO_USAGE):
