@@ -143,7 +143,7 @@ class _Links:
     def get(self, peer: str) -> object:
         return self._actor.link
 
-    def strangers(self) -> list[object]:
+    def non_members(self) -> list[object]:
         return self._actor.strangers
 
     def of_swarm(self, swarm: bytes) -> object | None:

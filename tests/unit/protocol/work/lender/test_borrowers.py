@@ -31,7 +31,7 @@ def test_status_warns_about_misspelled_and_former_borrowers():
     ask(sim, "gamma", Leave())
     sim.world.run(2 * SECOND)
     short, typo, former = (line for line in ask(sim, "beta", GetStatus())["warnings"] if line.startswith("the pool"))
-    assert short.endswith("called al yet; did you mean alpha?")
+    assert short.endswith("has joined the federation yet; did you mean alpha?")
     assert typo.endswith("did you mean alpha?")
     assert former.endswith("no longer a member: run `zenmesh lend indexer --remove gamma`")
 
