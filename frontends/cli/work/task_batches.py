@@ -28,6 +28,9 @@ from wire.errors import FailureKind
 from wire.text import saved_text
 from zenmesh import TaskFailed, TaskOptions, UsageError
 
+_BLANK = object()  # stands for a blank line of text, which runs no task
+_LISTED = 10  # the most line numbers in a warning
+
 
 @shared.with_task_options
 def map_(
@@ -53,9 +56,11 @@ def map_(
 
     A failed task prints null and sets the exit code to 6. After Ctrl-C, run the same command to resume.
     """
-    node, inputs = node_of(home, credentials, restricted=not no_settings), _read_inputs(file, text)
+    node, lines = node_of(home, credentials, restricted=not no_settings), _read_inputs(file, text)
+    inputs = {number: line for number, line in lines.items() if line is not _BLANK}
     places = [os.path.abspath(place) for place in (options["repo"], options["dir"]) if place]
-    rows, failed = [], 0
+    rows, failed, printed = [], 0, 0
+    keeps_lines = text and not as_json  # blank lines print null, so that each result is on the line of its input
     with _batch_key(key, [home, type_, text, inputs, places, options]) as (key, resumed), Bar() as bar:
         bar.show(f"0 of {len(inputs):,}", 0, len(inputs))
         tasks = node.map_tasks(type_, inputs.values(), as_json=not text, key=key, **options)
@@ -70,9 +75,12 @@ def map_(
             if as_json:
                 rows.append({**task.info, "result": result})
             else:
+                sys.stdout.write("null\n" * (line - printed - 1) * keeps_lines)
+                printed = line
                 print_json(result)
                 sys.stdout.flush()
             bar.show(f"{done:,} of {len(inputs):,}", done, len(inputs))
+    sys.stdout.write("null\n" * (len(lines) - printed) * keeps_lines)
     if as_json:
         print_json({"key": key, "tasks": rows})
     if failed:
@@ -89,9 +97,14 @@ def _read_inputs(file: str, text: bool) -> dict[int, object]:
         content = saved_text(sys.stdin.buffer.read() if file == "-" else Path(file).read_bytes())
     except UnicodeError as error:
         raise UsageError(f"{name} is not valid UTF-8 text ({error})") from None
-    lines = enumerate(content.removesuffix("\n").split("\n") if content else (), 1)
+    # `splitlines` would also split at form feeds and Unicode separators, which can be part of an input.
+    lines = enumerate(content.replace("\r", "\n").removesuffix("\n").split("\n") if content else (), 1)
     if text:
-        return dict(lines)
+        inputs: dict[int, object] = {number: line if line.strip() else _BLANK for number, line in lines}
+        if blank := [str(number) for number, line in inputs.items() if line is _BLANK]:
+            numbers = ", ".join(blank[:_LISTED]) + (f" and {len(blank) - _LISTED:,} more" * (len(blank) > _LISTED))
+            warn(f"skipping blank lines in {name}: {numbers}. The result of a blank line is null")
+        return inputs
     hint = "add --text if the lines are plain text"
     return {number: parsed(line, f"line {number} of {name}", hint) for number, line in lines if line.strip()}
 

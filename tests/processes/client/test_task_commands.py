@@ -96,6 +96,14 @@ def test_a_batch_keeps_its_order_and_retries_only_failures(cli: Machine, tmp_pat
     assert ([task["result"] for task in again["tasks"]], (tmp_path / "ran").read_text()) == ([1, 2, 3], "x\n")
 
 
+def test_a_batch_skips_blank_lines_and_accepts_cr_line_ends(cli: Machine, tmp_path: Path) -> None:
+    (tmp_path / "lines").write_bytes(b"\recho 2\r \t\r\necho 4\n\n")
+    command = ("task", "map", "--type", "shell", "--text", str(tmp_path / "lines"))
+    ran = cli(*command)
+    assert (ran.code, ran.out.split(), "1, 3, 5" in ran.err) == (0, ["null", "2", "null", "4", "null"], True)
+    assert [task["summary"] for task in cli.json(*command)["tasks"]] == ["echo 2", "echo 4"]
+
+
 def test_batch_resumes_after_ctrl_c_and_a_finished_batch_reruns(cli: Machine, alpha: Home, tmp_path: Path) -> None:
     note = f"echo x >> {tmp_path}/ran"
     (tmp_path / "lines").write_text(
