@@ -361,6 +361,14 @@ class ReceivedOffers:
 
     # messages for the user
 
+    def why_paused_indefinitely(self, want: Requirements) -> str:
+        """Return the lenders' reasons if every matching pool is paused until its lender fixes it, or "" otherwise."""
+        matching = self.matching(want)
+        if not matching or any(not offer.paused or offer.resumes_ms for _, offer in matching):
+            return ""
+        reasons = [f"{self._context.name_of_peer(peer)}: {offer.paused}" for peer, offer in matching[:NAMED_AT_MOST]]
+        return f"no agent of type {want.type} can run this task: {'; '.join(reasons)}"
+
     def why_waiting(self, want: Requirements) -> str:
         """Explain why no agent is available."""
         matching, candidates = dict(self.matching(want)), self.candidates(want)

@@ -452,7 +452,7 @@ class Tasks(Service):
         if group.tasks and (why := self._why_elsewhere(group)):
             for task in list(group.tasks):
                 self._leave_lender(task, why, now, out)
-        if group.tasks and (why := self._why_impossible(group)):
+        if group.tasks and (why := self._why_impossible(group, now)):
             for task in list(group.tasks):
                 self.terminate(task, TaskState.FAILED, coded(why, Code.NO_LENDER), now, out)
 
@@ -523,7 +523,7 @@ class Tasks(Service):
         self._enqueue(task, now)
         self._save(task, now, out)
 
-    def _why_impossible(self, group: Group) -> str:
+    def _why_impossible(self, group: Group, now: Instant) -> str:
         context, task = self._context, group.tasks[0]
         if task.lease is not None and self.borrowing.find(task.lease) is None:
             return LEASE_ENDED
@@ -532,6 +532,9 @@ class Tasks(Service):
             return NAMED_HAVE_LEFT
         if context.is_out() and not self._offers.matching(group.want):
             return ONLY_OWN
+        movable = requirements_of(replace(task, keeper="")) if task.turn.has_history else group.want
+        if self._offers.are_complete(now) and (why := self._offers.why_paused_indefinitely(movable)):
+            return why
         waited_enough = group.absent >= LENDER_GONE and task.deadline_ms is None
         if task.keeper:
             return self._why_lost(task, waited_enough)

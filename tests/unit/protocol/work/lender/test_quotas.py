@@ -148,16 +148,29 @@ def test_a_model_error_pauses_the_pool_until_a_reload() -> None:
     assert ended(sim, task)["state"] == "DONE"
 
 
-def test_a_permanent_lender_error_is_not_retried_until_a_reload() -> None:
+def test_a_permanent_lender_error_fails_tasks_until_a_reload() -> None:
     sim, agents = lenders(beta=METERED)
     agents.ends = lambda run: {"trouble": True, "never_passes": True, "error": "no such model", "retry_after_s": 5}
-    task = submit(sim)
-    sim.world.run(60 * SECOND)
-    assert (shown(sim, task)["state"], len(agents.runs)) == ("QUEUED", 1)
-    assert mentions(shown(sim, task)["reason"], "no such model", "lender must fix")
+    agents.takes = SECOND
+    for _ in range(2):
+        task = submit(sim)
+        sim.world.run(5 * SECOND)
+        row = shown(sim, task)
+        assert (row["state"], row["error_code"], len(agents.runs)) == ("FAILED", "no_lender", 1)
+        assert "beta: no such model" in row["error"]
     agents.ends = lambda run: {}
     tell(sim, "beta", PoolsChanged(pools=(METERED,)))
-    assert ended(sim, task)["state"] == "DONE"
+    assert ended(sim, submit(sim))["state"] == "DONE"
+
+
+def test_a_task_outlives_a_permanent_error_if_another_lender_is_only_paused() -> None:
+    sim, agents = lenders(beta=METERED, gamma=METERED)
+    errors = [
+        {"trouble": True, "error": "no", "never_passes": permanent, "retry_after_s": 10}
+        for permanent in (True, False)
+    ]
+    agents.ends = lambda run: next(iter(errors[len(agents.runs) - 1 :]), {})
+    assert (ended(sim, submit(sim))["state"], len(agents.runs)) == ("DONE", 3)
 
 
 def test_a_snapshot_holds_all_that_the_journal_did() -> None:
