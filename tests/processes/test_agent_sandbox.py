@@ -180,6 +180,15 @@ async def test_closed_pool_never_runs_without_its_sandbox(tmp_path: Path) -> Non
         assert (await driver.ended(driver.begin("test-1"))).lost
 
 
+@pytest.mark.skipif(not os.path.isfile("/etc/ssl/certs/ca-certificates.crt"), reason="it needs Debian's CA bundle")
+async def test_behind_a_proxy_the_system_store_has_the_gateways_ca(tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setenv("HTTPS_PROXY", "http://127.0.0.1:9")
+    pool = shell(closed=True, allow_hosts=("packages.test",))
+    async with working(tmp_path, pool, sandbox=bubblewrap()) as driver:
+        compare = 'test -s "$SSL_CERT_FILE" && cmp "$SSL_CERT_FILE" /etc/ssl/certs/ca-certificates.crt && echo same'
+        assert [await driver.printed(compare) for _ in range(2)] == ["same"] * 2
+
+
 async def test_a_known_project_is_a_read_only_copy_without_secrets(tmp_path: Path) -> None:
     project = tmp_path / "shop"
     await trio.run_process(["git", "init", "-q", str(project)])

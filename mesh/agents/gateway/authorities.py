@@ -14,6 +14,12 @@ from pathlib import Path
 from mesh.agents.gateway.own_settings import values_of
 
 _CERTIFICATE = re.compile(rb"-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----")
+SYSTEM_BUNDLES = (  # where programs find the system's CA certificates on Debian, Red Hat, SUSE and Arch
+    "/etc/ssl/certs/ca-certificates.crt",
+    "/etc/pki/tls/certs/ca-bundle.crt",
+    "/etc/ssl/ca-bundle.pem",
+    "/etc/ssl/cert.pem",
+)
 _ADDED = (  # where administrators add certificates on Debian, Red Hat, SUSE and Arch
     "/usr/local/share/ca-certificates",
     "/etc/pki/ca-trust/source/anchors",
@@ -44,7 +50,7 @@ def bundle(more: bytes = b"") -> bytes:
     import certifi
 
     own = [*values_of("certificates"), *os.environ.get("SSL_CERT_DIR", "").split(os.pathsep), *_ADDED]
-    usual = [ssl.get_default_verify_paths().openssl_cafile, "/etc/ssl/certs/ca-certificates.crt", certifi.where()]
+    usual = [ssl.get_default_verify_paths().openssl_cafile, *SYSTEM_BUNDLES, certifi.where()]
     return b"\n".join([*_certificates_in([*own, *usual]), more])
 
 

@@ -16,7 +16,6 @@ If the proxy has a password, the gateway inspects each response: see `error_page
 from __future__ import annotations
 
 import re
-import socket
 import ssl
 from collections.abc import Awaitable, Callable, Iterable
 from functools import cached_property
@@ -28,7 +27,7 @@ import h11
 import httpx
 import trio
 
-from mesh.agents.gateway import egress
+from mesh.agents.gateway import egress, lookups
 from mesh.agents.gateway.addresses import MAX_REFUSED as MAX_REFUSED
 from mesh.agents.gateway.addresses import WEB_PORTS as WEB_PORTS
 from mesh.agents.gateway.addresses import allows_url as allows_url
@@ -50,7 +49,8 @@ Resolver = Callable[[str], Awaitable[list[str]]]
 _ENTRY = re.compile(r"([a-z0-9][a-z0-9._-]{0,252}|\[[0-9a-f:.]{2,45}\])(:\d+)?", re.ASCII)
 _NAT64 = ip_network("64:ff9b::/96")
 _UNREACHED = (502, 503)  # a proxy that inspects TLS returns these when a server does not support HTTPS
-_WITHOUT_TLS = (22, 80)  # ports
+_SSH = 22
+_WITHOUT_TLS = (_SSH, 80)  # ports
 
 
 class Unresolved(Refused):
@@ -150,8 +150,10 @@ class Proxy:
     async def _addresses(self, proxy: httpx.Proxy | None, host: str, port: int) -> list[str]:
         """Return the checked addresses of `host`, or [] if only the proxy can resolve it. Raises Refused."""
         may_choose = proxy is not None and not egress.takes_addresses(proxy)
+        # Without an address, only a TLS connection is possible, which SSH cannot use.
+        resolve = lookups.resolve_briefly if may_choose and port != _SSH else lookups.resolve
         try:
-            return await allowed_addresses(host, port, self._allowed, each=may_choose)
+            return await allowed_addresses(host, port, self._allowed, resolve, each=may_choose)
         except Unresolved:
             if proxy is None:
                 raise
@@ -240,12 +242,8 @@ def _not_listed(host: str, port: int) -> NotAllowed:
     return NotAllowed(f"{host}:{port} is not in the lender's allow_hosts", host, port)
 
 
-async def _resolve(host: str) -> list[str]:
-    return [str(found[4][0]) for found in await trio.socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)]
-
-
 async def allowed_addresses(
-    host: str, port: int, allowed: Iterable[str], resolve: Resolver = _resolve, *, each: bool = False
+    host: str, port: int, allowed: Iterable[str], resolve: Resolver = lookups.resolve, *, each: bool = False
 ) -> list[str]:
     """Return the IP addresses at which the agent may reach `host`. Raises Refused.
 

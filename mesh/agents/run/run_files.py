@@ -21,6 +21,7 @@ from functools import partial
 from msgspec.structs import replace
 
 from mesh.agents.context import SPARE_DISK, AgentContext
+from mesh.agents.gateway.private.tokens import BUNDLE
 from mesh.agents.run.git_steps import GitSteps
 from mesh.agents.sandbox.packages import is_installed
 from mesh.agents.sandbox.program import keeps_process
@@ -167,6 +168,7 @@ class RunFiles:
             return False
         # An agent watches its personal files, and drops any commands and skills that disappear even briefly.
         unchanged = {PERSONAL} if order.personal == last._order.personal else set()
+        unchanged.add(BUNDLE)  # it is mounted as the system's CA store
         self._context.host.trash.take_contents(space.sockets, unchanged)  # the attachments of the last turn
         self.about, self._tree, self.is_warm = last.about, last._tree, True
         last.release()

@@ -25,7 +25,9 @@ from pathlib import Path
 from typing import Any
 
 import zenmesh
+from mesh.agents.gateway.authorities import SYSTEM_BUNDLES
 from mesh.agents.gateway.control import uses_gateway
+from mesh.agents.gateway.private.tokens import BUNDLE
 from mesh.agents.sandbox.accounts import account_files
 from mesh.agents.sandbox.images import installed, lender
 from mesh.agents.sandbox.images.root import PATH, Root
@@ -168,6 +170,8 @@ class Setup:
         pool, view, launch = self.pool, self.view(space), self.launch()
         real, seen = (space.task, view.task) if pool.mode is Mode.ONCE else (space.work, view.work)
         mounts, environment = self._mounts(space, view), {**self._environment(space, view), **variables}
+        if self._closed and f"{GATEWAY_DIR}/{BUNDLE}" in variables.values():
+            mounts += self._ca_store_mounts(space)
         chosen = self._chosen(environment)
         sandbox = self.sandbox
         if self._closed:
@@ -266,6 +270,19 @@ class Setup:
         else:
             shown = read_only([space.sockets, self.shared / "python", _PACKAGE])
         return [*shown, *(Mount(source, target, writable=True) for source, target in own.items())]
+
+    def _ca_store_mounts(self, space: Workspace) -> list[Mount]:
+        """Return mounts that replace the system's CA bundle with the gateway's, which extends it.
+
+        Some programs, such as wget, ignore variables like SSL_CERT_FILE. A process can start before the gateway has
+        written the bundle, so the file is created here. The gateway then writes to the same file.
+        """
+        (bundle := space.sockets / BUNDLE).touch()
+        if self.image is None:
+            stores = [Path(os.path.realpath(path)) for path in SYSTEM_BUNDLES if os.path.isfile(path)]
+        else:
+            stores = list(filter(None, map(self.image.resolve_file, SYSTEM_BUNDLES)))
+        return [Mount(bundle, store) for store in dict.fromkeys(stores)]
 
     def _inherited(self) -> dict[str, str]:
         wanted = {*INHERITED, *self.pool.environment} - {self.pool.key_env}

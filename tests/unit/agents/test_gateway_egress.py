@@ -21,6 +21,7 @@ import pytest
 import trio
 
 from bootstrap.system.agents import _pip_install, _run
+from mesh.agents.gateway import lookups
 from mesh.agents.gateway.authorities import bundle
 from mesh.agents.gateway.connection import Connection, Refused
 from mesh.agents.gateway.egress import proxy_to
@@ -198,6 +199,27 @@ async def test_proxy_is_not_contacted_for_hosts_that_the_lender_has_not_allowed(
     with pytest.raises(Refused) as refused:
         await ask(line.format(host))
     assert (refused.value.status, asked) == (403, [])
+
+
+async def test_silent_dns_does_not_hold_up_a_connection_and_a_late_answer_is_checked(asked, monkeypatch):
+    answers, resolve = trio.Event(), trio.socket.getaddrinfo
+
+    async def slow(host, *_, **__):
+        if host.endswith(".test"):
+            await answers.wait()
+            await trio.sleep(2 * lookups.PATIENCE_S)
+            host = "private.test"
+        return await resolve(host)
+
+    monkeypatch.setattr(trio.socket, "getaddrinfo", slow)
+    monkeypatch.setattr(lookups, "PATIENCE_S", 0.01)
+    assert (await ask("GET /", through="unknown.test:443")).startswith("HTTP/1.1 200 ")
+    with pytest.raises(Refused, match="certificate is not trusted"):
+        await ask("GET /", through="posing.test:443")
+    answers.set()
+    await lookups._latest.get()["unknown.test"].done.wait()
+    with pytest.raises(Refused, match="private address"):
+        await ask("GET /", through="unknown.test:443")
 
 
 async def test_a_name_that_only_the_proxy_knows_needs_its_certificate(asked):

@@ -48,6 +48,11 @@ class Root:
     def has(self, path: str) -> bool:
         return _followed(self.directory, path) is not None
 
+    def resolve_file(self, path: str) -> Path | None:
+        """Return the path in the image of the regular file that `path` leads to, or None if there is no such file."""
+        real = _followed(self.directory, path)
+        return "/" / real.relative_to(self.directory) if real and _kind(real) == stat.S_IFREG else None
+
     def mounts(self, others: Iterable[Mount]) -> list[Mount]:
         """Return the mounts that expose the image as the sandbox's root. Raises OSError.
 
