@@ -22,7 +22,7 @@ from frontends.chat.slash import escape_as_message
 from frontends.chat.transcript import Transcript
 from frontends.chat.view import View
 from frontends.text.turns import answered_text, has_decision, request_lines, review_lines
-from zenmesh import Busy, Client, Conversation, NotRunning, Task, ZenmeshError
+from zenmesh import Busy, Client, Conversation, NotMember, NotRunning, Task, ZenmeshError
 from zenmesh.client.async_client import in_thread
 from zenmesh.client.submission import is_rewind
 from zenmesh.conversation.conversation import has_own_check
@@ -88,10 +88,11 @@ class Follower:
                 pause: float | None = LOOK_S
                 try:
                     await self._catch_up()
-                except (NotRunning, Busy):
+                except (NotRunning, Busy, NotMember):  # a node that switches federations restarts as a non-member
                     self.offline = True
                     self._view.screen.refresh()
                 except Exception as error:  # a retry would fail again, so wait for the user's next message
+                    self.offline = False
                     self._view.fail(error)
                     self.transcript, self.turn, self.sent, self._resumes, pause = None, None, [], True, None
                 with suppress(TimeoutError):

@@ -137,6 +137,9 @@ def test_chat_offers_to_start_a_node(tmp_path: Path, shop: Path) -> None:
             with Terminal(home, shop, "chat") as chat:
                 chat.shows("Start your node in the background?")
                 chat.press(ENTER)
+                for number, name in enumerate(("not a name!", "carol"), 1):
+                    chat.shows("Your swarm's name", number)
+                    chat.press(name + ENTER)
                 chat.shows("Your node is running in the background")
                 chat.shows("Which agent")
                 chat.press("n" + ENTER)
@@ -154,7 +157,7 @@ def test_chat_offers_to_start_a_node(tmp_path: Path, shop: Path) -> None:
                     chat.press(answer + ENTER)
                 chat.shows("use an API key instead. The key was not saved")
             assert not (home.directory / "claude.key").exists()
-            assert home.call("agents")["agents"] == []
+            assert (home.call("agents")["agents"], home.status()["swarm"]) == ([], "carol")
         finally:
             stopped = [typed(home, "down", "--json").json["stopped"] for _ in range(2)]
         assert stopped == [True, False]

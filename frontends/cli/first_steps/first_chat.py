@@ -42,7 +42,28 @@ def offer_node(option: str | None) -> None:
         )
         say("If you have a ticket from a teammate, answer no and run `zenmesh up --background --join -`.")
     if holder_of(home) is not None or _agrees("Start your node in the background?"):
-        up_for_chat(option, _other_port() if is_new else None)
+        up_for_chat(option, _other_port() if is_new else None, _ask_swarm_name(home) if is_new else None)
+
+
+def _ask_swarm_name(path: Path) -> str | None:
+    """Ask for the name of a new swarm. Return None if an existing config.toml already sets the name."""
+    from bootstrap.home.home import Home
+    from bootstrap.identity.founding import check_name
+    from frontends.cli.first_steps.up import default_swarm_name
+
+    if Home(path).given_settings().get("swarm"):
+        return None
+    default = default_swarm_name()
+    say("Teammates will admit you and lend agents to you by name. The name cannot be changed later.")
+    while True:
+        answer = _answer(f"Your swarm's name [{default}]: ")
+        if answer in ("n", "no"):
+            raise UsageError("no node was started: run `zenmesh chat` to try again")
+        try:
+            check_name("swarm", name := default if answer in ("", "y", "yes") else answer)
+            return name
+        except ConfigError as error:
+            warn(str(error))
 
 
 def offer_agent(option: str | None, type_: str | None) -> None:

@@ -189,9 +189,9 @@ def up(
     nodes.run(listen=listen, bootstrap=members, mdns=mdns, home=home, as_json=as_json, map_port=map_port)
 
 
-def up_for_chat(home: str | None, listen: list[str] | None) -> None:
+def up_for_chat(home: str | None, listen: list[str] | None, swarm: str | None = None) -> None:
     """Run the steps of `up --background`, without printing the join command for teammates."""
-    found = _home(home, None, None, listen or [], None, say)
+    found = _home(home, swarm, None, listen or [], None, say)
     git_variables.save(found.path, from_shell=True)
     _pair_or_found(found, None, listen, None, as_json=False)
     up_in_background(found, {"listen": listen}, as_json=False)
@@ -260,7 +260,8 @@ def name_from(text: str, fallback: str) -> str:
     return "-".join(re.findall(r"[a-z0-9]+", plain))[:_MAX_NAME].rstrip("-") or fallback
 
 
-def _default_swarm() -> str:
+def default_swarm_name() -> str:
+    """Return a swarm name derived from the user's login name and the host name."""
     user = ""
     with suppress(KeyError, OSError):  # a container's user may have no name
         user = getpass.getuser()
@@ -282,7 +283,7 @@ def _home(
     path = Home.locate(option)
     if Home(path).is_free():
         given = Home(path).given_settings()
-        swarm = swarm or str(given.get("swarm") or _default_swarm())
+        swarm = swarm or str(given.get("swarm") or default_swarm_name())
         project = project or str(given.get("project") or name_from(Path.cwd().name, "default"))
         home = found_home(path, swarm, project, "lan", listen, mdns)
         tell(f"Created the swarm {swarm}. Its keys are in {home.keys}. Keep a copy of root.key in a safe place.")
