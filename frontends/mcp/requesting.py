@@ -13,6 +13,7 @@ from rich.cells import chop_cells
 
 from mesh.agents.acp.project_tools import Json, ProjectTools
 from zenmesh import Rejected
+from zenmesh.presets import PRESETS
 
 Call = Callable[[str, Json], Json]
 AsTool = Callable[[Callable[..., str]], Callable[..., Awaitable[str]]]
@@ -44,7 +45,7 @@ def consent_form(question: str, client: str) -> Elicit[Consent]:
     Claude Code truncates a form's message to four lines, and does not wrap them. A longer question is therefore
     shown in fields, which the user can scroll through. Each field has only one option, so it cannot be edited.
     """
-    if client != "claude-code":
+    if not client or all(preset.truncating_mcp_client != client for preset in PRESETS.values()):
         return Elicit(question, Consent)
     first, *quoted = question.split("\n")
     heading = textwrap.wrap(first, _COLUMNS)

@@ -98,10 +98,17 @@ def test_claude_codes_dialog_shows_the_whole_request_and_accept_sends_it(tmp_pat
                 seen += dialog()
                 terminal.press(DOWN * (focus != "Accept"))
             assert [word for word in words if word not in seen] == []
-            # Claude Code ignores Enter for a moment after Accept is selected, and each attempt restarts that delay.
-            time.sleep(2)
-            terminal.press(ENTER)
-            terminal.shows("Requested.")
+            pressed = time.monotonic()
+
+            def is_accepted() -> bool:
+                # Claude Code ignores Enter for a moment after Accept is selected, and each press restarts that delay.
+                nonlocal pressed
+                if time.monotonic() - pressed > 2:
+                    terminal.press(ENTER)
+                    pressed = time.monotonic()
+                return "Requested." in terminal.text
+
+            terminal.wait_until(is_accepted, "the tool's result")
         assert [task["requested_from"] for task in alice.call("task/list")["tasks"]] == ["alice/api"]
 
 

@@ -202,3 +202,6 @@ class Preset:
     project: ProjectFiles = field(default_factory=ProjectFiles)
     # MODULE:CLASS of its `zenmesh.handover.transcripts.Program`, if it supports import and export.
     transcripts: str = ""
+
+    # The agent's name as an MCP client, if its dialog truncates the message of a form from `zenmesh mcp`.
+    truncating_mcp_client: str = ""

@@ -120,4 +120,5 @@ PRESET = Preset(
         settings=".claude",
     ),
     transcripts=f"{__name__}.transcripts:Claude",
+    truncating_mcp_client="claude-code",
 )
