@@ -53,7 +53,7 @@ class Reviewed(Checker):
         self._asked: dict[tuple[str, type], bytes | None] = {}  # by (review, command): the files the owner saw
         self._reviews: dict[tuple[PeerId, str], Review] = {}  # by owner and task, as last written
         self._parted: set[tuple[PeerId, PeerId]] = set()  # an owner has deleted the changes of this borrower
-        self._revised: set[bytes] = set()  # the reviews whose revisions have a review
+        self._revised: dict[bytes, bytes] = {}  # by review: the review of its revision
         self._origins = Origins()
         self._ended: dict[str, Task] = {}
         self._given: dict[str, list[str]] = {}  # the turns whose outcomes each task got
@@ -84,14 +84,16 @@ class Reviewed(Checker):
     def _of_owner(self, world: World, host: Host, review: Review) -> Iterator[str]:
         before = self._reviews.get((host.peer, review.draft.task), review)
         self._reviews[host.peer, review.draft.task] = review
-        if before.id == review.revises:
-            if not before.revising:
-                yield "is the revision of a change that was not sent back"
-            self._revised.add(before.id)
-            before = review
-        elif review.id in self._revised:  # a departure has erased a review that a revision replaced
+        if review.id in self._revised:  # a departure has erased a review that a revision replaced
             self._reviews[host.peer, review.draft.task] = before
             return
+        # A record may survive a crash without having been reported as durable, so `before` may be out of date.
+        if review.revises is not None and before.id != review.id:
+            if self._is_unasked(review.revises, ReviewState.SENT_BACK):
+                yield "is the revision of a change that was not sent back"
+            if self._revised.setdefault(review.revises, review.id) != review.id:
+                yield "is a second revision of the same change"
+            before = review
         requesters = world.instances(review.draft.borrower)
         replaced = any(was_replaced(world, one) for one in requesters)
         if before.id != review.id and (replaced or not all(map(honest, requesters))):

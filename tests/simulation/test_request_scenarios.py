@@ -1,0 +1,37 @@
+"""Both sides of a change request agree on its state and cost under random faults, and when a cancellation crosses."""
+
+from __future__ import annotations
+
+import pytest
+from msgspec.structs import replace
+
+from chaos.scenarios.actions import Judge, Step, Verdict
+from chaos.scenarios.named import named
+from chaos.scenarios.scenario import Scenario
+from chaos.simulator.runner import run
+from chaos.workloads.reviews import CROSSING_MS, MAX_TOKENS
+from tests.support.cases import in_soak
+from wire.rng import Rng
+
+FAULTS_S = 25
+
+
+def with_requests(seed: int) -> Scenario:
+    """Return a seed's random scenario, with additional requests that are often sent back or cancelled."""
+    scenario, rng = named("random", seed=seed, swarms=3, faults_s=FAULTS_S), Rng(seed)
+    actions = list(scenario.actions)
+    for number in range(4):
+        at = 2_000 + 3_000 * number
+        host = rng.choice(["s1", "s3"])
+        actions.append(Step(at_ms=at, host=host, name=f"request{number}", other="s2", max_tokens=MAX_TOKENS))
+        for verdict in Verdict.SEND_BACK, rng.choice([Verdict.ACCEPT, Verdict.SEND_BACK]):
+            at += 1_000 + rng.randbelow(4_000)
+            cancel_ms = rng.choice(CROSSING_MS) if rng.random() < 0.4 else None
+            actions.append(Judge(at_ms=at, host="s2", verdict=verdict, cancel_ms=cancel_ms))
+    owners = tuple(sorted({*scenario.owners, "s2"}))
+    return replace(scenario, owners=owners, actions=tuple(sorted(actions, key=lambda action: action.at_ms)))
+
+
+@pytest.mark.parametrize("seed", [1, 2, 27, *in_soak(*range(28, 51))])
+def test_requests_break_no_invariant(seed: int) -> None:
+    assert run(with_requests(seed)).violation is None
