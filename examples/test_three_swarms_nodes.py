@@ -8,6 +8,7 @@ from unittest.mock import Mock
 
 import pytest
 import three_swarms
+from gated_benchmark import gated_benchmark, open_gate
 
 import zenmesh
 from zenmesh.testing import Federation
@@ -20,6 +21,20 @@ TIMEOUT_S = 120  # only a failing test waits this long
 @pytest.fixture
 def report(tmp_path: Path) -> Path:
     return tmp_path / "report.txt"
+
+
+@pytest.fixture
+def benchmark_waits_for_migration(federation: Federation, report: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Keep the application's benchmark running until its migration has ended."""
+    migrate = federation["analyst"].migrate
+
+    def migrate_and_open_gate(*args, **kwargs):
+        move = migrate(*args, **kwargs)
+        open_gate(report)
+        return move
+
+    monkeypatch.setattr(three_swarms, "benchmark", gated_benchmark)
+    monkeypatch.setattr(federation["analyst"], "migrate", migrate_and_open_gate)
 
 
 def start_application(federation: Federation, report: Path) -> Future[None]:
@@ -74,6 +89,7 @@ def assert_decided(federation: Federation, proposals: list[dict], patch: str, ch
     assert votes == {"researcher": choice, "analyst": choice}
 
 
+@pytest.mark.usefixtures("benchmark_waits_for_migration")
 def test_a_faster_page_is_deployed(
     federation: Federation, report: Path, proposals: list[dict], monkeypatch, capsys
 ) -> None:
@@ -120,7 +136,7 @@ def test_a_faster_page_is_deployed(
     assert "finished round 1 of 20" in [event.get("text") for event in at_migration["events"]]
     assert [(move["state"], move["to"]) for move in analyst.migrations()] == [("DONE", "researcher")]
     assert [attempt["swarm"] for attempt in task["attempts"]] == ["analyst", "researcher"]
-    assert task["result"]["first_round"] > 1
+    assert task["result"]["first_round"] == 2
     assert report.read_text() == f"{task['id']} cache /search: 99.5 ms\n"
     assert benchmark_leases(coder) == []
     federation.wait_for(lambda: not any(node.leases()["lent"] for node in federation.nodes))
@@ -131,11 +147,12 @@ def test_a_faster_page_is_deployed(
         "memory:    analyst sees the patch 'cache /search'",
         "lease:     coder leases benchmark-1 from analyst for 2 units an hour",
         "migration: DONE, from analyst to researcher, with a pause of N ms",
-        f"result:    researcher resumed at round {task['result']['first_round']} and measured 99.5 ms",
+        "result:    researcher resumed at round 2 and measured 99.5 ms",
         "vote:      deploying 'cache /search' is APPROVED",
     ]
 
 
+@pytest.mark.usefixtures("benchmark_waits_for_migration")
 def test_a_useless_patch_is_rejected_over_slow_links(
     federation: Federation, report: Path, proposals: list[dict], monkeypatch, capsys
 ) -> None:
@@ -158,12 +175,13 @@ def test_a_useless_patch_is_rejected_over_slow_links(
 def test_an_isolated_lender_does_not_report_twice(federation: Federation, report: Path) -> None:
     researcher, coder, analyst = federation.nodes
     for lender in (researcher, analyst):
-        lender.lend("benchmark", three_swarms.benchmark)
+        lender.lend("benchmark", gated_benchmark)
     task = coder.submit("benchmark", {"patch": "cache /search", "report": str(report)})
     next(task.events(TIMEOUT_S))
 
     first_lender = federation.lender_of(task)
     with federation.isolate(first_lender):  # its agent keeps running, alongside the retry
+        open_gate(report)
         assert task.result(TIMEOUT_S)["load_time_ms"] == 99.5
     assert task.info["swarm"] != first_lender
 
