@@ -130,6 +130,8 @@ def test_every_crash_point_is_tested_with_and_without_the_state(kind: str) -> No
             for point in ("before_action", "after_action", "after_once")
             for lost in (False, True)
         ),
+        (("before_result", "", False), "priced"),
+        (("before_result", "", True), None),
     ]
     assert {(run.result, *run.actions) for run in runs} == {("priced", "pay")}
 
@@ -145,7 +147,7 @@ async def test_async_tests_run_the_worker_in_their_own_loop() -> None:
         bank.clear()
 
     assert (await run_worker_async(worker)).result is True
-    assert len(await run_with_crashes_async(paying_worker("trio", bank), reset=reset)) == 10
+    assert len(await run_with_crashes_async(paying_worker("trio", bank), reset=reset)) == 12
     with pytest.raises(UsageError):
         run_worker(worker)
 
@@ -206,7 +208,7 @@ def test_a_crashed_attempt_cannot_save_or_return() -> None:
             (task.state / "zenmesh-saved.json").write_text('"cleanup"')
 
     runs = run_with_crashes(worker, check=lambda run: None)
-    assert [run.result for run in runs] == [None, None, "step", None]
+    assert [run.result for run in runs] == [None, None, "step", None, "cleanup", None]
 
 
 def test_a_crash_test_that_tests_nothing_fails() -> None:
@@ -219,6 +221,55 @@ def test_a_crash_test_that_tests_nothing_fails() -> None:
 
     assert failed_crashes(lambda task: 1) == []
     assert len(failed_crashes(cached)) == 3
+
+
+def test_an_unprotected_effect_after_the_last_save_is_found() -> None:
+    bank: list[int] = []
+
+    def worker(task: Task) -> None:
+        task.save("priced")
+        bank.append(5)
+
+    crashes = failed_crashes(worker, reset=bank.clear, check=lambda run: bank == [5])
+    assert crashes == [Crash("before_result", ""), Crash("before_result", "", state_lost=True)]
+
+
+def test_an_omitted_action_is_found() -> None:
+    def worker(task: Task) -> None:
+        task.once("mail", list, happened=lambda: True)
+
+    assert failed_crashes(worker) == [Crash("before_action", "mail")]
+
+
+@pytest.mark.parametrize("verdict", [False, 0, []])
+def test_a_check_fails_with_any_false_value(verdict: object) -> None:
+    with pytest.raises(AssertionError):
+        run_with_crashes(lambda task: task.save(1), check=lambda run: verdict)
+
+
+def test_a_retry_without_state_starts_from_the_beginning() -> None:
+    starts: list[tuple[bool, list[str]]] = []
+
+    def worker(task: Task) -> None:
+        starts.append((task.resumed, os.listdir(task.out)))
+        (task.out / "file").touch()
+        task.once("pay", list)
+
+    run_with_crashes(worker, allow=UnknownOutcome)
+    assert starts == [(False, [])] * 9
+
+
+def test_a_checkpoint_keeps_empty_directories_modes_and_symlinks() -> None:
+    def worker(task: Task) -> list[bool]:
+        if not task.resumed:
+            (task.out / "parts").mkdir()
+            (task.state / "tool").touch(0o755)
+            (task.state / "link").symlink_to("tool")
+        task.save(1)
+        link = task.state / "link"
+        return [(task.out / "parts").is_dir(), link.is_symlink(), os.access(link, os.X_OK)]
+
+    assert run_with_crashes(worker)[0].result == [True, True, True]
 
 
 @pytest.mark.long

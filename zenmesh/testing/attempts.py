@@ -6,9 +6,10 @@ import hashlib
 import inspect
 import json
 import os
+import stat
 import tempfile
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import AbstractContextManager, nullcontext
+from contextlib import AbstractContextManager, nullcontext, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Literal, NamedTuple, NoReturn, cast
@@ -17,7 +18,7 @@ from zenmesh.agent import _SAVED, Agent, Task, _Changes, _leaves, _Node, _run_ca
 from zenmesh.common.waiting import pause, resolve, run_in_loop
 from zenmesh.errors import UsageError
 
-Point = Literal["before_save", "after_save", "before_action", "after_action", "after_once"]
+Point = Literal["before_save", "after_save", "before_action", "after_action", "after_once", "before_result"]
 Allowed = type[Exception] | tuple[type[Exception], ...]
 
 _MEMORY = "/dev/shm"
@@ -27,6 +28,7 @@ _DESCRIPTIONS = {
     "before_action": "in once({!r}), before its action",
     "after_action": "in once({!r}), after its action",
     "after_once": "after once({!r})",
+    "before_result": "before the result is delivered",
 }
 
 
@@ -37,7 +39,8 @@ class Crash(NamedTuple):
     """The kind of moment. "after_action" is before the node learns that the action has finished, and "after_once"
     is after that."""
     name: int | str
-    """The number of the `save` call, starting at 1, or the key of the once-only action."""
+    """The number of the `save` call, starting at 1, or the key of the once-only action.
+    It is empty for "before_result"."""
     state_lost: bool = False
     """Whether the retry starts without the crashed attempt's state, as it does if no checkpoint was delivered."""
 
@@ -94,6 +97,16 @@ class Submission:
     max_steps: int
 
 
+class _Entry(NamedTuple):
+    """A file, directory or symlink. The content of a symlink is its target."""
+
+    mode: int
+    content: bytes = b""
+
+
+_Tree = dict[str, _Entry]  # by relative path
+
+
 class _Killed(BaseException):
     """Unwinds an attempt whose process a real crash would have ended."""
 
@@ -107,28 +120,29 @@ class Execution:
         self.run = WorkerRun(task_id=hashlib.sha256(submission.key.encode()).hexdigest()[:32])
         self.possible_crashes: list[Crash] = []
         self.permits: dict[str, str] = {}  # the borrower's record of each once-only action: "unknown" or "done"
-        self.initial = {} if submission.saved is None else {f"state/{_SAVED}": json.dumps(submission.saved).encode()}
+        self.initial = {} if submission.saved is None else {f"state/{_SAVED}": _file(json.dumps(submission.saved))}
 
     def execute(self) -> WorkerRun:
         """Return what the worker did. Raises the worker's exception, unless the submission allows it."""
         __tracebackhide__ = True
-        checkpoint = self._attempt(self.initial, resumed=bool(self.initial))
+        checkpoint = self._attempt(self.initial)
         if checkpoint is not None and self.crash is not None:
-            self.run.crash, lost = self.crash, self.crash.state_lost
-            self._attempt(self.initial if lost else checkpoint, resumed=bool(self.initial) or not lost)
+            self.run.crash = self.crash
+            self._attempt(self.initial if self.crash.state_lost else checkpoint)
         return self.run
 
-    def _attempt(self, checkpoint: Mapping[str, bytes], *, resumed: bool) -> dict[str, bytes] | None:
+    def _attempt(self, checkpoint: _Tree) -> _Tree | None:
         """Run one attempt in new directories. If it crashes, return the checkpoint from the moment of the crash."""
         __tracebackhide__ = True
         pause()  # raises if an asynchronous caller was cancelled
         with tempfile.TemporaryDirectory(prefix="zenmesh-worker-", dir=_fast_directory()) as directory:
-            sent = {f"dir/{name}": content for name, content in self.submission.files.items()}
-            _write_files(Path(directory), {**sent, **checkpoint})
-            node = _SimulatedNode(self, Path(directory), resumed=resumed)
+            sent = {f"dir/{name}": _file(content) for name, content in self.submission.files.items()}
+            _write_tree(Path(directory), {**sent, **checkpoint})
+            node = _SimulatedNode(self, Path(directory), resumed=bool(checkpoint))
             self.run.resumed_from = node.task.saved
             try:
                 value = _call(self.submission.agent, node.task)
+                node.reach("before_result", "")
                 node.send("result", value=value)
             except (KeyboardInterrupt, SystemExit):
                 raise
@@ -154,7 +168,7 @@ class _SimulatedNode:
     def __init__(self, execution: Execution, directory: Path, *, resumed: bool) -> None:
         self.changes = _Changes()
         self.execution = execution
-        self.checkpoint: dict[str, bytes] | None = None  # set when the attempt is killed
+        self.checkpoint: _Tree | None = None  # set when the attempt is killed
         self.steps = 0
         self._directory = directory
         submission, task_id = execution.submission, execution.run.task_id
@@ -212,12 +226,10 @@ class _SimulatedNode:
         self.task._interrupt()  # also stops the worker's other threads and coroutines
         raise _Killed
 
-    def _take_checkpoint(self) -> dict[str, bytes]:
-        return {
-            f"{name}/{path}": content
-            for name in ("state", "out")
-            for path, content in _read_files(self._directory / name).items()
-        }
+    def _take_checkpoint(self) -> _Tree:
+        """Copy `state` and `out`. Like a real node, keep nothing if the worker has no state."""
+        state = _read_tree(self._directory, "state")
+        return state | _read_tree(self._directory, "out") if state else {}
 
 
 class _ObservedTask(Task):
@@ -302,9 +314,35 @@ def _read_files(directory: Path) -> dict[str, bytes]:
     return {path.relative_to(directory).as_posix(): path.read_bytes() for path in files}
 
 
-def _write_files(directory: Path, files: Mapping[str, str | bytes]) -> None:
+def _file(content: str | bytes) -> _Entry:
+    return _Entry(stat.S_IFREG | 0o644, content.encode() if isinstance(content, str) else content)
+
+
+def _read_tree(directory: Path, name: str) -> _Tree:
+    """Return the contents of the subdirectory `name`, by path relative to `directory`."""
+    tree: _Tree = {}
+    for path in (directory / name).rglob("*"):
+        with suppress(FileNotFoundError):  # another thread of the worker has removed it
+            mode, relative = path.lstat().st_mode, path.relative_to(directory).as_posix()
+            if stat.S_ISLNK(mode):
+                tree[relative] = _Entry(mode, os.fsencode(os.readlink(path)))
+            elif stat.S_ISREG(mode):
+                tree[relative] = _Entry(mode, path.read_bytes())
+            elif stat.S_ISDIR(mode):
+                tree[relative] = _Entry(mode)
+    return tree
+
+
+def _write_tree(directory: Path, tree: _Tree) -> None:
     for name in ("dir", "out", "state"):
         (directory / name).mkdir()
-    for name, content in files.items():
-        (directory / name).parent.mkdir(parents=True, exist_ok=True)
-        (directory / name).write_bytes(content.encode() if isinstance(content, str) else content)
+    for name, (mode, content) in tree.items():
+        path = directory / name
+        path.parent.mkdir(parents=True, exist_ok=True)
+        if stat.S_ISLNK(mode):
+            path.symlink_to(os.fsdecode(content))
+        elif stat.S_ISDIR(mode):
+            path.mkdir(exist_ok=True)
+        else:
+            path.write_bytes(content)
+            path.chmod(stat.S_IMODE(mode))

@@ -77,14 +77,14 @@ def run_with_crashes(
 ) -> list[WorkerRun]:
     """Run a worker without a crash, and then once for each possible crash. Return the runs in that order.
 
-    The crashes are before and after each `save`, and before and after each once-only action. Each crashed attempt is
-    retried with the state that it left. If it left any, another run retries it without that state, because a
-    checkpoint can be lost. The arguments that are not listed here are those of `run_worker`.
+    The crashes are before and after each `save`, before and after each once-only action, and before the result is
+    delivered. Each crashed attempt is retried with the state that it left. If it left any, another run retries it
+    without that state, because a checkpoint can be lost. The other arguments are those of `run_worker`.
 
     Args:
         reset: Called before each run, to restore whatever the worker changes, such as a fake payment service.
-        check: Called after each run. It fails the run by raising an exception or by returning False. By default, a
-            run must produce the same result and files as the run without a crash, and must not repeat an action.
+        check: Called after each run. It fails the run by raising an exception or by returning a false value other
+            than None. By default, a run must have the same result, files and actions as the run without a crash.
 
     Raises:
         CrashTestFailed: A run with a crash failed, or the worker called neither `save` nor `once`. If the run
@@ -105,12 +105,12 @@ def run_with_crashes(
             )
         if check is None:
             _compare(run, runs[0])
-        elif resolve(check(run)) is False:
-            raise AssertionError("the check returned False")
+        elif (verdict := resolve(check(run))) is not None and not verdict:
+            raise AssertionError(f"the check returned {verdict!r}")
 
     run_and_check(first := Execution(submission))
     crashes = list(dict.fromkeys(first.possible_crashes))
-    if not crashes:
+    if all(crash.point == "before_result" for crash in crashes):
         raise CrashTestFailed("no crash was tested, because the worker called neither task.save nor task.once", {})
     if len(crashes) > MAX_CRASHES:
         raise UsageError(
@@ -176,9 +176,10 @@ def _submission(
 
 
 def _compare(run: WorkerRun, expected: WorkerRun) -> None:
-    """Raise AssertionError if `run` repeated an action, or its outcome differs from that of the run `expected`."""
+    """Raise AssertionError if `run` repeated or omitted an action, or its outcome differs from that of `expected`."""
     __tracebackhide__ = True
-    for key in Counter(run.actions) - Counter(expected.actions):
+    omitted = [key for key in expected.actions if key not in run.actions and run.error is None]
+    for key in [*(Counter(run.actions) - Counter(expected.actions)), *omitted]:
         times, normally = run.actions.count(key), expected.actions.count(key)
         raise AssertionError(f"the action {key!r} ran {times} time(s), but runs {normally} time(s) without a crash")
     for name in ("result", "files") if run.error is None else ():
