@@ -76,7 +76,8 @@ def pytest_runtest_makereport(item: pytest.Item, call: pytest.CallInfo[None]) ->
     outcome = yield
     if item in _running and (report := outcome.get_result()).failed:
         error = None if call.excinfo is None else call.excinfo.value
-        test = f"{os.path.relpath(item.path, item.config.invocation_params.dir)}::{item.nodeid.partition('::')[2]}"
+        file = getattr(item, "path", None) or item.reportinfo()[0]  # `path` requires pytest 7
+        test = f"{os.path.relpath(file, item.config.invocation_params.dir)}::{item.nodeid.partition('::')[2]}"
         paths = _running[item][0]._keep(item.name, error, shlex.join(["pytest", test]))
         if add_section := getattr(report.longrepr, "addsection", None):  # shown despite --show-capture=no
             add_section("zenmesh", paths)

@@ -200,9 +200,12 @@ class LiveCluster:
         self._apply_link_faults()
 
     def _apply_link_faults(self) -> None:
-        """Apply all link faults. A cut overrides degraded conditions, and later conditions replace earlier ones."""
-        in_order = sorted(self.link_faults, key=lambda fault: fault.way == CUT)
-        self.set_links({pair: fault.way for fault in in_order for pair in fault.pairs})
+        """Apply all link faults, combining those that affect the same link."""
+        links: dict[tuple[str, str], LinkConditions] = {}
+        for fault in self.link_faults:
+            for pair in fault.pairs:
+                links[pair] = fault.way.combine(links.get(pair, fault.way))
+        self.set_links(links)
 
     def heal(self) -> None:
         """Remove the faults from all links."""

@@ -45,6 +45,17 @@ class LinkConditions:
         }
         return ", ".join(text for text, value in parts.items() if value) or ("clear" if self.is_open else "cut")
 
+    def combine(self, other: LinkConditions) -> LinkConditions:
+        """Return the conditions of a link that has both faults: the worse value of each field."""
+        if not (self.is_open and other.is_open):
+            return CUT
+        return LinkConditions(
+            delay_ms=max(self.delay_ms, other.delay_ms),
+            jitter_ms=max(self.jitter_ms, other.jitter_ms),
+            bytes_per_s=min(filter(None, (self.bytes_per_s, other.bytes_per_s)), default=None),
+            loss=max(self.loss, other.loss),
+        )
+
 
 CLEAR = LinkConditions()
 CUT = LinkConditions(is_open=False)

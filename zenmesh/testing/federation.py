@@ -55,7 +55,7 @@ class Fault:
         return self
 
     def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
-        if error is None or isinstance(error, Exception):  # do not delay Ctrl-C
+        if not isinstance(error, KeyboardInterrupt):  # do not delay Ctrl-C
             self.undo()
 
 
@@ -120,7 +120,7 @@ class Federation(LocalFederation):
         try:
             if error[1] is None:
                 self.verify()
-            elif isinstance(error[1], Exception):
+            elif _is_failure(error[1]):
                 error[1].add_note(self._keep("test", error[1]))
         except Exception as failure:
             failure.add_note(self._keep("test", failure))
@@ -301,6 +301,14 @@ class AsyncFederation(AsyncLocalFederation):
     leader = _async(Federation.leader)
     lender_of = _async(Federation.lender_of)
     verify = _async(Federation.verify)
+
+
+def _is_failure(error: BaseException) -> bool:
+    """Return True if an exception fails a test. `pytest.fail` and `pytest.raises` do not raise an `Exception`."""
+    if isinstance(error, BaseExceptionGroup):
+        return any(map(_is_failure, error.exceptions))
+    pytest = sys.modules.get("pytest")
+    return isinstance(error, Exception) or (pytest is not None and type(error) is pytest.fail.Exception)
 
 
 def _poll(condition: Callable[[], _R], timeout: float, failure: str) -> _R:
