@@ -114,6 +114,11 @@ class Chain(Reader):
         self._base, self._has_outcomes = other._base, other._has_outcomes
         self._judged.clear()
 
+    def satisfies(self, anchor: Anchor) -> bool:
+        """Whether a chain with `anchor` may adopt this one, which ends before the anchor or is known to match it."""
+        is_checked = anchor == self._anchor or self._hash_at(anchor.height) == anchor.block_hash
+        return is_checked or self.height < anchor.height
+
     # on disk
 
     def saved(self, height: int) -> SavedCheckpoint:

@@ -208,6 +208,8 @@ class Admission(Service):
         """Respond to a join request from a non-member, or from a member that missed the earlier response."""
         context, peer = self._context, link.peer
         link.greeted_early = link.hello is None  # a joiner ignores any HELLO that we have sent so far
+        if link.hello is None and link.swarm is not None:
+            context.links.wait_on(link, now)  # an admitted joiner sends no HELLO until it has verified the chain
         if self._returns(peer, request):
             respond(context, peer, JoinStatus.ACCEPTED, "", out)
             out.grew = True  # makes the services treat this link as a member's

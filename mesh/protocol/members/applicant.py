@@ -65,6 +65,7 @@ class Target:
     failures: int = 0  # dials that failed since it was last linked
     error: str = ""
     chain: Chain | None = None  # the chain that it sent after accepting us
+    chain_due: Instant = 0  # until this time, the last CHAIN_REQUEST on this link may still be answered
     plain: bool = False  # fetch block by block, because its state sync was invalid
     tried: dict[str, str] = field(default_factory=dict)  # why each address failed, since it was last linked
 

@@ -67,11 +67,22 @@ _UNNAMED = "waiting for `zenmesh backup add` to be run on the queen's node with 
 
 
 class Joiner:
-    """Drives one join. It implements `Machine`, as the node does."""
+    """Drives one join. It implements `Machine`, as the node does.
+
+    `fetched` is the chain that was last extended with a peer's blocks. Pass it to a later joiner to resume from it.
+    """
 
     def __init__(
-        self, config: NodeConfig, applicant: Applicant, intent: JoinIntent | None, wall: WallReading, now: Instant
+        self,
+        config: NodeConfig,
+        applicant: Applicant,
+        intent: JoinIntent | None,
+        wall: WallReading,
+        now: Instant,
+        fetched: Chain | None = None,
     ) -> None:
+        self.fetched = self._earlier = fetched
+        self.advanced_at = now  # when `fetched` last grew
         self._config = config
         self._applicant = applicant
         self._intent = intent
@@ -160,7 +171,7 @@ class Joiner:
                 target = self._targets.get(peer)
                 if target is not None:
                     target.linked, target.dialing, target.next_try = True, False, now
-                    target.failures = 0
+                    target.failures = target.chain_due = 0
                     target.tried.clear()
                 elif inbound:
                     out.disconnect(peer, "this node is not in a federation yet")
@@ -184,7 +195,7 @@ class Joiner:
             case MessageReceived(peer=peer, channel=Channel.JOIN, message=message):
                 self._on_response(peer, message, now, out)
             case MessageReceived(peer=peer, message=message):
-                self._on_blocks(peer, message, out)
+                self._on_blocks(peer, message, now, out)
             case AddressesChanged(addresses=addresses):
                 self._addresses = addresses
             case WallClock(ms=ms):
@@ -295,7 +306,7 @@ class Joiner:
         """Discard the invalid chain that a target sent, so that it is fetched again block by block."""
         target = self._targets.get(peer)
         if target is not None and target.chain is not None:
-            target.chain, target.plain = None, True
+            target.chain, target.plain, self.fetched = None, True, None
 
     def _on_response(self, peer: PeerId, message: bytes, now: Instant, out: Outbox) -> None:
         code, payload = unpack_message(message)
@@ -315,7 +326,7 @@ class Joiner:
             target.next_try = now  # the federation ID is now known, so repeat the request with a certificate
         match JoinStatus(response.status):
             case JoinStatus.ACCEPTED:
-                self._accepted(peer, target, response.genesis, out)
+                self._accepted(peer, target, response.genesis, now, out)
             case JoinStatus.PENDING if introduced:
                 pass  # this only answers our query for its federation
             case JoinStatus.PENDING if self._progress.state == "rejected":
@@ -342,15 +353,25 @@ class Joiner:
             return f"{response.reason}. If this persists, the ticket may have been revoked"
         return response.reason
 
-    def _accepted(self, peer: PeerId, target: Target, genesis: bytes | None, out: Outbox) -> None:
+    def _accepted(self, peer: PeerId, target: Target, genesis: bytes | None, now: Instant, out: Outbox) -> None:
         """Request the chain from a peer that has accepted us, to verify that we were really admitted."""
         if genesis is None or self._federation is None or FederationId(sha256(genesis)) != self._federation:
             raise DecodeError("the response contains the genesis of a different federation")
         if target.chain is None:
-            target.chain = Chain.from_genesis(genesis, anchor=self._anchor())
-        self._ask_chain(peer, target.chain, out)
+            target.chain = self._start_chain(genesis)
+        if now >= target.chain_due:  # duplicate responses are large, and would congest a slow link
+            self._ask_chain(peer, target.chain, now, out)
 
-    def _on_blocks(self, peer: PeerId, message: bytes, out: Outbox) -> None:
+    def _start_chain(self, genesis: bytes) -> Chain:
+        """Return a chain with the ticket's anchor, and with an earlier joiner's blocks if they are consistent."""
+        anchor, earlier = self._anchor(), self._earlier
+        chain, self._earlier = Chain.from_genesis(genesis, anchor=anchor), None
+        if anchor and earlier and earlier.federation_id == chain.federation_id and earlier.satisfies(anchor):
+            chain.adopt(earlier)
+            self.fetched = chain
+        return chain
+
+    def _on_blocks(self, peer: PeerId, message: bytes, now: Instant, out: Outbox) -> None:
         """Append blocks that may prove our admission. Other message types are meant for members, and are ignored."""
         code, payload = unpack_message(message)
         target = self._targets.get(peer)
@@ -360,6 +381,9 @@ class Joiner:
         chain = target.chain
         news = cbor.decode_as(payload, ChainBlocks)
         grew = [record for record in news.blocks if chain.append(record.block, record.certificate, record.state)]
+        target.chain_due = now
+        if grew:
+            self.fetched, self.advanced_at = chain, now
         if chain.anchored and chain.whole and self._applicant.belongs(chain):
             if (
                 relays := self._ticket_relays()
@@ -372,7 +396,7 @@ class Joiner:
                 out.add(Instruct(order=UseRelays(relays=used, credentials=credentials)))
             out.add(joined)
         elif grew and news.height > chain.height:
-            self._ask_chain(peer, chain, out)
+            self._ask_chain(peer, chain, now, out)
         else:
             target.error = "it reports that this swarm is a member, but " + (
                 "its chain does not include this swarm"
@@ -395,7 +419,8 @@ class Joiner:
         anchor = Anchor(chain.epoch, chain.height, chain.head_hash) if returns else self._anchor()
         return Joined(genesis=genesis, certificate=certificate, anchor=anchor)
 
-    def _ask_chain(self, peer: PeerId, chain: Chain, out: Outbox) -> None:
+    def _ask_chain(self, peer: PeerId, chain: Chain, now: Instant, out: Outbox) -> None:
+        self._targets[peer].chain_due = now + _REQUEST_PATIENCE
         leaps = StateSyncMode.NONE if self._targets[peer].plain else StateSyncMode.FAR
         out.send(peer, Channel.MESH, MessageType.CHAIN_REQUEST, asked(chain, leaps, chain.anchor_height))
 

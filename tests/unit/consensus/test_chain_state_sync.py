@@ -322,3 +322,11 @@ def test_blocks_that_changed_the_membership_are_found_after_any_state_sync(story
 
 def ends_an_epoch(story: Story, height: int) -> bool:
     return story.states[height].epoch > story.states[height - 1].epoch
+
+
+def test_a_chain_satisfies_only_anchors_that_it_matches_or_has_not_reached(story) -> None:
+    chain = standing_at(story, 9)
+    assert chain.satisfies(Anchor(0, 7, story_hash(story, 7)))
+    assert chain.satisfies(Anchor(0, 10, bytes(32)))
+    assert not chain.satisfies(Anchor(0, 7, bytes(32)))
+    assert not chain.satisfies(Anchor(0, 9, bytes(32)))

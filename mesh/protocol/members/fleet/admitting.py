@@ -12,6 +12,7 @@ from collections.abc import Iterator, Mapping
 
 from msgspec.structs import replace
 
+from consensus.governance.autopilot import can_return
 from consensus.membership import Member
 from consensus.tickets import parse_ticket, peek_grant
 from mesh.protocol.commands import Failure, Invite
@@ -19,11 +20,11 @@ from mesh.protocol.core.context import Context
 from mesh.protocol.core.service import Inbound, OnNotice, Service
 from mesh.protocol.members.fleet.holder import Given, Holder
 from mesh.protocol.members.fleet.messages import OTHER_SECRET, FleetAnswer, FleetRequest
-from mesh.protocol.members.fleet.notices import HostsTried, SecretChanged
+from mesh.protocol.members.fleet.notices import HostsTried, SecretChanged, WorkerReturned
 from mesh.protocol.members.pairing.requests import MakeTicket
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
-from wire.ids import PeerId, sha256
+from wire.ids import PeerId, SwarmId, sha256
 from wire.time import Instant, seconds
 from wire.types import Channel, MessageType
 from zenmesh import results
@@ -101,9 +102,20 @@ class FleetAdmission(Service):
             out.send(link.peer, Channel.PRIORITY, MessageType.REFUSAL, OTHER_SECRET)
             return
         answer = replace(self._holder.answer_to(link.peer), contacts=self._holder.voter_contacts())
-        if request.wants_ticket and answer.votes:
+        if answer.votes and (swarm := self._expired_swarm(link)) is not None:
+            out.notify(WorkerReturned(swarm))
+            answer = replace(answer, reason="this machine expired while joining, and is being readmitted")
+        elif request.wants_ticket and answer.votes:
             answer = self._with_ticket(answer, link.peer, request.name, now, out)
         out.send(link.peer, Channel.PRIORITY, MessageType.FLEET_ANSWER, answer)
+
+    def _expired_swarm(self, link: Link) -> SwarmId | None:
+        """Return the swarm of a machine that was admitted, but expired before it learned of its admission."""
+        if link.swarm is not None:
+            return None
+        membership = self._context.chain.state.membership
+        past = (member.swarm for member in membership.everyone.values() if member.peer == link.peer)
+        return next((swarm for swarm in past if can_return(membership, swarm)), None)
 
     def _with_ticket(self, answer: FleetAnswer, peer: PeerId, name: str, now: Instant, out: Outbox) -> FleetAnswer:
         given = self._holder.given = {one: kept for one, kept in self._holder.given.items() if now < kept.until}

@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, replace
 
+from consensus.chain import Chain
 from consensus.fields import is_name
 from consensus.secret import Secret
 from consensus.tickets import parse_ticket
@@ -59,7 +60,7 @@ from zenmesh import results
 
 LOOK = seconds(1.5)  # time to discover an existing federation: a node answers mDNS within 1.2 s
 PERIOD = seconds(1)  # between two requests on a link
-JOIN_PATIENCE = seconds(30)  # after this, another voter is asked
+JOIN_PATIENCE = seconds(30)  # after this long without progress, another voter is asked
 _LOOPBACK = ("/ip4/127.", "/ip6/::1/")
 
 
@@ -111,6 +112,7 @@ class FleetNewcomer:
         self._contacts = Contacts(config, applicant.peer)
         self._addresses: tuple[str, ...] = ()
         self._attempt: _Attempt | None = None
+        self._fetched: Chain | None = None  # the blocks that earlier attempts have verified
         self._asked: dict[PeerId, Instant] = {}  # when the last attempt at each voter ended
         self._setback = ""  # why the last join attempt failed
         self._nearby: dict[str, None] = {}  # the names of the federations on the LAN
@@ -295,6 +297,8 @@ class FleetNewcomer:
         heard = self._contacts.heard()
         if (attempt := self._attempt) is not None:
             state, reason = attempt.joiner.progress if attempt.joiner else ("asking", "")
+            if attempt.joiner is not None:
+                attempt.until = attempt.joiner.advanced_at + JOIN_PATIENCE
             if state in ("pending", "rejected"):
                 self._setback = reason
             if state != "rejected" and attempt.voter in heard and now < attempt.until:
@@ -308,6 +312,8 @@ class FleetNewcomer:
 
     def _give_up(self, attempt: _Attempt, now: Instant) -> None:
         self._attempt = None
+        if attempt.joiner is not None:
+            self._fetched = attempt.joiner.fetched
         self._asked = {peer: at for peer, at in self._asked.items() if peer in self._contacts.known}
         self._asked[attempt.voter] = now
 
@@ -328,7 +334,8 @@ class FleetNewcomer:
             raise DecodeError("received a malformed ticket") from error
         address = next(iter(self._contacts.known[attempt.voter].places.addresses), "/")
         intent = JoinIntent(ticket=ticket, peer=f"{address}{P2P}{attempt.voter}")
-        attempt.joiner = Joiner(self._config, self._signer.named(answer.your_name), intent, self._wall, now)
+        applicant = self._signer.named(answer.your_name)
+        attempt.joiner = Joiner(self._config, applicant, intent, self._wall, now, self._fetched)
         self._relay(attempt.joiner.handle(PeerUp(peer=attempt.voter, address=address, inbound=False), now), out)
 
     def _relay(self, effects: list[Effect], out: Outbox) -> None:
