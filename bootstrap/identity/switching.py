@@ -58,6 +58,7 @@ class MembershipStatus:
     is_member: bool
     has_backups: bool
     term: int
+    rules: int  # the federation's current rules version
     abandons: bool = False  # the owner wants to leave even if there are other members
 
     @property
@@ -92,6 +93,7 @@ def read_membership_status(home: Home, genesis: Genesis, *, abandon: bool = Fals
         is_member=known is None or chain.member(me.swarm) is not None,
         has_backups=bool(known and known.backups),
         term=max(me.term, known.term if known else 0),
+        rules=chain.standing.protocol_version,
     )
 
 

@@ -285,10 +285,13 @@ def _quorum(subject: _Subject) -> Iterator[Check]:
             name="quorum", state=State.WARNING, found="this swarm is not a member of its federation", advice=advice
         )
     elif "decide" not in status["quorum"]["can"]:
+        others = " and invite the others, who then run `zenmesh join --abandon -`"
+        if "fleet" in status:
+            others = ". On each of the others, `zenmesh status` then prints the command to join it"
         advice = (
             f"{quorum_remedy(status)}. If voters are permanently lost, have one member run"
-            f" {_with_root_key(home, 'federation create --abandon --name NAME')} and invite the others, who then run"
-            " `zenmesh join --abandon -`. Pools, conversations, usage and each swarm's own memory entries are kept"
+            f" {_with_root_key(home, 'federation create --abandon --name NAME')}{others}. Pools, conversations, usage"
+            " and each swarm's own memory entries are kept"
         )
         errors = [f"{peer['swarm']}: {peer['error']}" for peer in status["peers"] if peer["swarm"] and peer["error"]]
         found = "; ".join([status["quorum"]["reason"], *errors[:MAX_NAMED]])

@@ -23,6 +23,7 @@ from zenmesh.client.session import without_none
 
 if TYPE_CHECKING:
     from bootstrap.home.home import Home
+    from bootstrap.identity.switching import MembershipStatus
     from zenmesh import Client
 
 _ANSWER_S = 10.0  # how long `join` waits for the federation's response via a running node
@@ -64,15 +65,17 @@ def create(
         ),
     ] = 3,
     rules: Annotated[
-        Literal["2", "5", "6"],
+        Literal["2", "5", "6", "8"] | None,
         typer.Option(
             "--rules",
             help=(
                 "The protocol rules version. Choose 2 if old nodes must be able to join. `invite --no-vote` requires"
-                " version 6."
+                " version 6, and autopilot version 8. Default: 2, or 8 if autopilot is configured or you abandon a"
+                " federation with version 8."
             ),
+            show_default=False,
         ),
-    ] = "2",
+    ] = None,
     home: HomeOption = None,
     as_json: JsonOption = False,
     switches: Annotated[
@@ -91,17 +94,16 @@ def create(
 
     found = home_of(home)
     leaving = membership_status(found, abandon=abandon) if switches or abandon else None
+    version = int(rules) if rules else _default_rules(found, leaving)
     if leaving is None:
         _refuse_root_key(root_key)
-        genesis = found_federation(found, name, admission, clock.wall_ms(), invites, int(rules))
+        genesis = found_federation(found, name, admission, clock.wall_ms(), invites, version)
     else:
         root = root_for_switch(found, leaving, root_key)
         if not leaving.is_alone:
             announce_switch(found, leaving)
         params = Params(admission=admission, profile=found.config().profile.value, max_unvouched_per_inviter=invites)
-        genesis = create_and_switch(
-            found, leaving, name, params, int(rules), root, (lambda _: None) if as_json else say
-        )
+        genesis = create_and_switch(found, leaving, name, params, version, root, (lambda _: None) if as_json else say)
     result = {
         "home": str(found.path),
         "federation_id": genesis.federation_id.hex(),
@@ -110,6 +112,19 @@ def create(
         "genesis": str(found.genesis_file),
     }
     print_result(result, as_json, lambda result: _show_create(result, is_first=leaving is None))
+
+
+def _default_rules(home: Home, leaving: MembershipStatus | None) -> int:
+    """Return the rules version for a new federation: the oldest one, unless the swarm may depend on autopilot.
+
+    A fleet that passes `--autopilot` on the command line has no such setting in its homes. After a lost quorum, the
+    abandoned federation's rules show that all of its members support the newer version.
+    """
+    from consensus.genesis import VERSION
+    from consensus.governance.state import AUTOPILOT
+
+    had_autopilot_rules = leaving is not None and leaving.abandons and leaving.rules >= AUTOPILOT
+    return AUTOPILOT if had_autopilot_rules or home.config().autopilot else VERSION
 
 
 def _refuse_root_key(file: Path | None) -> None:
@@ -128,7 +143,8 @@ def _show_create(result: Result, *, is_first: bool) -> None:
     else:
         say(
             "Next, with the node running, run `zenmesh invite` for each teammate. They join with `zenmesh join"
-            " --abandon -`."
+            " --abandon -`. In a fleet, no tickets are needed: run the command that `zenmesh status` prints on each"
+            " remaining machine."
         )
 
 

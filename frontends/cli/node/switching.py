@@ -80,6 +80,7 @@ def _status_from_node(home: Home, genesis: Genesis, *, abandon: bool) -> Members
         is_member=own is None or own["state"] not in _GONE,
         has_backups=bool(own and own["backups"]),
         term=max(status["term"], own["term"] if own else 0),
+        rules=consensus["protocol_version"] if (consensus := status.get("consensus")) else genesis.version,
     )
 
 

@@ -10,8 +10,9 @@ import pytest
 from bootstrap.daemon.pools import sandbox_of
 from bootstrap.daemon.secret_watch import SecretFile
 from bootstrap.home.config import override, seed_host
+from bootstrap.home.home import Home
 from bootstrap.home.secret_file import read_secret
-from bootstrap.identity.founding import found_home
+from bootstrap.identity.founding import found_home, genesis_of
 from frontends.cli.main import main
 from frontends.cli.maintenance.doctor_checks import State, examine
 from frontends.cli.maintenance.service import save_options
@@ -124,3 +125,24 @@ def test_saved_fleet_options_differ_only_from_changed_ones(tmp_path: Path) -> No
     assert not parse_fleet_options(home.path, None, None, None, []).differs_from(home.config())
     assert parse_fleet_options(home.path, file, 1, "lab", ["seed"]).differs_from(home.config())
     assert parse_fleet_options(home.path, file, 3, "lab", ["other"]).differs_from(home.config())
+
+
+@pytest.mark.parametrize(
+    ("before", "options", "after"),
+    [
+        ("8", ["--abandon"], 8),
+        ("8", ["--abandon", "--rules", "2"], 2),
+        ("8", ["--switch"], 2),
+        ("6", ["--abandon"], 2),
+    ],
+)
+def test_abandoning_a_federation_keeps_the_rules_that_autopilot_requires(
+    tmp_path: Path, before: str, options: list[str], after: int
+) -> None:
+    home = ["--home", str(tmp_path / "home")]
+    assert main(["init", "--swarm", "web1", "--project", "shop", *home]) == 0
+    assert main(["federation", "create", "--name", "old", "--rules", before, *home]) == 0
+    assert main(["federation", "create", "--name", "new", *options, *home]) == 0
+    genesis = genesis_of(Home(tmp_path / "home"))
+    assert genesis is not None
+    assert (genesis.name, genesis.version) == ("new", after)
