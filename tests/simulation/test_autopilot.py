@@ -18,6 +18,7 @@ from mesh.protocol.commands import Admit, Leave, MemoryPut, Propose, Success, Vo
 from mesh.protocol.members.fleet.autopilot import Autopilot
 from mesh.protocol.replication.memory import COLLECTION
 from tests.simulation.test_fleet import Fleet
+from tests.support.outcomes import warns
 from wire.time import SECOND
 
 
@@ -224,3 +225,14 @@ def test_workers_that_expire_together_cost_one_compaction() -> None:
     fleet.until(lambda: members(fleet) == ["s1"])
     fleet.wait(10)
     assert fleet.status("s1")["counters"]["compactions"] == 1
+
+
+def test_status_does_not_ask_the_operator_to_do_the_work_of_autopilot() -> None:
+    fleet = fleet_of(4, expect=3, founders=3)
+    fleet.settle("s4")
+    perform(fleet, Cut(at_ms=0, sources=("s4",), targets=("s1",), for_ms=90_000))  # only s1 wants s4 to expire
+    fleet.until(lambda: bool(fleet.status("s2")["proposals"]))
+    assert [(row["action"], row["own_vote"]) for row in fleet.status("s2")["proposals"]] == [(EXPIRE_WORKERS, "none")]
+    stop(fleet, "s3")
+    fleet.until(lambda: "no_margin" in fleet.status("s2")["warning_codes"])
+    assert warns(fleet.status("s2"), "no_margin", "s3", "autopilot", "12 s")

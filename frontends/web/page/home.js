@@ -49,6 +49,7 @@ export async function home({ status, memo, redraw }) {
         ...left.map(leftItem),
         ...proposals
             .filter((one) => status.consensus.voting && !Object.hasOwn(one.ballots, status.swarm))
+            .filter((one) => !one.action.startsWith("zenmesh:")) // autopilot votes on its own proposals
             .map(voteItem),
         ...[...(status.pairings ?? []), ...applicants].map(requestItem),
     ];

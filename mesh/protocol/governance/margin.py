@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 
+from consensus.governance.state import AUTOPILOT
 from consensus.quorum import SMALL_FEDERATION, QuorumName, QuorumSetting
 from consensus.validators import ValidatorSet
 from mesh.protocol.core.context import Context
@@ -14,7 +15,7 @@ from mesh.protocol.core.reachability import common_reach
 from mesh.protocol.core.service import Service
 from mesh.protocol.governance.expiry import WARNING_MS
 from wire.ids import SwarmId
-from wire.time import Instant
+from wire.time import SECOND, Instant
 from zenmesh.codes import Code, Coded
 
 _STOPS = "losing one more voter would block all decisions"
@@ -55,10 +56,14 @@ def warnings(context: Context, now: Instant) -> Iterator[str]:
                 " on those nodes",
             )
     elif seen.away:
+        config, remedy = context.config, "add a voting member"
+        if config.autopilot and config.expect and context.chain.standing.protocol_version >= AUTOPILOT:
+            remedy = (
+                f"let autopilot replace them with standby machines after {config.replace_voter_after / SECOND:g} s"
+            )
         yield Coded(
             Code.NO_MARGIN,
-            f"{takes}, and these voters are unavailable: {', '.join(seen.away)}. Bring them back online, or add a"
-            " voting member",
+            f"{takes}, and these voters are unavailable: {', '.join(seen.away)}. Bring them back online, or {remedy}",
         )
     elif could_relax and voters.rule.name is QuorumName.TWO_THIRDS:
         yield Coded(

@@ -596,7 +596,9 @@ class Voting(Service):
             return "none"
         if context.me.swarm in entry.ballots:
             return "counted"
-        return "kept" if proposal in self._ballots else "due"
+        if proposal in self._ballots:
+            return "kept"
+        return "none" if entry.proposal.body.action in AUTOPILOT_ACTIONS else "due"  # not the operator's decision
 
     def _tell_operator(self, now: Instant, out: Outbox) -> None:
         due = {proposal for proposal in self._untold if self._own_part(proposal) == "due"}
