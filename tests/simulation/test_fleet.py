@@ -187,6 +187,7 @@ def test_wrong_secret_is_never_admitted_and_gets_no_proof_in_reply() -> None:
     fleet.wait(60)
     assert [member.name for member in fleet.chain("s1").members() if member.name == "s4"] == []
     assert "has a different secret" in fleet.status("s4")["lifecycle_reason"]
+    assert "copy the newest secret" in fleet.status("s4")["lifecycle_reason"]
     heard = {code_of(sent.message) for _, sent in fleet.sent if sent.peer == fleet.hosts["s4"].peer}
     assert heard == {MessageType.REFUSAL}
 

@@ -47,7 +47,7 @@ from mesh.agents.sandbox.images.store import DIRECTORY as IMAGES
 from mesh.agents.sandbox.images.store import stored_in
 from mesh.agents.sandbox.processes import obstacle
 from mesh.protocol.agent_io import Engine, Pool
-from mesh.protocol.discovery.clones import CLONE_ADVICE
+from mesh.protocol.discovery.clones import CLONE_ADVICE, OTHER_CLONE_ADVICE, fleet_clone_advice
 from mesh.protocol.discovery.wall_clock import is_measured
 from mesh.runtime.interfaces import Scope, interface_addresses
 from mesh.storage.slow_syncs import SLOW_DISK_ADVICE, SLOW_S
@@ -267,8 +267,13 @@ def _clones(subject: _Subject) -> Iterator[Check]:
     This is only a warning. Any member or LAN host can claim this node's identity, and such a claim must not be enough
     to fail a health check.
     """
-    for clone in (subject.status or {}).get("clones", ()):
-        yield Check(name="clone", state=State.WARNING, found=clone["reason"], advice=CLONE_ADVICE)
+    status = subject.status or {}
+    for clone in status.get("clones", ()):
+        advice = CLONE_ADVICE
+        if "fleet" in status:
+            is_own = clone["swarm"] == status["swarm"]
+            advice = fleet_clone_advice(str(subject.home.path)) if is_own else OTHER_CLONE_ADVICE
+        yield Check(name="clone", state=State.WARNING, found=clone["reason"], advice=advice)
 
 
 def _quorum(subject: _Subject) -> Iterator[Check]:

@@ -15,7 +15,6 @@ import shlex
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 
-from mesh.protocol.config import NodeConfig
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.notices import HelloHeard
 from mesh.protocol.core.service import Inbound, OnNotice, Service
@@ -36,14 +35,16 @@ CLONE_ADVICE = (
     " swarm, run `zenmesh up --home NEW_DIRECTORY --swarm NEW_NAME --join -` on it with a ticket from `zenmesh"
     " invite`"
 )
+OTHER_CLONE_ADVICE = "run `zenmesh status` on those machines for the next steps"  # in a fleet
 
 
-def fleet_clone_advice(config: NodeConfig) -> str:
+def fleet_clone_advice(home: str) -> str:
     """Return advice for a fleet machine whose home was copied. With a new home, it rejoins by using the secret."""
-    home = config.home or "HOME"
+    home = home or "HOME"
     return (
-        f"on each copy, stop the node, run `{shlex.join(['mv', home, f'{home}.copied'])}`, and start the node again"
-        " to generate new keys. Create machine images before the first `zenmesh up`"
+        "leave the original machine as it is. If this machine is a copy, stop its node, run"
+        f" `{shlex.join(['mv', home, f'{home}.copied'])}`, and repeat its `zenmesh up --secret-file` command. The new"
+        " home has new keys and default settings. Create machine images before the first `zenmesh up`"
     )
 
 
@@ -133,7 +134,7 @@ class Clones(Service):
         config, is_own = self._context.config, sign.swarm == self._context.me.name
         if config.secret is None:
             return CLONE_ADVICE
-        return fleet_clone_advice(config) if is_own else "run `zenmesh status` on those machines for the next steps"
+        return fleet_clone_advice(config.home) if is_own else OTHER_CLONE_ADVICE
 
     def _recent(self, now: Instant) -> list[_Sign]:
         return [sign for sign in self._signs.values() if now < sign.at + LASTS]

@@ -14,7 +14,7 @@ from bootstrap.home.home import Home
 from bootstrap.home.secret_file import read_secret
 from bootstrap.identity.founding import found_home, genesis_of
 from frontends.cli.main import main
-from frontends.cli.maintenance.doctor_checks import State, examine
+from frontends.cli.maintenance.doctor_checks import State, _clones, _Subject, examine
 from frontends.cli.maintenance.service import save_options
 from frontends.cli.node.fleet import parse_fleet_options
 
@@ -146,3 +146,10 @@ def test_abandoning_a_federation_keeps_the_rules_that_autopilot_requires(
     genesis = genesis_of(Home(tmp_path / "home"))
     assert genesis is not None
     assert (genesis.name, genesis.version) == ("new", after)
+
+
+@pytest.mark.parametrize(("cloned", "command"), [("web1", "`mv /data /data.copied`"), ("web2", "`zenmesh status`")])
+def test_doctor_does_not_send_a_copied_fleet_machine_for_a_ticket(cloned: str, command: str) -> None:
+    status = {"swarm": "web1", "fleet": {"expect": 3}, "clones": [{"swarm": cloned, "reason": "two nodes"}]}
+    (check,) = _clones(_Subject(home=Home(Path("/data")), status=status))
+    assert command in check.advice

@@ -402,5 +402,5 @@ class FleetNewcomer:
             return ""
         return (
             f"a node with this node's keys is running at {', '.join(sorted(places))}. If that is another machine, the"
-            f" machines have copies of one home and count as one: {fleet_clone_advice(self._config)}"
+            f" machines have copies of one home and count as one: {fleet_clone_advice(self._config.home)}"
         )

@@ -38,7 +38,10 @@ def wait_of(contacts: Contacts, election: Election | None, silent: Mapping[str, 
         elif one.is_seed and one.said is None and one.error:
             causes[one.places.addresses[0]] = one.error
     named = list(causes)[:MOST_NAMED]
-    return Wait("; ".join([wait.reason, *(f"{place}: {causes[place]}" for place in named)]), [*wait.whom, *named])
+    reason = "; ".join([wait.reason, *(f"{place}: {causes[place]}" for place in named)])
+    if any(causes[place] == OTHER_SECRET.reason for place in named):
+        reason += ". If they belong to this fleet, copy the newest secret to every machine. No restart is needed"
+    return Wait(reason, [*wait.whom, *named])
 
 
 def expect_mismatch(own: int, others: Mapping[str, int]) -> str:
