@@ -277,7 +277,7 @@ def test_comments_on_lines_reach_the_model_and_the_month_has_the_cost(scene: Sce
     assert told.startswith('In "größe <u>.py", removed line 40 of the old file:\n> if 40')
     assert told.endswith('Keep <u>it\n\nIn "größe <u>.py", line 62:\n> import os\nUnused')
     alice.open(f"lent/{task.id}")
-    expect(alice.card("Changed files")).to_contain_text("größe <u>.py")
+    expect(alice.card("Changed files").first).to_contain_text("größe <u>.py")  # the revision is a second run
     alice.shows_text_and_fits_a_phone()
     month = alice.node.call("usage/month")["months"][0]
     usd = alice.node.call("usage/month", {"month": month})["lent"]["total"]["cost"]["usd"]
