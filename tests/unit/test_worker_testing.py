@@ -166,6 +166,30 @@ def test_a_wrong_or_missing_happened_is_found(happened: Callable[[], bool] | Non
     assert failed_crashes(worker, reset=bank.clear) == [Crash(point, "pay") for point in points]
 
 
+@pytest.mark.parametrize("callback", ["reset", "check"])
+def test_an_async_callback_is_referred_to_the_async_variant(callback: str) -> None:
+    async def do_nothing(*_: object) -> None:
+        pass
+
+    options: dict[str, Any] = {callback: do_nothing}
+    with pytest.raises(TypeError, match="run_with_crashes_async"):
+        run_with_crashes(lambda task: task.save(1), **options)
+
+
+@pytest.mark.parametrize("reset", [None, list])
+def test_reset_is_suggested_only_if_it_is_missing(reset: Callable[[], object] | None) -> None:
+    bank: list[int] = []
+
+    def worker(task: Task) -> int:
+        task.save(1)
+        bank.append(5)
+        return sum(bank)
+
+    with pytest.raises(AssertionError) as failed:
+        run_with_crashes(worker, reset=reset)
+    assert ("pass `reset`" in str(failed.value)) == (reset is None)
+
+
 def test_an_unknown_outcome_can_be_allowed() -> None:
     def worker(task: Task) -> None:
         task.once("pay", list)

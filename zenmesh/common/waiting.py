@@ -37,15 +37,15 @@ def shielded(work: Callable[[], T]) -> T:
         abandoned.reset(token)
 
 
-def resolve(value: Any) -> Any:
+def resolve(value: Any, async_variant: str = "AsyncClient") -> Any:
     """Return the result of a user's callback, awaiting it first if necessary.
 
-    Only `AsyncClient` can await. With the synchronous `Client`, an awaitable raises TypeError.
+    Only the async API can await. Otherwise, an awaitable raises a TypeError that recommends `async_variant`.
     """
     while isinstance(value, Awaitable):
         if (run := run_in_loop.get(None)) is None:
             getattr(value, "close", lambda: None)()
-            raise TypeError("a callback returned an awaitable: use a plain function, or AsyncClient")
+            raise TypeError(f"a callback returned an awaitable: use a plain function, or {async_variant}")
         value = run(value)
     return value
 

@@ -97,7 +97,7 @@ def run_with_crashes(
     def run_and_check(execution: Execution) -> None:
         __tracebackhide__ = True
         if reset is not None:
-            resolve(reset())
+            resolve(reset(), "run_with_crashes_async")
         runs.append(run := execution.execute())
         if run.crash != execution.crash:
             raise AssertionError(
@@ -105,7 +105,7 @@ def run_with_crashes(
             )
         if check is None:
             _compare(run, runs[0])
-        elif (verdict := resolve(check(run))) is not None and not verdict:
+        elif (verdict := resolve(check(run), "run_with_crashes_async")) is not None and not verdict:
             raise AssertionError(f"the check returned {verdict!r}")
 
     run_and_check(first := Execution(submission))
@@ -126,7 +126,10 @@ def run_with_crashes(
             error.add_note(f"in the run with {crash}")
             raise
     if failures:
-        raise CrashTestFailed(_describe(failures, len(crashes)), failures) from next(iter(failures.values()))
+        message = _describe(failures, len(crashes))
+        if reset is None and len(failures) == len(crashes):
+            message += "\nif the worker changes a file or a service, pass `reset` to restore it before each run"
+        raise CrashTestFailed(message, failures) from next(iter(failures.values()))
     return runs
 
 
