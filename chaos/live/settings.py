@@ -5,15 +5,16 @@ from __future__ import annotations
 import os
 import shutil
 import sys
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from random import Random
 from typing import Any
 
-from bootstrap.home.config import ASK, check_config
+from bootstrap.home.config import ASK, Config, check_config
 from chaos.live import worker
 from chaos.scenarios.mistakes import at
 from chaos.scenarios.scenario import LIVE_ONLY, Policy, Scenario, given
+from mesh.agents.sandbox.processes import script_of
 from wire.errors import ConfigError, UsageError
 
 MAX_SWARMS = 16
@@ -47,23 +48,34 @@ def settings_of(scenario: Scenario, folder: Path) -> dict[str, dict[str, Any]]:
         if not set(pool.get("hosts", scenario.hosts)) & set(scenario.hosts):
             message = f"pool {pool.get('type')!r} is not assigned to any host: list at least one in its hosts field"
             raise UsageError(at(message, "pools", place, "hosts"))
-        _check_config({**(scenario.config or {}), "agents": [_own_pool(pool, folder)]}, "pools", place)
+        config = _check_config({**(scenario.config or {}), "agents": [_own_pool(pool, folder)]}, "pools", place)
+        if "command" in pool and not config.agents[0].runs_code:  # such a pool's script may be a borrower's file
+            _check_script(config.agents[0].command, folder, "pools", place, "command")
     if scenario.check and not _is_program(scenario.check[0], folder):
         hint = 'To run a script, use for example ["python3", "check.py"]'
         raise UsageError(at(f"{scenario.check[0]!r} is not an executable program. {hint}", "check"))
+    _check_script(scenario.check, folder, "check")
     settings = {host: _fields(scenario, host, folder) for host in scenario.hosts}
     for fields in settings.values():
         _check_config(fields, "pools")
     return settings
 
 
-def _check_config(fields: Mapping[str, Any], *path: str | int) -> None:
+def _check_config(fields: Mapping[str, Any], *path: str | int) -> Config:
     """Validate fields of a config.toml, which the scenario specifies at `path`. Raises UsageError."""
     try:
-        check_config({"swarm": "s1", "project": "chaos", **fields})
+        return check_config({"swarm": "s1", "project": "chaos", **fields})
     except ConfigError as error:
         names = [name for name in error.field.split(".") if not name.startswith("agents[")]
         raise UsageError(at(error, *path, *names)) from None
+
+
+def _check_script(command: Sequence[str], folder: Path, *path: str | int) -> None:
+    """Raise UsageError if `command` runs a script by a relative path that does not exist in `folder`."""
+    if not command or (index := script_of(command)) is None:
+        return
+    if not os.path.isabs(script := command[index]) and not os.path.exists(folder / script):
+        raise UsageError(at(f"{script!r} was not found in the scenario's directory, {folder}", *path, index))
 
 
 def built_in_pool(count: int) -> dict[str, Any]:

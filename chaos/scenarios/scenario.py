@@ -33,6 +33,8 @@ _NEWER = (
 )
 _LISTED = 16  # an error message lists up to this many hosts
 _ACTIONS = {kind.__struct_config__.tag: kind for kind in get_args(AnyAction)}
+# The actions that correspond to the pytest fixture's methods, where the names differ.
+_FIXTURE_FAULTS = {"kill": "crash", "isolate": "cut", "partition": "cut", "slow": "link"}
 
 
 class Policy(StrEnum):
@@ -272,6 +274,8 @@ def _with_choices(error: str, document: Any) -> str:
     message, path = split(error)
     action = document["actions"][path[1]] if len(path) > 1 and path[0] == "actions" else None
     if message.startswith("Invalid value") and action is not None and path[-1] == "do":
+        if equivalent := _FIXTURE_FAULTS.get(str(action["do"])):
+            return at(f"unknown action {action['do']!r}: in a scenario, use {equivalent}", *path)
         return at(unknown("action", action["do"], list(_ACTIONS)), *path)
     kind = _ACTIONS.get(str(action.get("do"))) if isinstance(action, dict) else Scenario
     types = {field.name: field.type for field in msgspec.structs.fields(kind or Scenario)}
