@@ -115,9 +115,9 @@ def dismiss(
     credentials: CredentialsOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Remove a conversation or a change request from the "Waiting for you" list.
+    """Remove a conversation from the "Waiting for you" list.
 
-    Its changes are kept, and you can still resume it.
+    Its changes are kept, and you can still resume it. The ID of a change request is also accepted.
     """
     node = node_of(home, credentials)
     fields = {"conversation": node.conversation(conversation)["id"]}

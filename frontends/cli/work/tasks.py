@@ -387,7 +387,10 @@ def cancel(
         bool, typer.Option("--batch", help="Cancel the whole batch that has this key or contains this task.")
     ] = False,
 ) -> None:
-    """Cancel a task and its subtasks, wherever they are running, or cancel a change request that is still open."""
+    """Cancel a task and its subtasks, wherever they are running.
+
+    This also withdraws a change request that is still open.
+    """
     if batch:
         done = node_of(home, credentials).call("task/cancel-batch", {"batch": task[:MAX_KEY]})
         print_result(
