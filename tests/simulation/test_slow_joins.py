@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
+from dataclasses import replace
 
 import pytest
 
@@ -21,14 +22,18 @@ from wire.types import MessageType
 BLOCKS = 12
 
 
+def add_block(fleet: Fleet) -> None:
+    details = {"kind": "task", "target": str(fleet.now), "priority": "high"}
+    fleet.do("s1", Propose(subject="PRIORITY_CHANGE", action="set_priority", details=details))
+
+
 @pytest.fixture
 def fleet(monkeypatch: pytest.MonkeyPatch) -> Fleet:
     """A fleet in which s4 has just started, and needs 1.5 s for each block of the chain."""
     monkeypatch.setattr(fleet_world, "EXPIRE_AFTER", 3600 * SECOND)
     fleet = fleet_of(4, expect=3, founders=3)
-    while (height := fleet.chain("s1").height) < BLOCKS:
-        details = {"kind": "task", "target": str(height), "priority": "high"}
-        fleet.do("s1", Propose(subject="PRIORITY_CHANGE", action="set_priority", details=details))
+    while fleet.chain("s1").height < BLOCKS:
+        add_block(fleet)
         fleet.wait(1)
     for module in handshake, state_sync:
         monkeypatch.setattr(module, "CHAIN_BYTES", 1)
@@ -76,3 +81,28 @@ def test_a_machine_that_expired_before_it_learned_of_its_admission_still_joins()
     fleet.up("s2")
     fleet.until(lambda: is_ready(fleet, "s2"))
     assert members(fleet) == ["s1", "s2"]
+
+
+@pytest.mark.long
+def test_state_syncs_in_a_busy_fleet_do_not_starve_each_other(monkeypatch: pytest.MonkeyPatch) -> None:
+    usual = fleet_world.FleetProcess._config
+    monkeypatch.setattr(
+        fleet_world.FleetProcess, "_config", lambda self: replace(usual(self), leap_from=4, checkpoint_every=4)
+    )
+    fleet = fleet_of(9, expect=3, founders=3)
+    for number in range(4, 9):
+        fleet.settle(f"s{number}")
+    for _ in range(20):
+        add_block(fleet)
+        fleet.wait(1)
+    for module in handshake, state_sync:
+        monkeypatch.setattr(module, "CHAIN_BYTES", 1)
+    fleet.up("s9")
+    perform(fleet, Lag(at_ms=0, host="s9", ms=700, for_ms=600_000))
+    began = fleet.now
+    fleet.until(lambda: fleet.hosts["s9"].process.newcomer is None)
+    height, limit = fleet.chain("s1").height, fleet.now + 3 * (fleet.now - began) // 2
+    while fleet.chain("s9").height < height:
+        assert fleet.now < limit, "syncing with eight members is much slower than fetching the chain from one"
+        add_block(fleet)
+        fleet.wait(3)

@@ -112,10 +112,20 @@ class StateSync:
             self._adopt(ahead, out)
             return True, message.height > ahead.chain.height
         if ahead.chain.height > ours.height:
-            while len(self._ahead) >= _MAX_CONCURRENT_COPIES:
-                del self._ahead[next(iter(self._ahead))]
+            if len(self._ahead) >= _MAX_CONCURRENT_COPIES:
+                self._evict_copy()
             self._ahead[peer] = ahead
         return False, grew and message.height > ahead.chain.height
+
+    def _evict_copy(self) -> None:
+        """Discard the copy that has waited longest, but never the most advanced copy of a connected peer.
+
+        Each new block starts a sync with every peer that has no copy. Without the exception, those syncs could evict
+        each other forever.
+        """
+        links, copies = self._context.links, self._ahead
+        best = max(copies, key=lambda peer: (links.get(peer) is not None, copies[peer].chain.height))
+        del copies[next(peer for peer in copies if peer != best)]
 
     def _adopt(self, ahead: Ahead, out: Outbox) -> None:
         """Persist the records of a synced chain copy, then make the copy this node's chain."""
