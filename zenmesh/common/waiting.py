@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import sys
 import threading
 import time
 from collections.abc import Awaitable, Callable
@@ -50,6 +51,11 @@ def resolve(value: Any, async_variant: str = "AsyncClient") -> Any:
     return value
 
 
+def _now() -> float:
+    """Return monotonic time that keeps advancing in a test that freezes `time.monotonic`, as freezegun does."""
+    return time.clock_gettime(time.CLOCK_MONOTONIC) if sys.platform == "linux" else time.monotonic()
+
+
 class Deadline:
     """The deadline for a caller's `timeout`.
 
@@ -59,12 +65,12 @@ class Deadline:
 
     def __init__(self, timeout: float | None = None, what: str = "") -> None:
         self._timeout = math.inf if timeout is None else timeout
-        self._end = time.monotonic() + self._timeout
+        self._end = _now() + self._timeout
         self._what = what
 
     @property
     def left_s(self) -> float:
-        return max(0.0, self._end - time.monotonic())
+        return max(0.0, self._end - _now())
 
     def pause(self, seconds: float = 0) -> None:
         """Sleep, but not past the deadline. Raises WaitTimeout if it has passed already."""
