@@ -141,6 +141,18 @@ def test_a_node_that_exits_by_itself_violates_an_invariant(tmp_path: Path) -> No
     assert str(timeline) in caught.value.__notes__[0]
 
 
+@pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
+def test_a_forked_child_leaves_the_federation_running(shared: Federation) -> None:
+    if not (child := os.fork()):
+        try:
+            shared.__exit__(SystemExit, SystemExit(), None)
+        finally:
+            os._exit(0)
+    os.waitpid(child, 0)
+    assert shared["a"].status()["lifecycle"] == "OPERATIONAL"
+    assert (shared.directory / "a.log").exists()
+
+
 def test_the_guides_tests_pass_without_bubblewrap(tmp_path: Path) -> None:
     (guide,) = (one for one in documents() if one.name == "docs/guides/testing-applications.md")
     worker, *tests = (block.text for block in guide.blocks() if block.language == "python")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import functools
+import os
 import shutil
 import sys
 import tempfile
@@ -84,6 +85,7 @@ class Federation(LocalFederation):
     ) -> None:
         super().__init__(*swarms, config=config)
         self._parent_directory = parent_directory
+        self._owner = 0  # the process that started the nodes. A forked child must not verify or delete them
         self._failure: dict[str, str] | None = None  # the title, message and rerun command for the timeline
 
     def start(self) -> Self:
@@ -93,11 +95,11 @@ class Federation(LocalFederation):
         if self._helper is not None:
             raise UsageError("this federation is already running")
         directory = Path(tempfile.mkdtemp(prefix="zenmesh-test-", dir=self._parent_directory)).resolve()
-        self._directory, self._failure = directory, None
+        self._directory, self._failure, self._owner = directory, None, os.getpid()
         try:
             return super().start()
         except BaseException as error:
-            if isinstance(error, Exception) and any(directory.glob("*.log")):
+            if _is_failure(error) and any(directory.glob("*.log")):
                 error.add_note(f"node logs: {directory}")
             else:
                 shutil.rmtree(directory, ignore_errors=True)
@@ -105,7 +107,7 @@ class Federation(LocalFederation):
 
     def close(self) -> None:
         """Stop the nodes, and delete `directory` unless the test failed. This method is idempotent."""
-        was_running = bool(self._clients)
+        was_running = bool(self._clients) and self._owner == os.getpid()
         try:
             if was_running and self._failure is not None:
                 with suppress(ZenmeshError):  # the test's own failure matters more
@@ -118,6 +120,8 @@ class Federation(LocalFederation):
     def __exit__(self, *error: Any) -> None:
         __tracebackhide__ = True
         try:
+            if self._owner != os.getpid():
+                return
             if error[1] is None:
                 self.verify()
             elif _is_failure(error[1]):
