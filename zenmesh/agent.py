@@ -491,6 +491,12 @@ class _Changes:
                 return
 
 
+def _encode(op: str, members: dict[str, object]) -> bytes:
+    """Encode a message to the node. Invalid Unicode is an error in a result, and is replaced elsewhere."""
+    text = json.dumps({"op": op, **members}, allow_nan=False, ensure_ascii=False)
+    return text.encode(errors="strict" if op == "result" else "replace")
+
+
 class _Node:
     """The connection to the node, over standard input and output.
 
@@ -510,8 +516,7 @@ class _Node:
         self.draining = False
 
     def send(self, op: str, **members: object) -> None:
-        text = json.dumps({"op": op, **members}, allow_nan=False, ensure_ascii=False)
-        line = text.encode(errors="strict" if op == "result" else "replace")
+        line = _encode(op, members)
         with self._writing:
             self._output.write(line + b"\n")
             self._output.flush()

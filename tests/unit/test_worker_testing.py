@@ -15,6 +15,8 @@ from typing import Any
 import pytest
 import trio
 
+from mesh.agents.run.dialogue import MAX_RESULT
+from mesh.agents.run.lines import MAX_INPUT
 from zenmesh import UsageError
 from zenmesh.agent import Failed, Task, UnknownOutcome, agent
 from zenmesh.testing import (
@@ -300,3 +302,28 @@ def test_a_checkpoint_keeps_empty_directories_modes_and_symlinks() -> None:
 def test_the_pytest_plugin_does_not_import_zenmesh() -> None:
     script = "import sys, zenmesh_pytest; print([name for name in sys.modules if name.startswith('zenmesh')])"
     assert subprocess.check_output([sys.executable, "-c", script], text=True) == "['zenmesh_pytest']\n"
+
+
+def test_a_worker_does_not_change_the_working_directory_of_the_test() -> None:
+    before = os.getcwd()
+    run_worker(lambda task: os.chdir(task.dir))
+    assert os.getcwd() == before
+
+
+def test_values_that_a_node_rejects_are_rejected() -> None:
+    for value in ("\udc80", "x" * MAX_INPUT):
+        with pytest.raises(UsageError):
+            run_worker(lambda task: None, value)
+    with pytest.raises(UnicodeEncodeError):
+        run_worker(lambda task: "\udc80")
+    with pytest.raises(Failed):
+        run_worker(lambda task: "x" * MAX_RESULT)
+    assert len(run_worker(lambda task: task.input, "x" * (MAX_RESULT - 2)).result) == MAX_RESULT - 2
+    assert run_worker(lambda task: task.say("\udc80")).output == ["?"]
+
+
+def test_sleep_async_returns_while_the_clock_is_frozen(monkeypatch: pytest.MonkeyPatch) -> None:
+    readings = iter([1.6e9] * 1000)  # a loop that waits for the clock runs out of readings instead of hanging
+    with monkeypatch.context() as patch:
+        patch.setattr(asyncio.BaseEventLoop, "time", lambda loop: next(readings))
+        assert run_worker(lambda task: task.sleep_async(5)).slept_s == 5

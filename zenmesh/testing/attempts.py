@@ -9,17 +9,31 @@ import os
 import stat
 import tempfile
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import AbstractContextManager, nullcontext, suppress
+from contextlib import AbstractContextManager, chdir, nullcontext, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Literal, NamedTuple, NoReturn, cast
 
-from zenmesh.agent import _SAVED, Agent, Task, _Changes, _leaves, _Node, _run_cancellable, _running_trio
+from zenmesh.agent import (
+    _SAVED,
+    Agent,
+    Failed,
+    Task,
+    _Changes,
+    _encode,
+    _leaves,
+    _Node,
+    _run_cancellable,
+    _running_trio,
+)
+from zenmesh.client.session import encode
 from zenmesh.common.waiting import pause, resolve, run_in_loop
 from zenmesh.errors import UsageError
 
 Point = Literal["before_save", "after_save", "before_action", "after_action", "after_once", "before_result"]
 Allowed = type[Exception] | tuple[type[Exception], ...]
+
+MAX_JSON = 16 << 20  # the most bytes that a node accepts as the input or the result of a worker
 
 _MEMORY = "/dev/shm"
 _DESCRIPTIONS = {
@@ -135,7 +149,8 @@ class Execution:
         """Run one attempt in new directories. If it crashes, return the checkpoint from the moment of the crash."""
         __tracebackhide__ = True
         pause()  # raises if an asynchronous caller was cancelled
-        with tempfile.TemporaryDirectory(prefix="zenmesh-worker-", dir=_fast_directory()) as directory:
+        # `chdir` restores the test's working directory, in case the worker changes to one that is then deleted.
+        with tempfile.TemporaryDirectory(prefix="zenmesh-worker-", dir=_fast_directory()) as directory, chdir("."):
             sent = {f"dir/{name}": _file(content) for name, content in self.submission.files.items()}
             _write_tree(Path(directory), {**sent, **checkpoint})
             node = _SimulatedNode(self, Path(directory), resumed=bool(checkpoint))
@@ -174,16 +189,20 @@ class _SimulatedNode:
         submission, task_id = execution.submission, execution.run.task_id
         message = {"id": task_id, "key": submission.key, "idempotency_key": task_id}
         message |= {name: str(directory / name) for name in ("dir", "out", "state")}
-        self.task = _ObservedTask(self, {**message, "input": _through_json(submission.input)}, resumed=resumed)
+        if len(text := encode(submission.input)) > MAX_JSON:
+            raise UsageError(f"a worker accepts at most {MAX_JSON >> 20} MiB of input: send it as a file")
+        self.task = _ObservedTask(self, {**message, "input": json.loads(text)}, resumed=resumed)
 
     def send(self, op: str, **members: object) -> None:
         """Process one message of the JSON-lines contract. A killed attempt's messages are dropped."""
         if self.checkpoint is not None:
             return
-        message, run, permits = _through_json(members), self.execution.run, self.execution.permits
+        message, run, permits = json.loads(_encode(op, members)), self.execution.run, self.execution.permits
         key = message.get("key")
         match op:
             case "result":
+                if len(encode(message["value"])) > MAX_JSON:
+                    raise Failed(f"the result exceeds {MAX_JSON >> 20} MiB: write large results to files instead")
                 run.result = message["value"]
             case "progress":
                 run.progress.append((message["value"], message["note"]))
@@ -242,7 +261,7 @@ class _ObservedTask(Task):
 
     @property
     def after(self) -> list[dict[str, Any]]:
-        return list(_through_json(self._simulated.execution.submission.after))
+        return list(json.loads(encode(self._simulated.execution.submission.after)))
 
     def save(self, value: object) -> None:
         self._simulated.count_step()
@@ -260,7 +279,11 @@ class _ObservedTask(Task):
     async def sleep_async(self, seconds: float) -> None:
         self._simulated.count_step()
         self._run.slept_s += seconds
-        await super().sleep_async(0)
+        import asyncio
+
+        # Even a timer of 0 s may never fire in a test that freezes the clock.
+        await (_running_trio() or asyncio).sleep(0)
+        self.check()
 
     async def _once(self, key: str, action: Callable[[], object], *rest: Any, **named: Any) -> bool:
         def record_and_run() -> object:
@@ -303,10 +326,6 @@ def _fast_directory() -> str | None:
         return None
     found = os.statvfs(_MEMORY)
     return _MEMORY if found.f_bavail * found.f_frsize >= 1 << 30 and not found.f_flag & os.ST_NOEXEC else None
-
-
-def _through_json(value: object) -> Any:
-    return json.loads(json.dumps(value, allow_nan=False))
 
 
 def _read_files(directory: Path) -> dict[str, bytes]:
