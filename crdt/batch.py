@@ -129,7 +129,10 @@ def parse_header(envelope: bytes) -> SignedHeader:
 
 
 def verify_header(signed: SignedHeader, federation: bytes, key: PublicKey, verify: keys.Verify) -> None:
-    """Raises BadSignature unless the author's queen key signed the header for this federation."""
+    """Verify a batch header.
+
+    Raises BadSignature unless the header belongs to `federation` and is signed by `key`, the author's queen key.
+    """
     if signed.header.federation != federation:
         raise BadSignature("batch belongs to another federation", Offence.FEDERATION)
     if signed.envelope.kid != key:

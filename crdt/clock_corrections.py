@@ -73,7 +73,10 @@ def made_at(stamp: int, corrections: ClockCorrections) -> int:
 
 
 def stamp_for(moment: int, corrections: ClockCorrections) -> int:
-    """Return the first stamp after the last correction whose corrected time is `moment` or later."""
+    """Convert the corrected time `moment` back to a raw stamp.
+
+    The result is the smallest stamp that follows the last clock correction and represents `moment` or a later time.
+    """
     if not corrections:
         return moment
     end, _, wall_ms = corrections[-1]

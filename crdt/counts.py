@@ -49,7 +49,9 @@ class Count:
     ids: bytes = b""
 
     def add(self, author: Author, amount: int, taken: PNCounter, stamp: int, id_: bytes) -> Count:
-        """Return a copy with `amount` added, which may be negative. `taken` is the total that all logs have removed.
+        """Return a copy of this count with `amount` added. The amount may be negative.
+
+        `taken` contains the amounts that all logs together have removed from the counter.
 
         Raises:
             UsageError: the total exceeds 63 bits.
@@ -108,7 +110,7 @@ def _left(added: GCounter, taken: GCounter) -> int:
 
 
 def _covers(added: PNCounter, taken: PNCounter, actor: Actor) -> bool:
-    """Return True if `actor` has added at least as much as the logs claim to have removed from its totals."""
+    """Return True if the amounts removed from `actor`'s totals (`taken`) do not exceed what it added (`added`)."""
     sides = (added.up, taken.up), (added.down, taken.down)
     return all(took.totals[actor] <= own.totals[actor] for own, took in sides)
 
@@ -118,5 +120,5 @@ def _actors(counter: PNCounter) -> dict[Actor, int]:
 
 
 def _name(author: Author) -> bytes:
-    """Return the prefix of an author's actor names."""
+    """Return the prefix shared by all of `author`'s actor IDs: the swarm ID followed by the term."""
     return author.swarm + author.term.to_bytes(8, "big")

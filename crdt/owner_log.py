@@ -27,7 +27,7 @@ _BATCH_OVERHEAD, _OP_OVERHEAD = 600, 140  # bytes of the Python objects that hol
 
 
 class Flag(IntEnum):
-    """Whether a log can still grow."""
+    """The state of a log: live, forked or closed. Only a live log can keep growing."""
 
     LIVE = 0
     FORKED = 1
@@ -106,7 +106,7 @@ class OwnerLog:
 
     @property
     def crowded(self) -> bool:
-        """Whether more than three quarters of the quota are used."""
+        """Whether this log has used more than three quarters of its quota."""
         limits = self._limits
         return 4 * len(self.entries) > 3 * limits.entries_per_owner or 4 * self.size > 3 * limits.bytes_per_owner
 
@@ -167,10 +167,12 @@ class OwnerLog:
         self.retained_bytes += self._retained[-1].size
 
     def cut_at(self, seq: int, flag: Flag) -> bool:
-        """Rewind to the state after batch `seq` and end the log there. Return False if that state cannot be restored.
+        """Truncate the log after batch `seq`, and rewind its state. Return False if the state cannot be fully
+        restored.
 
-        This happens when the undo records are no longer retained. The entries that later batches wrote are still
-        dropped, but entries that they removed cannot be restored, so the correct state must be fetched from a peer.
+        Restoring fails if the undo records for the later batches are no longer retained. The entries that those
+        batches wrote are still dropped, but the entries that they removed cannot be brought back. The correct state
+        must then be fetched from a peer.
         """
         self.flag, self.cut = flag, seq
         while self._retained and self.seq > seq:
@@ -202,7 +204,11 @@ class OwnerLog:
         self.retained_bytes = 0
 
     def forget(self, keep_bytes: int, acked: int = 0) -> None:
-        """Drop the retained batches up to `acked`. Then drop the oldest until at most `keep_bytes` remain."""
+        """Drop old batches from memory.
+
+        Batches up to the sequence number `acked` are always dropped. More are then dropped, oldest first, until at
+        most `keep_bytes` bytes remain.
+        """
         while self._retained and (self.retained_bytes > keep_bytes or self.first_retained <= acked):
             first = self._retained.popleft()
             self.retained_bytes -= first.size

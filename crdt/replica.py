@@ -227,10 +227,10 @@ class Replica(Namespace):
         return Receipt(ReceiptStatus.FORKED, author, proof.seq, raw)
 
     def _cuts_more(self, author: Author, known: int, seq: int) -> bool:
-        """Whether a fork at `seq` is earlier than the `known` fork, and would remove batches that this node holds.
+        """Return True if a new fork at `seq` would remove more of this node's batches than the fork at `known` did.
 
-        Any other proof would change nothing, and accepting it would let a malicious author flood the node with proofs
-        for sequence numbers that its log never reached.
+        Other fork proofs are ignored because they would change nothing. Accepting them would let a malicious author
+        flood the node with proofs for sequence numbers that its log never reached.
         """
         log = self.logs.get(author)
         return seq < known and log is not None and seq <= log.seq
@@ -285,10 +285,13 @@ class Replica(Namespace):
     # whole logs
 
     def advances(self, author: Author, seq: int) -> bool:
-        """Whether to install a snapshot at `seq`: it must be newer than the local copy, and not past the cut.
+        """Return True if a snapshot of `author`'s log at `seq` should be installed.
 
-        If this node has no copy of the log, it accepts even a snapshot past the cut. The log is then stranded until a
-        peer sends the valid state (`OwnerLog.stranded`).
+        The snapshot must be newer than the local copy, unless that copy is invalid (`OwnerLog.stranded`). If the log
+        has forked or closed, the snapshot must not extend past the log's last valid batch.
+
+        A node that has no copy of the log accepts any snapshot. If that snapshot extends too far, the log is stranded
+        until a peer sends the valid state.
         """
         log, cut = self.logs.get(author), self.cut_of(author)
         if log is None or log.head is None:
@@ -306,8 +309,8 @@ class Replica(Namespace):
     def room_for(self, author: Author) -> OwnerLog:
         """Create an empty log for `author`, without adding it to `logs`.
 
-        Raises ProtocolViolation if both limits on the number of logs are reached: the node's total, and the limit for
-        the author's swarm.
+        Raises ProtocolViolation if the node has reached its limit on the total number of logs and the author's swarm
+        has also used up its own share. Reaching only one of the two limits is not an error.
         """
         if author not in self.logs and len(self.logs) >= self.limits.owners:
             terms = sum(1 for known in self.logs if known.swarm == author.swarm)

@@ -43,7 +43,11 @@ def place_of(entry: bytes) -> bytes:
 
 
 def _usual_form(raw: bytes) -> int:
-    """Return the offset of the `kind` field if the op has the usual form, or 0. The field's value is not checked."""
+    """Return the offset of the op's `kind` field, or 0 if the op does not have the encoding that the fast path
+    handles.
+
+    The value of the field is not checked.
+    """
     try:
         length = raw[1] - _TEXT
         if raw[0] != _OP or not 0 < length < _LONG:

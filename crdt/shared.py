@@ -65,7 +65,7 @@ class Stamp(NamedTuple):
 
 
 class SlotEntry(NamedTuple):
-    """One log's entry in one slot. `value` is None for a removal."""
+    """One log's entry for a shared value, counter or set element. `value` is None for a removal."""
 
     stamp: Stamp
     value: Any
@@ -219,9 +219,9 @@ class Shared:
     # writing
 
     def newest(self, ops: Iterable[Op], latest: int) -> int:
-        """Return the latest timestamp in the slots that `ops` write.
+        """Return the latest timestamp among the existing entries that `ops` would overwrite.
 
-        The ops need a later timestamp to take effect.
+        To take effect, the ops must be given a later timestamp.
         """
         return max((self._newest_at(op, latest) for op in ops if op.collection in _COLLECTIONS), default=0)
 
@@ -245,9 +245,9 @@ class Shared:
         return Op(collection=VALUES, key=key, kind=OpKind.DEL, value=None, observed=observed)
 
     def _others(self, author: Author, key: str, slot: Slot) -> tuple[tuple[int, int, int], ...]:
-        """Return the dots of other logs' entries in a slot.
+        """Return the dots (write IDs) of other authors' entries for the same value or set element.
 
-        `author`'s tombstone must be kept while any of these exist.
+        A tombstone from `author` hides those entries, so it must be kept for as long as any of them exists.
         """
         entries = [
             one for other, one in self._entries_at(key, slot).items() if other != author and one.value is not None
@@ -308,7 +308,9 @@ class Shared:
                     yield Op(collection=collection, key=key, kind=kind, value=element, observed=())
 
     def _redundant(self, author: Author, key: str, slot: Slot, latest: int) -> bool:
-        """Whether the visible value is the same without `author`'s entry in this slot."""
+        """Return True if deleting `author`'s entry for this value or set element would not change the visible
+        value.
+        """
         entries = self._entries_at(key, slot)
         mine = entries[author]
         if slot == (COUNTS, None):
@@ -326,7 +328,10 @@ class Shared:
 
 
 def _decode_value(op: Op, author: Author) -> Any:
-    """Decode an entry's value; None for a removal. Raises DecodeError if it does not fit its collection."""
+    """Decode an entry's value, or return None for a removal.
+
+    Raises DecodeError if the value is not valid for the entry's collection.
+    """
     place = op.collection, op.kind
     if place in ((SETS, OpKind.RM), (VALUES, OpKind.DEL)):
         return None
@@ -349,9 +354,9 @@ def _by_stamp(one: SlotEntry) -> Stamp:
 
 
 def _is_member(entries: Words, clears: Sequence[SlotEntry], latest: int) -> bool:
-    """Whether an element is in its set.
+    """Return True if an element is currently in its set, given each log's entry for that element.
 
-    An ADD is ignored if the set was later cleared by a swarm that had seen it.
+    An ADD is ignored if a swarm that had seen the ADD later cleared the whole set.
     """
     standing = {a: w for a, w in entries.items() if w.value is None or not _cleared(w.stamp, clears)}
     newest = _newest(standing, latest)
@@ -367,6 +372,9 @@ def _cleared(stamp: Stamp, clears: Iterable[SlotEntry]) -> bool:
 
 
 def _shows_count(entries: Words) -> bool:
-    """Whether a counter exists: it was not removed, or it has additions that the removal did not observe."""
+    """Return True if a counter currently exists.
+
+    A deleted counter still exists if it has a nonzero total from additions that the deleting swarm had not seen.
+    """
     newest = _newest(entries, _EVER)
     return newest is not None and (not newest.value.removed or total_of(w.value for w in entries.values()) != 0)

@@ -76,7 +76,10 @@ def load_snapshot(replica: Replica, raw: bytes) -> Author:
 
 @dataclass(frozen=True, slots=True)
 class _State:
-    """A log's state: a signed header, the entries by path, and their trie, whose root must match the header."""
+    """A log's state: a signed header, the entries by path, and their trie.
+
+    The trie's root hash must match the state root in the header.
+    """
 
     signed: SignedHeader
     entries: dict[bytes, bytes]

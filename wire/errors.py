@@ -168,9 +168,9 @@ class DiskFull(StoreError):
 
 
 def no_listening(field: str, address: str, error: OSError, advice: str) -> ZenmeshError:
-    """Return the error for failing to listen on `address`, the value of the setting `field`.
+    """Build the exception to raise when the node cannot listen on `address`, which comes from the setting `field`.
 
-    A network that is not up yet, or a port that is in use, yields `Busy`. Other causes yield `ConfigError`.
+    The exception is `Busy` if the network is not up yet or the port is in use, and `ConfigError` otherwise.
     """
     rule = f"cannot listen on this address: {error.strerror or error}; {advice}"
     wrong = ConfigError(field, address, rule)

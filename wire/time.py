@@ -53,8 +53,8 @@ class HlcClock:
         return Hlc(self._last)
 
     def observe(self, stamp: int) -> None:
-        """Ensure that all later stamps are larger than `stamp`.
+        """Advance the clock so that every stamp that it issues from now on is larger than `stamp`.
 
-        The caller must first reject stamps from the future.
+        The caller must first check that `stamp` is not in the future.
         """
         self._last = max(self._last, stamp)

@@ -46,7 +46,10 @@ class VectorRow(Struct, frozen=True, array_like=True):
 
 
 class Hello(Struct, frozen=True, array_like=True):
-    """SYNC_HELLO: the sender's version vector. In a reply, `answers` is the peer's nonce. Otherwise it is 0."""
+    """SYNC_HELLO: the sender's version vector.
+
+    If this message replies to a HELLO, `answers` is the nonce of that HELLO. Otherwise `answers` is 0.
+    """
 
     nonce: Natural
     answers: Natural
@@ -59,8 +62,9 @@ class Hello(Struct, frozen=True, array_like=True):
 class Want(Struct, frozen=True, array_like=True):
     """A request for the batches in one log that follow batch `seq`. `hash` is the hash of batch `seq`.
 
-    The peer replies with the log's signed head in place of batches if it no longer retains them, or if `seq` is 0 and
-    `anew` is true. If `stream` is true, the head is followed by the entries whose path sorts after `after`.
+    The peer replies with the log's signed head instead of batches in two cases: if it no longer retains the batches,
+    or if `seq` is 0 and `anew` is true. If `stream` is true, the peer then also sends the entries whose path sorts
+    after `after`.
     """
 
     swarm: Bytes16

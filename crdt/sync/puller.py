@@ -180,7 +180,7 @@ class Puller:
     def _ask(self) -> None:
         """Request the missing logs that no other session is fetching.
 
-        If there are none, this session stops pulling.
+        If there are no such logs, this session makes no further requests.
         """
         wants: list[Want] = []
         whole: list[Want] = []
@@ -334,7 +334,10 @@ class Puller:
     # finishing
 
     def _answered(self, wants: int) -> None:
-        """Record that the peer answered `wants` requests. Extra answers, as from an earlier session, are ignored."""
+        """Subtract `wants` from the number of unanswered requests.
+
+        The number never goes below zero, so stray answers from an earlier session are ignored.
+        """
         self._unanswered -= min(wants, self._unanswered)
 
     def _finish_stream(self, stream: _Stream) -> list[SyncEvent]:

@@ -35,7 +35,10 @@ class Repair:
         self._start()
 
     def _start(self) -> None:
-        """Start comparing from the current state, including entries fetched for an earlier target."""
+        """Restart the trie comparison at the root.
+
+        Entries that were already fetched for an earlier target are first merged into the local state.
+        """
         self._base |= self._fetched
         self._trie.update({path: entry_digest(entry) for path, entry in self._fetched.items()})
         self._fetched, self._dropped = {}, {}

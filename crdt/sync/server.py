@@ -176,7 +176,11 @@ class Server:
         return sum(map(len, log.batches_from(want.seq + 1))) <= max(2 * log.size, SMALL_STATE)
 
     def _answer_otherwise(self, want: Want) -> None:
-        """Answer `want` without batches: send our header if it conflicts with the peer's, or else the log's state."""
+        """Answer a request that cannot be served with batches.
+
+        If the peer's batch at `want.seq` conflicts with ours, send our header for that batch. Otherwise send a
+        snapshot of the log.
+        """
         log = self._replica.logs[want.author]
         held = log.head_at(want.seq)
         if held is not None and held.hash != want.hash and not want.anew:
@@ -231,7 +235,11 @@ class Server:
             self._stream = _Stream(log, request.seq, iter(held))
 
     def _tell_head(self, log: OwnerLog, streamed: bool) -> None:
-        """Send a log's signed head and pin its state. The entries follow as a stream or by tree requests."""
+        """Send a log's signed head, and keep a copy of the log's current entries for later requests.
+
+        If `streamed` is true, the entries will follow as a stream. Otherwise the peer fetches them with tree
+        requests.
+        """
         assert log.head is not None, "a servable log must have a head"
         self._data(Snapshot(head=log.head.envelope, entries=len(log.entries), streamed=streamed))
         before = self._pinned.pop(log.author, None)

@@ -99,7 +99,7 @@ class SyncSession:
 
     @property
     def futile(self) -> bool:
-        """Whether neither side needed anything."""
+        """Whether the session was unnecessary, because neither side needed any data from the other."""
         return not (self._asked or self._puller.asked)
 
     @property
@@ -112,7 +112,10 @@ class SyncSession:
 
     @property
     def left(self) -> Mapping[Author, int]:
-        """The logs that were skipped because other sessions are fetching them, with the peer's seq for each."""
+        """The logs that this session skipped because other sessions are fetching them.
+
+        Each log is mapped to the sequence number that this session's peer has reached in it.
+        """
         return self._puller.left
 
     def end(self) -> None:

@@ -23,7 +23,7 @@ T = TypeVar("T")
 
 
 def portion(logs: Sequence[T]) -> Sequence[T]:
-    """Return the fraction of `logs` that one session should request at a time.
+    """Return the subset of `logs` that one session should request at a time, leaving the rest for other sessions.
 
     `logs` are the logs that this node lacks entirely and that no other session has claimed.
     """
@@ -32,10 +32,10 @@ def portion(logs: Sequence[T]) -> Sequence[T]:
 
 @dataclass(slots=True)
 class _Goal:
-    """The range of batches that this node needs for one log: those after batch `begun`, up to batch `seq`.
+    """The range of batches that this node needs for one log: from `begun` (exclusive) to `seq` (inclusive).
 
-    If the log arrives as a snapshot, `staged` estimates the progress in batches from the fraction of entries
-    received.
+    If the log arrives as a snapshot, `staged` is an estimate of the number of batches received. It is derived from
+    the fraction of the snapshot's entries that have arrived.
     """
 
     begun: int
@@ -68,7 +68,9 @@ class Shares:
     # progress
 
     def miss(self, author: Author, held: int, seq: int) -> None:
-        """Record that this node's copy of a log ends at batch `held`, while a peer's copy ends at `seq`."""
+        """Record that this node is missing part of a log: its own copy ends at batch `held`, and a peer's copy at
+        `seq`.
+        """
         self._goals.setdefault(author, _Goal(held, max(held, seq)))
 
     def staged(self, author: Author, entries: int, expected: int) -> None:
@@ -92,6 +94,6 @@ class Shares:
         return received, expected
 
     def settle(self) -> None:
-        """Reset the progress, once nothing is missing."""
+        """Reset the progress counters. Call this once no log is missing any batches."""
         self._goals = {}
         self._shown = (0, 1)

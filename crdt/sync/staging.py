@@ -37,7 +37,10 @@ class Staging:
         self._staged: dict[Author, _Staged] = {}
 
     def last_path(self, author: Author) -> bytes | None:
-        """Return the path after which a stream resumes; None if it must start from the beginning."""
+        """Return the last trie path received for `author`'s log, after which an interrupted stream can resume.
+
+        Return None if the stream must start from the beginning.
+        """
         staged = self._staged.get(author)
         return staged.last_path or None if staged else None
 
@@ -56,10 +59,11 @@ class Staging:
         return staged is not None and staged.stream is stream
 
     def add(self, author: Author, entries: Mapping[bytes, bytes], limits: Limits, stream: object = None) -> None:
-        """Stage the next entries of `stream`, or entries that a repair fetched if `stream` is None.
+        """Add `entries` to the staging area for `author`'s log.
 
-        If the staged log then exceeds its owner's quota, it is discarded, because it must include entries that the
-        owner has since deleted.
+        `stream` identifies the stream that delivered the entries, or is None if a Merkle repair fetched them. If the
+        staged log now exceeds its owner's quota, it is discarded: a valid log fits the quota, so the staged copy must
+        include entries that the owner has since deleted.
         """
         staged = self._staged.pop(author, None) or _Staged()
         if staged.stream is not stream:
