@@ -40,7 +40,10 @@ _RECENT = 8  # how many recently served directories have their chunk lists cache
 
 
 class ChunkWorker:
-    """Executes the node's chunk store orders in a thread pool. Unreferenced chunks may use up to `room` bytes."""
+    """Runs the node's chunk store operations in a thread pool.
+
+    Unreferenced chunks are cached, and may use up to `room` bytes.
+    """
 
     def __init__(
         self, store: ChunkStore, report: Callable[[msgspec.Struct], None], idle_s: float = IDLE_S, room: int = 0
@@ -55,12 +58,12 @@ class ChunkWorker:
 
     @property
     def workers(self) -> Mapping[type[msgspec.Struct], Worker]:
-        """The handler for each order type. No handler blocks."""
+        """A mapping from each type of chunk store operation to its handler. The handlers never block."""
         orders = FindMissing, StoreChunk, StoreDelta, ReadChunk, DropChunks, DeleteChunks
         return dict.fromkeys(orders, self._enter.send_nowait)
 
     async def run(self) -> None:
-        """Process orders until cancelled."""
+        """Run the queued chunk store operations until cancelled."""
         async with trio.open_nursery() as nursery:
             for _ in range(THREADS):
                 nursery.start_soon(self._work)
@@ -72,7 +75,10 @@ class ChunkWorker:
                 self._report(answer)
 
     def carry_out(self, order: msgspec.Struct) -> msgspec.Struct | None:
-        """Execute an order synchronously, and return its report. Disk errors are reported, not raised."""
+        """Run one chunk store operation synchronously, and return a report of its outcome.
+
+        Disk errors are included in the report rather than raised.
+        """
         match order:
             case FindMissing(root=root, limit=limit):
                 return self._find_missing(root, limit)

@@ -41,7 +41,8 @@ BURST, PER_SECOND = 6, 0.1  # rate limit per requester
 class DialBack:
     """The dial-back protocol, which tests whether a node accepts inbound connections.
 
-    It asks other peers to dial this node, and serves such requests from peers for which `near(peer)` returns True.
+    This class implements both sides. It asks other peers to dial this node, and it dials back any requesting peer for
+    which `near(peer)` returns True.
     """
 
     def __init__(self, host: Any, near: Callable[[PeerId], bool], stats: Counter[str]) -> None:

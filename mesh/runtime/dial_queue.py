@@ -28,7 +28,7 @@ Dial = Callable[[float], Awaitable[bool]]
 
 @dataclass(slots=True)
 class _Patience:
-    """How much longer a dial may keep its slot."""
+    """The time for which a dial may continue to occupy one of the dial queue's concurrency slots."""
 
     step_s: float = CONNECT_STEP_S
     steps: int = STEPS
@@ -38,14 +38,14 @@ _patience: ContextVar[_Patience | None] = ContextVar("patience", default=None)
 
 
 def await_answer() -> None:
-    """Extend the current dial's time in its slot slightly, because its TCP connection is established."""
+    """Let the current dial hold its dial queue slot slightly longer. Call this once the TCP connection is open."""
     _extend(ANSWER_STEP_S)
 
 
 def keep_slot() -> None:
-    """Extend the current dial's time in its slot, because the peer has begun the handshake.
+    """Let the current dial hold its dial queue slot longer. Call this once the peer has begun the handshake.
 
-    A TCP connection alone is not enough for this extension, since proxies and frozen nodes also accept connections.
+    An open TCP connection is not enough for this extension, because proxies and frozen nodes also accept connections.
     """
     _extend(HANDSHAKE_STEP_S)
 

@@ -40,7 +40,7 @@ class Disk:
         return self._wary == 0
 
     async def append(self, records: Sequence[Record]) -> None:
-        """Make `records` durable. Raises StoreError when the store is poisoned."""
+        """Write `records` durably. Raises StoreError if this write or an earlier one has failed."""
         if not self.quick:
             self._wary -= 1
             await _in_thread(self._store.append, records)

@@ -215,7 +215,10 @@ class NodeLoop:
         self._refuse_waiting()
 
     def _take(self, event: NetworkEvent) -> bool:
-        """Queue a network event if the next round has room for it."""
+        """Queue a network event for the next round of the loop.
+
+        Return False, without queuing it, if that round is full.
+        """
         if has_room := len(self._inbox) < EVENTS_PER_ROUND:
             self.post(event)
         return has_room

@@ -310,7 +310,7 @@ class Libp2pNetwork:
     # links
 
     def is_relay(self, peer: PeerId, muxed: Any) -> bool:
-        """Return True if this is a connection to a relay rather than a link to a peer."""
+        """Return True if this connection leads to a relay server, rather than to another node."""
         return peer in self.relays and bool(muxed.is_initiator)
 
     def link_up(self, peer: PeerId, muxed: Any, connection: Any) -> _Link:
@@ -482,7 +482,10 @@ class Libp2pNetwork:
         return link is not None and not link.carried and peer in self._trust
 
     def _carries(self, peer: PeerId) -> bool:
-        """Return True if `peer` is a member or relay that may relay this node's connections."""
+        """Return True if `peer` can relay this node's connections.
+
+        It must be either a directly connected member, or a relay server that has admitted this node.
+        """
         return self._near(peer) or self.relays.admits(peer)
 
     async def check_reach(self) -> list[results.DialBack]:

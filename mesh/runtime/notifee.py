@@ -58,7 +58,10 @@ def remote_address(connection: Any, muxed: Any) -> str:
 
 
 def untranslated(address: str) -> str:
-    """Convert a NAT64 address to the IPv4 address that it stands for, which is the only form allowed in a ticket."""
+    """Convert a NAT64 multiaddr to the IPv4 multiaddr that it stands for. Other addresses are returned unchanged.
+
+    This is needed because a ticket must not contain a NAT64 address.
+    """
     if not address.startswith(_TRANSLATED):
         return address
     _, _, host, *rest = address.split("/")

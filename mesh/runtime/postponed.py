@@ -1,12 +1,12 @@
-"""Postpones rounds that nobody is waiting for, so that several of them share one fsync.
+"""Delays effects that nobody is waiting for, so that several rounds of the node loop share one fsync.
 
-When another swarm writes in a loop, each of its batches would cost this node an fsync and an acknowledgement. A batch
-that follows another within `DELAY` is applied immediately, but its record and acknowledgement wait for the following
-ones. Any other effect, such as a reply to a reader, ends the wait, so nothing leaves the node before its records are
-durable.
+When another swarm writes continuously, each of its batches would cost this node an fsync and an acknowledgement. So
+if a batch arrives within `DELAY` of the previous one, it is applied immediately, but its disk write and
+acknowledgement are held back and combined with those of later batches. Any other effect, such as a reply to a reader,
+flushes the held effects. Nothing therefore leaves the node before its records are durable.
 
-A sender that waits for each acknowledgement would only be slowed down. As with TCP's delayed ACKs, this is detected
-when a wait collects no second batch, and nothing is then postponed for `PROMPT`.
+The delay would only slow down a sender that waits for each acknowledgement. As with TCP's delayed ACKs, such a sender
+is detected when no second batch arrives during a delay. Delaying is then disabled for the duration `PROMPT`.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ PROMPT = 250 * MILLISECOND
 
 
 class Postponed:
-    """Holds the effects of postponed rounds."""
+    """Holds the effects that the node loop has delayed so that they can share one fsync."""
 
     def __init__(self) -> None:
         self.until: Instant | None = None  # when the effects are due, if there are any

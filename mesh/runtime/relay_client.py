@@ -62,9 +62,9 @@ class _Relay:
 
 
 class RelayClient:
-    """Maintains connections to the relays in the latest `UseRelays` order.
+    """Maintains connections to the relays listed in the most recent `UseRelays` instruction.
 
-    `dial` connects to a peer, and raises an exception on failure.
+    The `dial` callback connects to a peer, and raises an exception on failure.
     """
 
     def __init__(
@@ -93,7 +93,7 @@ class RelayClient:
         return any(relay.peer == peer for relay in self.connected())
 
     def use(self, order: UseRelays) -> None:
-        """Connect to the relays in `order`, and disconnect from all others."""
+        """Connect to the relays that `order` lists, and disconnect from all other relays."""
         before, self._credentials = self._credentials, self._credentials.updated(order.credentials)
         for peer in [peer for peer in self._relays if all(one.peer != peer for one in order.relays)]:
             self._relays.pop(peer).scope.cancel()

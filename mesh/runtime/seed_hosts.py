@@ -31,10 +31,10 @@ Connect = Callable[[PeerId, str], Awaitable[None]]
 
 
 class SeedHosts:
-    """Probes each host indefinitely, and posts the peers that it finds. `hosts` are multiaddrs without a peer ID.
+    """Probes each host indefinitely, and reports the peers that it finds. `hosts` are multiaddrs without a peer ID.
 
-    If a node finds itself among the hosts, it may found a federation. The node's own ID is therefore reported only
-    after all hosts have been tried, since a slower host may already have a federation.
+    A node that finds itself among the hosts may create a new federation. Its own ID is therefore reported only after
+    all hosts have been tried, in case a host that is slower to respond already belongs to a federation.
     """
 
     def __init__(

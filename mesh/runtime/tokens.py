@@ -23,13 +23,16 @@ class Tokens:
         self.level = self.burst
 
     def take(self, cost: float, now: float) -> float:
-        """Take `cost` tokens, going into debt if necessary. Return the seconds until the debt is repaid, or 0."""
+        """Take `cost` tokens, even if that makes the bucket's balance negative.
+
+        Return the number of seconds until the balance is back to zero, or 0 if it is not negative.
+        """
         self._refill(now)
         self.level -= cost
         return max(0.0, -self.level / self.rate)
 
     def try_take(self, now: float) -> bool:
-        """Take one token and return True, or return False if none is available. This never creates a debt."""
+        """Take one token and return True, or return False without taking anything if no token is available."""
         self._refill(now)
         if self.level < 1:
             return False
@@ -37,12 +40,12 @@ class Tokens:
         return True
 
     def has(self, cost: float, now: float) -> bool:
-        """Return True if `cost` tokens could be taken without a debt."""
+        """Return True if the bucket currently holds at least `cost` tokens."""
         self._refill(now)
         return self.level >= cost
 
     def debt(self, now: float) -> float:
-        """Return the seconds until the debt is repaid."""
+        """Return the number of seconds until the bucket's balance is no longer negative."""
         return self.take(0, now)
 
     def _refill(self, now: float) -> None:

@@ -195,8 +195,9 @@ class ChunkStore:
     def drop(self, keep: Container[bytes], idle_s: float, room: float = math.inf) -> int:
         """Evict cached chunks that are not in `keep`, and return how many were removed. Raises StoreError.
 
-        Chunks unused for `idle_s` are removed, then the least recently used ones until the rest fit in `room` bytes.
-        Opening the store restarts every chunk's grace period.
+        Chunks that have been unused for `idle_s` seconds are removed. The least recently used chunks are then removed
+        until the rest fit in `room` bytes. A chunk is never evicted during a grace period after its last use, or
+        after the store was opened.
         """
         now, wall, cached, dropped = self._clock(), self._wall(), [], 0
         with disk_errors(self._directory):
@@ -219,13 +220,13 @@ class ChunkStore:
         return dropped
 
     def delete(self, names: Container[bytes], keep: Container[bytes]) -> bool:
-        """Durably remove the chunks in `names`, and all chunks with no known owner. Raises StoreError.
+        """Durably remove the chunks in `names`, along with other unreferenced chunks. Raises StoreError.
 
-        Chunks in `keep` are never removed. A chunk outside `names` is also kept if a local writer used it within the
-        last `OWN_GRACE_S` seconds.
+        The chunks in `keep` are still referenced, and are never removed. A chunk that is not in `names` is also kept
+        if a local writer used it within the last `OWN_GRACE_S` seconds.
 
-        Return False if any chunk to be removed was used very recently, because a writer may be about to reference it.
-        The caller must then try again with an updated `keep`.
+        Return False, without removing anything, if one of the chunks to be removed was used very recently. A writer
+        may be about to reference that chunk, so the caller must try again with an updated `keep`.
         """
         self.settle()
         with self._lock:

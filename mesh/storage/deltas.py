@@ -155,8 +155,9 @@ class _Earlier:
     def _choose(self, origin: bytes, bases: Sequence[bytes]) -> None:
         """Select the base directories in which to look for earlier versions of files.
 
-        Bases without an origin are always selected. In addition, the newest base with the given `origin` is selected.
-        If there is none, the newest base from each of the `ORIGINS` most recent origins is selected instead.
+        A directory's origin identifies the local directory that it was sent from. The newest base with the given
+        `origin` is selected. If there is no such base, the newest base of each recent origin is selected, up to a
+        limit of `ORIGINS`. Bases that have no origin are always selected as well.
         """
         roots, newest = {}, dict[bytes, bytes]()
         for name in bases:
@@ -169,9 +170,10 @@ class _Earlier:
         self._bases = {name: root for name, root in roots.items() if name in chosen or not root.origin}
 
     def _compare(self, entries: Sequence[Entry], *, is_git: bool) -> tuple[list[bytes], dict[bytes, list[Slice]]]:
-        """Match a manifest page's `entries` with their earlier versions in the bases.
+        """Match a manifest page's `entries` with their earlier versions in the base directories.
 
-        Return the earlier pages that list those files, and a map from each new chunk to the slices that it replaces.
+        Return the base manifest pages that list those files, and a map from each new chunk to the byte ranges of old
+        chunks that it replaces.
         """
         found = {entry.path: place for entry in entries if (place := self._find(entry.path, is_git=is_git))}
         pages = [page for page, _ in Counter(page for page, _ in found.values()).most_common(2)]

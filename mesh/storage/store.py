@@ -84,10 +84,11 @@ class _Mark(IntEnum):
 class Recovered:
     """The data and recovery status that `Store.open` returns.
 
-    `clean` means that the last process shut down cleanly, with no unsettled doubt. `cut` means that the last write
-    was torn, or that an earlier doubt is still unsettled. `damage` lists the corruption that this call found,
-    starting with the journal. `doubt` says how much signed data may have been lost because of a cut, an earlier
-    doubt, or damage to any file other than a cache.
+    - `clean`: the last process shut down cleanly, and no data is suspected to be lost.
+    - `cut`: the last write was torn, or a possible data loss from an earlier run is still unresolved.
+    - `damage`: the corruption that was found while opening the store, starting with the journal.
+    - `doubt`: how much of the data that this node signed may have been lost. It reflects a torn write, an unresolved
+      earlier loss, and damage to any file other than a cache.
     """
 
     records: list[Record] = field(default_factory=list)
@@ -175,7 +176,8 @@ class Store:
         """Make `records` durable, in order, with one write and one fsync.
 
         Raises:
-            StoreError: the store is poisoned. `DiskFull` when that is the cause.
+            StoreError: this write or an earlier one failed, so the store is unusable. If the disk is full, the error
+                is the subclass `DiskFull`.
         """
         assert all(0 <= record.kind < FIRST_OWN_KIND for record in records), (
             "this record kind is reserved for the store"
@@ -184,17 +186,19 @@ class Store:
             self._segment.append(records)
 
     def save_file(self, name: str, data: bytes, durable: bool = True) -> None:
-        """Atomically replace the sealed file `name`. Raises StoreError if the store is poisoned.
+        """Atomically replace the checksummed file `name`. Raises StoreError if this write or an earlier one has
+        failed.
 
         If `durable` is False, the file is a cache: a power failure may bring back its old content, and damage to it
-        does not set `doubt`.
+        does not count as data loss (see `doubt`).
         """
         path = self._directory / file_name(name, SNAPSHOT if durable else CACHE)
         with self._guarded(), disk_errors(path):
             replace_file(path, seal(name, data), self._fs, settle=durable)
 
     def compact(self, snapshots: Mapping[str, bytes]) -> None:
-        """Save `snapshots`, and start a new, empty journal. Raises StoreError if the store is poisoned.
+        """Save `snapshots`, and start a new, empty journal. Raises StoreError if this write or an earlier one has
+        failed.
 
         The new snapshots and the existing ones together must cover every record in the old journal.
         """
@@ -211,7 +215,7 @@ class Store:
             self._fs.remove(old.path)
 
     def settle(self) -> None:
-        """Clear `doubt`. Raises StoreError if the store is poisoned.
+        """Clear `doubt`, the record of a possible data loss. Raises StoreError if an earlier write has failed.
 
         Call this once other nodes have confirmed that this store contains everything that this node has signed.
         """
@@ -224,7 +228,7 @@ class Store:
         """Write the clean-shutdown marker, unless `clean_body` is None, and close the files.
 
         Raises:
-            StoreError: the store is poisoned, so the marker was not written.
+            StoreError: a write has failed, so the marker was not written.
         """
         try:
             if clean_body is not None:
@@ -326,10 +330,10 @@ def _rewrite_snapshots(directory: Path, names: Sequence[str], fs: FileSystem, go
 def _repaired(
     path: Path, fs: FileSystem, raw: bytes, found: Scan, doubt_mark: list[Record], volatile: bool
 ) -> Segment:
-    """Open the segment at `path` for appending, after removing its corrupt parts.
+    """Open the journal segment at `path` for appending, after removing its corrupt parts.
 
-    An OPEN mark and any `doubt_mark` are appended. The file is rewritten if it has corrupt parts, or if its content
-    may not be durable (`volatile`).
+    An OPEN record is appended, along with any records in `doubt_mark`, which note a possible data loss. The whole
+    file is rewritten if it has corrupt parts, or if `volatile` is true, meaning that its content may not be durable.
     """
     marks = [*doubt_mark, Record(_Mark.OPEN, b"")]
     damaged = any(damage.path == str(path) for damage in found.damage)

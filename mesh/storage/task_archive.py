@@ -348,7 +348,10 @@ def _expire(database: sqlite3.Connection, order: WriteArchive) -> None:
 
 
 def _forget_effects(database: sqlite3.Connection, keys: set[str]) -> None:
-    """Delete the recorded effects for each task key in `keys`, unless an archived task still has that key."""
+    """Delete the records of once-only side effects for each task key in `keys`.
+
+    The records are kept if another archived task has the same key.
+    """
     query = "DELETE FROM effects WHERE task_key = :key AND NOT EXISTS (SELECT 1 FROM tasks WHERE key = :key)"
     database.executemany(query, ({"key": key} for key in sorted(keys)))
 

@@ -174,7 +174,8 @@ class MeshGossipSub(GossipSub):
     async def _emit_control_msgs(self, peers_to_graft: Any, peers_to_prune: Any, peers_to_gossip: Any) -> None:
         """Send GRAFT messages one peer at a time.
 
-        Given several peers, the library also sends each one the control messages of all earlier peers.
+        This works around a bug in py-libp2p: when it is given several peers in one call, each peer also receives the
+        control messages meant for the peers before it.
         """
         for peer, topics in peers_to_graft.items():
             await super()._emit_control_msgs({peer: topics}, {}, {})

@@ -107,7 +107,10 @@ def short_path_of(stream: Any) -> ShortPath | None:
 
 @contextmanager
 def offering(stream: Any, sink: Sink) -> Iterator[None]:
-    """During this block, offer small frames directly to `sink` whenever a task is waiting in `stream.read`."""
+    """Register `sink` to receive the small frames of `stream` directly, for the duration of the `with` block.
+
+    A frame is offered to `sink` only while a task is waiting in `stream.read`.
+    """
     path, stream_id = short_path_of(stream), stream.muxed_stream.stream_id
     sinks = {} if path is None else path.sinks
     sinks[stream_id] = sink

@@ -210,9 +210,10 @@ async def _request(stream: Any, limit: int) -> AdmissionRequest:
 
 
 async def _answer(stream: Any, reply: AdmissionReply) -> None:
-    """Send an admission reply.
+    """Send the reply to a node's admission request.
 
-    Older nodes get a refusal text that they recognise, or they would retry immediately.
+    For an older node, the reason for a refusal is replaced by a text that the node recognises. Otherwise that node
+    would retry immediately.
     """
     if stream.get_protocol() == ADMISSION:
         is_full = recognise("relay", reply.refusal) == Code.RELAY_FULL
