@@ -37,9 +37,10 @@ ANY = ("*",)  # an `include` that matches every ignored file
 
 
 class ChangeFilter:
-    """Checks an agent's changes against the files that the conversation sent to it. Raises DirectoryError or OSError.
+    """Decides which of an agent's changes are allowed, based on the files that the agent received.
 
-    New files that match a pattern in `include` are accepted even if the user's rules ignore them.
+    New files that match a pattern in `include` are accepted even if the user's ignore rules exclude them. Methods
+    raise DirectoryError or OSError.
     """
 
     def __init__(self, conversation: Conversation, include: Sequence[str] = ()) -> None:
@@ -47,10 +48,11 @@ class ChangeFilter:
         self._included = matcher(include)
 
     def refusals(self, changes: Mapping[bytes, Blob | None]) -> dict[bytes, str]:
-        """Return the paths that must be rejected, each with a sentence fragment that gives the reason.
+        """Return the paths whose changes must be rejected, each with a sentence fragment that gives the reason.
 
-        `changes` maps each path within the sent directory to its new version, or to None for a deletion. If the user
-        has since created a file at a path that may be sent, the change is not rejected: the merge reports a conflict.
+        `changes` maps each path within the sent directory to its new version, or to None for a deletion. If both the
+        agent and the user have created the same file, and no ignore rule excludes it, the change is not rejected
+        here. The merge reports it as a conflict instead.
         """
         sent, survey = self._conversation.sent, self._conversation.survey
         refused = dict.fromkeys(under([STAGING.encode()], changes), "is a name reserved by zenmesh")
@@ -78,10 +80,10 @@ class ChangeFilter:
         return refused
 
     def _rule_paths(self, changes: Iterable[bytes]) -> set[bytes]:
-        """Return the `.zenmeshignore` files, and the symlinks that lead to them.
+        """Return the paths of the `.zenmeshignore` files, and of the symlinks that lead to them.
 
-        If the user's directory is not available, only the ignore files above a changed path are looked up, because
-        finding all of them would read the whole stored tree.
+        If the user's directory is not available, only the parent directories of the changed paths are searched.
+        Finding every ignore file would require reading the whole stored tree.
         """
         sent, survey, name = self._conversation.sent, self._conversation.survey, os.fsencode(IGNORE_FILE)
         files = {name, *(parent + b"/" + name for path in changes for parent in parents(path))}

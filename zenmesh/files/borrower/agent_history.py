@@ -73,9 +73,11 @@ def _check_sent(commits: Iterable[str], record: Sent | None, place: Path) -> Non
 class AgentHistory:
     """The agent's commits up to `last`, as returned by `read_work`. Methods raise DirectoryError or ManifestError.
 
-    `foundations` lists the existing commits that the agent merged or rebased onto, other than the commit that the
-    user sent. `theirs` contains the changes that each of those commits has made since it diverged from the user's
-    branch. `replaced` lists the commits on the user's branch that the agent's rebase removed.
+    Attributes:
+
+    - `foundations`: the existing commits that the agent merged or rebased onto, except the commit that the user sent.
+    - `theirs`: for each of those commits, the changes that it has made since it diverged from the user's branch.
+    - `replaced`: the commits on the user's branch that the agent's rebase replaced.
     """
 
     def __init__(self, record: Sent | None, place: Path, data: GitData, work: Work, last: str) -> None:
@@ -93,10 +95,10 @@ class AgentHistory:
         self.theirs = [self._entries_between(fork, one) for one, fork in self._forks.items()]
 
     def step(self, commit: Commit, message: str, changes: Changes, moved: Container[bytes] = ()) -> Step:
-        """Return the step that recreates `commit` with the given `changes`.
+        """Return a `Step` that describes how to recreate the agent's `commit` with the given `changes`.
 
-        `moved` contains the paths that the user has committed since the task was sent. If the commit is a rebased
-        copy of one of the user's commits, it keeps the original author and message.
+        `moved` contains the paths that the user has committed since the task was sent. If `commit` is a rebased copy
+        of one of the user's commits, the step keeps the original author and message.
         """
         entries = {path: entry for path, entry in self.entries_of(commit).items() if path not in moved}
         own = {path: blob for path, blob in changes.items() if path not in entries}
@@ -106,7 +108,10 @@ class AgentHistory:
         return step
 
     def own_part(self, commit: Commit) -> Commit:
-        """Return `commit` with only the agent's own changes, omitting those taken from existing history."""
+        """Return a copy of `commit` that contains only the changes that the agent wrote itself.
+
+        Changes that a merge or rebase copied from existing commits are omitted.
+        """
         entries = self.entries_of(commit)
         changes = tuple(one for one in commit.changes if one.path not in entries)
         submodules = tuple(one for one in commit.submodules if one[0].encode("latin-1") not in entries)
@@ -143,9 +148,9 @@ class AgentHistory:
         }
 
     def is_public(self, path: bytes, blob: Blob) -> bool:
-        """Return True if this version of a file is already in the sent history.
+        """Return True if this version of a file is already in the git history that was sent to the agent.
 
-        A version that a rebase produced by merging such versions also counts.
+        Also return True if the agent's rebase produced this version purely by combining lines from that history.
         """
         if not self._head:
             return False

@@ -54,13 +54,15 @@ def apply(
 ) -> list[Change]:
     """Merge a result into the working tree, all or nothing, and return the changes made.
 
-    `directory` may be anywhere in the repository, and defaults to where `sent` came from. With `conflicts`,
-    conflicting lines get git-style markers, and other conflicts keep the user's file. `task` identifies the journal.
-    If a check passed, `checked` is the ID of the tree that it ran on, or "" if unknown, and a warning lists what the
-    check did not cover.
+    - `directory`: any directory in the repository. Defaults to the directory that `sent` came from.
+    - `conflicts`: if true, conflicting lines get git-style markers. For other conflicts, the user's file is kept.
+    - `task`: the task ID under which the undo journal is stored.
+    - `checked`: if a check passed, the ID of the tree that it ran on, or "" if that is unknown. A warning then lists
+      any files that the check did not cover.
+    - `paths`: apply only these files and directories.
+    - `lacking`: if true, leave an earlier apply of this result as it is, and apply only the missing edits.
 
-    With `paths`, only those files and directories are applied. With `lacking`, an earlier apply of this result is
-    left as it is, and only missing edits are applied. In both cases, the apply can be undone separately.
+    A partial apply with `paths` or `lacking` can be undone separately.
 
     Raises Conflict, which lists each file that cannot be merged, or DirectoryError if the result is corrupt or I/O
     fails.
@@ -161,10 +163,7 @@ def undo(directory: Path | None, tell: Tell, *, conflicts: bool = False, task: s
 
 
 def check_undo(place: Path, applies: Sequence[Applied]) -> None:
-    """Raise Conflict unless every earlier apply in `applies` can be undone, in the order given.
-
-    Nothing is written.
-    """
+    """Check that the given applies can be undone in order, and raise Conflict if not. No files are modified."""
     with as_directory_error(place), working_tree(place) as tree, ExitStack() as stack:
         files = Overlay(tree, {})
         for applied in applies:
@@ -185,9 +184,10 @@ def _lacking_among(
 
 
 def _note_rules(sent: bytes, place: Path) -> None:
-    """Add the current ignore rules to the conversation's stored rules before an undo.
+    """Add the current ignore rules to the conversation's stored rules before undoing an apply.
 
-    The undo may remove a `.gitignore` line that the user now relies on to keep a file private.
+    The undo may remove a line that the agent added to `.gitignore`. Storing the rule first keeps the matching files
+    private in later turns.
     """
     if _top_of(place) is not None:
         today, origin = DirectoryScan(place, repo=True).rules, origins.recall(sent)
@@ -248,7 +248,10 @@ def _top_of(directory: Path) -> Path | None:
 
 
 def _tell_what_git_sees(place: Path, done: list[Change], report: Report) -> None:
-    """Report new files that a changed .gitignore hides, and files of the user's that it no longer ignores."""
+    """Warn about the effects of the applied changes to `.gitignore` files.
+
+    The warnings cover new files that git now ignores, and existing files that git no longer ignores.
+    """
     if any(os.path.basename(path or "") == ".gitignore" for one in done for path in (one.path, one.old_path)):
         added = [os.fsencode(change.path) for change in done if change.status in ("added", "renamed")]
         for path in git.ignored_among(place, added):

@@ -95,7 +95,10 @@ def send(survey: DirectoryScan, rules: Rules, store: Chunks, tell: Tell) -> byte
 def pack_allowed(
     survey: DirectoryScan, rules: Rules, store: Chunks, tell: Tell, comparison: Comparison | None = None
 ) -> tuple[bytes, Rules]:
-    """Like `send`, but without recording the rules. Return the root hash and the completed rules."""
+    """Like `send`, but without recording which ignore rules were used.
+
+    Return the root hash, and `rules` extended with any further ignore files that were found.
+    """
     place, checkout, staging = survey.place, survey.checkout, STAGING.encode()
     with Report(tell) as report, as_directory_error(place), opened(place) as top:
         rules = survey.completed(rules)
@@ -127,7 +130,7 @@ def pack_allowed(
 def note(root: bytes, survey: DirectoryScan, rules: Rules, kept: Collection[bytes] = ()) -> None:
     """Record which directory the files with the hash `root` were sent from, and which ignore rules applied.
 
-    If a record already exists, its rules are kept, because they are at least as strict.
+    If `root` already has a record, the rules in that record are kept, because they are at least as strict as `rules`.
     """
     origin = origins.recall(root) or origins.Origin(str(survey.place), list(rules.exclude), rules=rules)
     origin.branch = None if survey.checkout is None else current_branch(survey.place)
@@ -254,10 +257,10 @@ def _check_not_excluded(place: Path, rules: Rules) -> None:
 
 
 def _with_own_rule(survey: DirectoryScan) -> set[bytes]:
-    """Return the tracked files that git ignores or that are marked skip-worktree or assume-unchanged.
+    """Return the tracked files that match a git ignore rule, or are marked skip-worktree or assume-unchanged.
 
-    These settings are tied to the file's exact name, so under a different spelling a branch would drop or leak the
-    file.
+    Git ties such a file's special status to its exact name. If the name on disk differs in case or Unicode form, a
+    branch created from the result could lose the file or expose its private contents.
     """
     return {*survey.known.unwatched, *map(os.fsencode, survey.git.tracked if survey.git else ())}
 

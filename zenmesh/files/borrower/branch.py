@@ -71,10 +71,13 @@ class Branch:
 def check_branch(
     directory: Path, name: str, conversation: str = "", whose: str = "conversation", advice: str = ""
 ) -> str:
-    """Check that a task in `conversation` may write the branch `name`, and return its tip, or "" if it is new.
+    """Check that a task in `conversation` may write the branch `name`.
 
-    Raises DirectoryError if the branch contains other work. In the error message, `whose` is the kind of owner, such
-    as "conversation", and `advice` replaces the default suggestion.
+    Return the branch's tip, or "" if the branch does not exist yet. Raises DirectoryError if the branch contains work
+    from anywhere else.
+
+    `whose` and `advice` only affect the error message. `whose` is the noun for the branch's owner, such as
+    "conversation", and `advice` replaces the default suggestion.
     """
     ref, printable_name = f"refs/heads/{name}", shown(os.fsencode(name))
     if not check_name(
@@ -111,15 +114,16 @@ def make_branch(
 ) -> Branch:
     """Create the branch `name`, or update it if this conversation created it. Raises DirectoryError.
 
-    `subject` is used for the commit of the agent's uncommitted changes. `source` selects a different branch from the
-    agent's repository. If a check passed, `checked` is the ID of its tree, or "" if unknown, and a warning lists what
-    the check did not cover.
-
-    With `inert`, commit messages cannot trigger forge actions or sign off in someone's name, and the `CommitFilter`
-    is strict. `describe` generates any missing commit messages. `masker` returns the function that masks a
-    directory's secrets.
-
-    An untracked `plan_file` that no agent changed is omitted, because git refuses to merge over an untracked file.
+    - `subject`: the commit subject for the changes that the agent left uncommitted.
+    - `source`: a branch in the agent's repository to use instead of its current branch.
+    - `checked`: if a check passed, the ID of the tree that it ran on, or "" if that is unknown. A warning then lists
+      any files that the check did not cover.
+    - `inert`: if true, commit messages cannot trigger actions on a forge such as GitHub, or sign off in someone's
+      name. This also enables the strict mode of `CommitFilter`.
+    - `describe`: generates any missing commit messages.
+    - `masker`: given a directory, returns a function that masks that directory's secrets.
+    - `plan_file`: left off the branch if it is untracked and no agent changed it, because git refuses to merge over
+      an untracked file.
     """
     with Report(tell) as report, as_directory_error(), tempfile.TemporaryDirectory(prefix="zenmesh-") as scratch:
         opened = Conversation(sent, store, directory)
@@ -217,9 +221,9 @@ def _tell_moved_base(place: Path, tip: str, tell: Tell) -> None:
 
 
 def _reason(conversation: str) -> str:
-    """Return the reflog message that marks a branch as belonging to this conversation.
+    """Return the reflog message that marks a branch as belonging to `conversation`.
 
-    The mark applies only while it is the branch's newest reflog entry.
+    The branch belongs to the conversation only as long as this message is its newest reflog entry.
     """
     return REFLOG_OF_BRANCH.format(conversation)
 
@@ -271,10 +275,13 @@ class _Builder:
     def build(
         self, data: GitData, work: Work, patch: Patch, subject: str, report: Report, aside: Collection[bytes]
     ) -> tuple[str | None, Changes, list[bytes]]:
-        """Build the commits that lead to the tree of `patch`.
+        """Build the commits that produce the final tree of `patch`.
 
-        Return the last commit, followed by the files and the submodules in which that commit differs from the patch's
-        tree. The commit is None if the branch would contain none of the agent's work.
+        Return a tuple of:
+
+        - The last commit, or None if the branch would contain none of the agent's work.
+        - The files in which that commit may differ from the patch's tree.
+        - The submodules in which that commit differs from the patch's tree.
         """
         merged = self._merged_with_start(patch)
         files, last = self._files(report, {*patch.left_out, *merged}, aside), work.commit_of(work.head)
@@ -292,7 +299,7 @@ class _Builder:
         return made, files.kept() | rest, files.changed_submodules()
 
     def build_other(self, data: GitData, work: Work, last: str, report: Report) -> str | None:
-        """Build the agent's commits up to `last`, without its working tree, and return the last one."""
+        """Recreate the agent's commits up to `last`, and return the new tip. Uncommitted changes are not included."""
         files, changes, at = self._files(report), Changes(), last
         for commit in reversed(work.leading_to(last)):
             if commit.id == at:
@@ -303,10 +310,11 @@ class _Builder:
         return self._unless_empty(*self._commit_all(files, data, history, final))
 
     def _merged_with_start(self, patch: Patch) -> Changes:
-        """Merge the agent's changes to outdated files into the commit at which the branch starts.
+        """Merge the agent's edits with the branch's starting commit, for files that the agent had an outdated copy
+        of.
 
-        A file is outdated if the agent received it before the user pulled or switched branches. Raises DirectoryError
-        on a conflict.
+        The agent's copy is outdated if it was sent before the user pulled or switched branches. Return the merged
+        files. Raises DirectoryError on a conflict.
         """
         origin, tree = self._conversation.origin, self._tree
         paths = patch.edits.keys() & (map(os.fsencode, origin.kept) if origin else tree.tree.local)
@@ -324,9 +332,9 @@ class _Builder:
         return {path: merge.writes.get(path, start[path]) for path in edits}
 
     def _removed(self, final: Changes, applied: Collection[bytes]) -> list[bytes]:
-        """Return the files in which the user has reverted uncommitted changes since the last turn.
+        """Return the files in which the branch contains changes that the user has since reverted.
 
-        The branch still contains those changes.
+        Only changes that were uncommitted, and that the user reverted after the last turn, are considered.
         """
         with working_tree(self._place) as disk:
             had = {path: blob if path in applied else self._tree.own(path) for path, blob in final.items()}
@@ -370,9 +378,11 @@ class _Builder:
         return base, build(self._writer, base, steps, commit).get(history.last, history.last)
 
     def _withdrawn(self, uncommitted: Changes, final: Overlay) -> Changes:
-        """Find files that were sent with uncommitted lines which both the user and the agent have since removed.
+        """Find uncommitted lines that were sent to the agent, but that both the user and the agent have since
+        removed.
 
-        Return the committed version of each such file, so that the removed lines do not appear on the branch.
+        Map each file with such lines to its committed version. The caller uses that version so that the removed lines
+        do not appear in any commit on the branch.
         """
         paths = [path for path, blob in uncommitted.items() if blob and blob != final.get(path)]
         start = versions_in(self._place, self._start, paths)
@@ -424,10 +434,11 @@ class _Builder:
         return self._commit(final, [parent], f"{message}\n\n{LEFT}")
 
     def _to_add_to(self, tip: str, final: str) -> str:
-        """Return the commit on which to build the branch's new commits. This is normally the branch's previous tip.
+        """Return the commit on which to build the branch's new commits.
 
-        Unpushed commits are dropped if they may contain a prompt, or if they contain lines that have since been
-        removed. The last pushed commit is returned in that case.
+        This is normally the branch's previous tip. However, the unpushed commits are discarded if their messages may
+        contain the user's prompt, or if they add lines that have since been removed. In that case, return the parent
+        of the oldest unpushed commit.
         """
         old = self._old[-1].id
         unpushed = self._writer.ask("rev-list", old, "--not", "--remotes", *filter(None, [tip]), "--").split()

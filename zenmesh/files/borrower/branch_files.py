@@ -1,4 +1,7 @@
-"""Select the files for each commit on a branch. The last commit matches a `Patch`, as far as git can store it."""
+"""Select the files for each commit on a branch.
+
+The last commit has the same files as the task's `Patch`, except for anything that git cannot store.
+"""
 
 from __future__ import annotations
 
@@ -47,9 +50,12 @@ _ONLY_APPLY = ", so only `task apply` without --branch can apply it"
 class BranchFiles:
     """Selects the files for a branch's commits.
 
-    `tracked` maps each path in the branch's starting commit to its mode. The `user_changes` attribute contains the
-    user's uncommitted changes. The agent's changes to the paths in `refused` are dropped silently, because they have
-    already been reported. The paths in `aside` are not treated as part of the project unless they are committed.
+    - `tracked`: maps each path in the branch's starting commit to its mode.
+    - `refused`: paths whose changes have already been rejected and reported. The agent's changes to them are dropped
+      without another message.
+    - `aside`: paths that are not treated as part of the project unless they are committed.
+
+    The `user_changes` attribute contains the user's uncommitted changes.
     """
 
     def __init__(
@@ -120,7 +126,9 @@ class BranchFiles:
         return {path: OWN_VERSION if path in self._tracked else None for path in paths - self._aside}
 
     def changed_submodules(self) -> list[bytes]:
-        """Return the submodules whose files, as sent, differ from the submodule commit that the branch records."""
+        """Return the submodules that were sent with local changes, and so differ from the commit recorded for
+        them.
+        """
         dirty = self._tree.record.dirty if self._tree.record else frozenset()
         return sorted(path for path in self._submodules if digest_of(path) in dirty)
 

@@ -157,9 +157,9 @@ class _History:
         return tip
 
     def mark(self, tips: Sequence[str]) -> None:
-        """Write conflict markers wherever an earlier result conflicts with the user's edits.
+        """Write conflict markers wherever an earlier task's result conflicts with the user's edits.
 
-        Only results whose last commit is in `tips` are considered.
+        `tips` selects the results to consider, each identified by its last commit.
         """
         for tip, edits, fork, subject in self._clashes:
             if tip in tips:
@@ -205,9 +205,10 @@ class _History:
         return Combined(packer.finish(git=write_files(data, self._store)), conflicts, left_out, paths)
 
     def _ignored(self, writes: Writes) -> tuple[str, ...]:
-        """Return the new files that git ignores.
+        """Return the new files in `writes` that git ignores.
 
-        They must be marked as committed, or the lender would leave them out of the result.
+        The caller must mark these files as committed. Otherwise the lender would treat them as ignored, and leave
+        them out of the later task's result.
         """
         new = [path for path, blob in writes.items() if blob and not self._files.get(path)]
         files, folders = Overlay(self._files, writes), {b"", *(one + b"/" for path in new for one in parents(path))}
@@ -256,7 +257,10 @@ class _History:
         return paths_of(earlier.tree) ^ set(self._files.below(b""))
 
     def _unsafe(self, writes: Writes) -> dict[bytes, str]:
-        """Return the unsafe writes. `Patch` enforces the other rules when the combined result is applied."""
+        """Map each path in `writes` that is unsafe to write to the reason why.
+
+        This is only the basic safety check. `Patch` enforces the remaining rules when the combined result is applied.
+        """
         return {path: why for path, blob in writes.items() if (why := unsafe(self._tree.tree.prefix + path, blob))}
 
     def _add_commits(
@@ -264,7 +268,8 @@ class _History:
     ) -> str:
         """Add an agent's commits to the history, and return the last commit.
 
-        Return BASE if the commits are corrupt, or do not start at the conversation's base.
+        If the commits are corrupt or are not based on the conversation's starting files, return `BASE`, the
+        placeholder ID for those files.
         """
         names = {BASE: BASE}
         try:
@@ -289,7 +294,7 @@ class _History:
     def _replayed(self, changes: Writes, earlier: BaseTree, parent: str) -> Writes:
         """Return a commit's changes, merged with the edits that the user has made since the `earlier` task was sent.
 
-        Files that are not sent are omitted.
+        Changes to files that the earlier task received but the later task does not are omitted.
         """
         before = {path: was for path in changes if (was := earlier.sent(path)) != self._files.get(path)}
         if not before:

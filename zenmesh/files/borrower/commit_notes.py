@@ -24,7 +24,7 @@ _MAX_LINE = 80  # characters
 
 
 class Made(NamedTuple):
-    """A commit that git created. `planned` is the tree that the commit was meant to have."""
+    """A commit that git created. `planned` is the ID of the tree that was staged for it, before any hook ran."""
 
     id: str
     subject: str
@@ -67,7 +67,10 @@ class CommitNotes:
                 report(path, f"was committed with your edits, because they overlap the agent's{lines}")
 
     def _other_lines(self, path: bytes, earlier: Iterable[Blob | None], last: Blob | None) -> str:
-        """Return a message suffix that lists the committed line changes that the agent did not make."""
+        """Describe the lines in `path` that were added or removed by the commits, but not by the agent.
+
+        The text is meant to be appended to a message. It is empty if there are no such lines.
+        """
         agents = old = _lines(self._version(self._start, path))
         for edit in (edits[path] for edits in self._turns if path in edits):
             sent, result = _lines(edit.sent), _lines(edit.result)

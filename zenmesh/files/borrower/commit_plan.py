@@ -45,7 +45,11 @@ _MARKER = re.compile(rb"^<{7} ", re.MULTILINE)  # of a conflict, from `apply` or
 
 
 class Turn(NamedTuple):
-    """One turn: the root hashes of the files that it received and returned, and the start of its prompt."""
+    """One turn of a conversation.
+
+    `sent` and `result` are the root hashes of the files that the agent received and returned. `prompt` is the
+    beginning of the user's prompt.
+    """
 
     sent: bytes
     result: bytes
@@ -53,9 +57,10 @@ class Turn(NamedTuple):
 
 
 class _Step(NamedTuple):
-    """The edits of one turn.
+    """The edits that the agent made in one turn.
 
-    `moved` contains the paths that the user has committed since that turn, possibly including these edits.
+    `moved` contains the paths that the user has committed since that turn. Those commits may already include some of
+    the edits.
     """
 
     message: str
@@ -66,10 +71,14 @@ class _Step(NamedTuple):
 class Plan:
     """Plans the contents of the commits that `/commit` creates.
 
-    `final` maps each changed path to its version in the last commit. The changes are relative to `start`, which is
-    the commit `head`, or the tree of the user's unfinished `merge`. `line` holds the agent's first-parent commits on
-    top of `head`. If the agent's commits do not lead back to `head`, it has rewritten history, and `is_rewrite` is
-    True.
+    Attributes:
+
+    - `head`: the user's current commit.
+    - `start`: what the changes are relative to. This is `head`, or the tree of `merge` if the user has a merge in
+      progress.
+    - `final`: maps each changed path to its version in the last planned commit.
+    - `line`: the agent's first-parent commits on top of `head`.
+    - `is_rewrite`: True if the agent has rewritten history, so that its commits do not lead back to `head`.
     """
 
     def __init__(
@@ -156,10 +165,10 @@ class Plan:
             )
 
     def steps(self, message: str, strict: bool, tell: Tell) -> tuple[list[Step], Step]:
-        """Return the commits to create, in two parts.
+        """Plan the commits to create, and return `(steps, rest)`.
 
-        The first part is the agent's commits, or the commit that concludes the user's merge. The second is a final
-        commit for the agent's uncommitted changes.
+        `steps` describes the agent's commits or, if the user has a merge in progress, the commit that concludes that
+        merge. `rest` describes one final commit for the changes that the agent left uncommitted.
         """
         gate = CommitFilter(self._old.get, self._final_or_old, strict=strict, is_public=self.history.is_public)
         gate.folded |= self.mixed
@@ -183,7 +192,10 @@ class Plan:
         return _leading_to(self.history.last, steps), rest
 
     def lacking(self) -> set[bytes]:
-        """Return the files that the agent changed but that are left uncommitted, although no rule excludes them."""
+        """Return the files whose changes by the agent are missing from the planned commits.
+
+        Files that were rejected by a rule (`self.refused`) are not included.
+        """
         others = self._offered.keys() - self.final.keys() - set(self.merge.resolved if self.merge else ())
         edits = {path: edit for path in others if (edit := self._offered[path]).sent != edit.result}
         there = versions_in(self.disk.directory, self.start, edits)
@@ -232,7 +244,7 @@ class Plan:
     def _check_rewrite(self) -> None:
         """Check that the agent's rebase can be committed, and raise DirectoryError if not.
 
-        The rebase is ignored if the user has already committed or reverted it.
+        If the user has already committed or reverted the rebase, it is removed from the plan and no error is raised.
         """
         record = self._base.record
         assert record is not None
@@ -253,7 +265,7 @@ class Plan:
     def _edits_of_line(self) -> list[dict[bytes, Edit]]:
         """Return the edits in each of the agent's first-parent commits.
 
-        Only files that have uncommitted changes are included.
+        Only files that have uncommitted changes in the user's working tree are included.
         """
         paths, files, found = self.changed - self._unreachable.keys(), Changes(), []
         for commit in self.line:
@@ -264,10 +276,11 @@ class Plan:
         return found
 
     def _changes_of(self, commit: Commit) -> Changes:
-        """Return the changes that may be committed from one of the agent's commits.
+        """Return the changes in one of the agent's commits that are allowed to be committed.
 
-        The changes are limited to the paths in `self.final`. A commit that is not on the agent's first-parent chain
-        may also contain file versions that are already in the sent history.
+        A change is allowed if its path is in the planned final changes (`self.final`). For a commit that is not on
+        the agent's first-parent chain, a change is also allowed if the same file version is already in the history
+        that was sent.
         """
         if (replayed := self._replayed.get(commit.id)) is not None:
             paths = replayed.keys() & self.final
@@ -281,9 +294,10 @@ class Plan:
         }
 
     def _on_line(self, step: Step, commit: Commit, done: Changes) -> Step:
-        """Return `step` without the changes that the branch already contains.
+        """Return a copy of the planned commit `step`, without the changes that the branch already contains.
 
-        `done` maps each path to its version on the branch so far, and is updated with the step's files.
+        `done` maps each path to its version after the previous planned commits. This method updates `done` with the
+        files in `step`.
         """
         new = {path: blob for path, blob in step.changes.items() if blob != done[path]}
         taken = {path: blob for path, blob in self._replayed[commit.id].items() if path in (step.entries or ())}
@@ -385,7 +399,8 @@ class Plan:
     ) -> dict[str, Changes]:
         """Replay the agent's first-parent commits onto the user's commit, and return their changes by commit ID.
 
-        This also updates `self.final` for each file that the agent did not modify after committing it.
+        If the agent did not modify a file after committing it, the replayed version also becomes that file's final
+        version in `self.final`.
         """
         files, stuck, last, found = dict(self._old), set[bytes](), Changes(), dict[str, Changes]()
         for commit, given in zip(self.line, line_edits, strict=True):

@@ -53,14 +53,14 @@ def check_commit(place: Path, *, concludes_merge: bool = False) -> str:
 
 
 class Rewrite(NamedTuple):
-    """Counts the user's commits that the agent's rewritten history replaces, and how many of them were pushed."""
+    """The number of the user's commits that the agent's rebase replaces, and how many of them were already pushed."""
 
     replaced: int
     pushed: int  # how many of those were pushed
 
 
 class Planned(NamedTuple):
-    """A preview of the commits that would be created."""
+    """A preview of the commits that `/commit` would create."""
 
     messages: list[str]  # of the agent's commits
     rest: tuple[str, str] | None  # the trees before and after the agent's uncommitted changes
@@ -71,10 +71,11 @@ class Planned(NamedTuple):
 
 @dataclass
 class Commits:
-    """Commits the applied work of `turns`, which are ordered oldest first. Raises DirectoryError.
+    """Creates git commits from the agent's changes, after they have been applied to the working tree.
 
-    If a check has passed, `checked` is the ID of the tree that it ran on, or an empty string if that is unknown. A
-    warning then reports any files that the check did not cover.
+    `turns` lists the turns to commit, oldest first. If a check has passed, `checked` is the ID of the tree that it
+    ran on, or an empty string if that is unknown. A warning then lists any files that the check did not cover.
+    Methods raise DirectoryError.
     """
 
     turns: Sequence[Turn]
@@ -260,9 +261,11 @@ class _Maker:
     def _staged(self, parent: str, tree: str) -> Iterator[None]:
         """Stage the files of `tree` for the commit that the `with` block creates.
 
-        Changes that the user has already staged are kept unless they conflict. The index is updated before the
-        commit: in the opposite order, killing the process between the two would leave a revert of the work staged. If
-        the commit fails, the index is restored.
+        Changes that the user has already staged are kept unless they conflict. If the commit fails, the index is
+        restored.
+
+        The index is updated before the commit rather than after it. Otherwise, if the process were killed between the
+        two steps, the outdated index would look like a staged revert of the new commit.
         """
         plan, place = self._plan, self._place
         if git.commit_of(place, "HEAD") != self._head or bool(merge_heads(place)) != self._is_merging:

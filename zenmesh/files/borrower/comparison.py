@@ -30,7 +30,10 @@ def begin_comparison(place: Path) -> Comparison:
 
 
 def comparison_of_packed(place: Path) -> Comparison:
-    """Return a comparison that reflects every edit in the files that were just packed."""
+    """Return git's comparison of the working tree with HEAD, for the files that were just packed.
+
+    The comparison that was started before packing is reused, unless it may have missed an edit or HEAD has moved.
+    """
     early = begin_comparison(place)
     return Comparison(place) if early.is_stale or early.head != git.commit_of(place, "HEAD") else early
 

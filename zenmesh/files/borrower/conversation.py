@@ -72,7 +72,7 @@ class Conversation:
 
     @cached_property
     def rules(self) -> Rules:
-        """The rules from all previous turns, combined with the current ones."""
+        """The ignore rules from all previous turns, combined with the current ignore rules."""
         if self.origin is not None and self.origin.rules is not None:
             rules = self.origin.rules
         else:

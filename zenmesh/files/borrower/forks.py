@@ -22,9 +22,9 @@ from zenmesh.files.trees.paths import in_git
 
 
 def fork_on_disk(conversation: Conversation, own: Overlay, include: Sequence[str]) -> Fork:
-    """Return the merge base (`Fork`) for merging a result into the working tree.
+    """Return the merge base (`Fork`) for merging a task's result into the working tree.
 
-    `own` is the working tree with any earlier apply of the task undone.
+    `own` is a view of the working tree as it would be if this task's changes had never been applied.
     """
 
     def moved() -> set[bytes]:

@@ -20,7 +20,7 @@ _CRLF, _LF = b"\r\n", b"\n"
 class GitFiles:
     """Reads committed files under the directory `place`.
 
-    The `sample` callback returns a path's working-tree version.
+    The `sample` callback returns the working-tree version of a path, which is used to match its line endings.
     """
 
     def __init__(self, place: Path, writer: CommitWriter, sample: Callable[[bytes], Blob | None]) -> None:

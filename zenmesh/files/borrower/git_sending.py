@@ -55,9 +55,10 @@ def add_git(
 ) -> bytes:
     """Add git data to a repository that was just stored as `root`, and return the new root hash.
 
-    `last_turn` contains the root hashes of the previous turn's files and result. If `on_branch` or `history` is true,
-    the agent's branch gets the same name as the user's current branch, and is renamed in later turns if the user
-    switches branches. Raises DirectoryError.
+    `last_turn` contains the root hashes of the previous turn's files and result.
+
+    If `on_branch` or `history` is true, the agent's branch gets the same name as the user's current branch. If the
+    user switches branches between turns, the agent's branch is renamed to match. Raises DirectoryError.
     """
     with as_directory_error():
         top, origin = root_of(root, store), origins.recall(root)
@@ -130,7 +131,11 @@ class _NextTurn:
         self._removals = Removals(place, old, edits_of(old.tree, result, store), new, self._paths)
 
     def private_in_history(self, head: str) -> list[bytes]:
-        """Return the files that the conversation must not send but that appear in the unsent commits up to `head`."""
+        """Return the private files that would be exposed by sending the git history up to `head`.
+
+        A file is private if the conversation's ignore rules exclude it. Commits that were already sent are not
+        searched.
+        """
         before = self._old.record
         known = [before.head, *before.history.refs.values()] if before and before.history else []
         paths = paths_in_history(self._place, head, known)
@@ -147,9 +152,9 @@ class _NextTurn:
         return sorted(private and private - encrypted_among(self._place, private))  # those are committed encrypted
 
     def carry(self, record: Sent, files: Files, tell: Tell) -> Sent:
-        """Add the agent's commits and the conversation's base files to `files`.
+        """Add the agent's commits and the conversation's base files to the outgoing git data, `files`.
 
-        Return `record`, updated to describe that base.
+        Return a copy of `record` that describes those base files.
         """
         new, before = self._new, self._old.record or Sent(record.head)
         committed = committed_between(self._place, before.head, record.head)
@@ -191,9 +196,10 @@ class _NextTurn:
         return files | {WORK: [msgspec.json.encode(work)]}
 
     def _without_repeats(self, work: Work, before: Sent, record: Sent, tell: Tell) -> Work:
-        """Drop the agent's merge or rebase if it would duplicate commits now that the user's branch has moved.
+        """Drop the agent's merge or rebase from `work` if new commits on the user's branch have made it obsolete.
 
-        A rebase is always dropped. A merge is dropped only if the user's branch already contains the merged commits.
+        Keeping it could duplicate commits. A rebase is dropped whenever the user's branch has moved. A merge is
+        dropped only if the user's branch now contains the merged commits.
         """
         place, last = self._place, work.commit_of(work.head)
         foundations = [one for one in work.foundations_of(last) if was_sent(one, before, place)]
@@ -217,8 +223,8 @@ class _NextTurn:
     ) -> Work:
         """Rewrite the agent's commits without the changes that the user has since committed, removed or excluded.
 
-        The contents of the remaining changes are added to `blobs`. No work is lost when a committed file is dropped,
-        because any changes to it that the user did not commit are still in the working tree.
+        The contents of the remaining changes are added to `blobs`. Dropping a file that the user has committed loses
+        no work: if the user committed only some of the agent's changes to it, the rest are still in the working tree.
         """
         current = {commit.id for commit in work.leading_to(work.commit_of(work.head))}
         known, dropped, commits = {commit.id for commit in work.commits}, dict[str, str](), list[Commit]()
@@ -229,8 +235,8 @@ class _NextTurn:
         def merged(one: str) -> str:
             """Return the new ID for a merge commit's second or later parent.
 
-            If that parent is from the sent history, it keeps its ID until the user's branch also contains it. After
-            that, it is replaced by BASE.
+            A parent from the user's git history normally keeps its ID. Once the user's branch contains that parent,
+            the ID is replaced by `BASE`, which stands for the conversation's starting files.
             """
             place = self._place
             if moved_to and one not in known and was_sent(one, moved_to, place):
@@ -257,9 +263,9 @@ class _NextTurn:
     def _carried(
         self, version: Version, blob: Blob | None, committed: Container[bytes], is_current: bool
     ) -> tuple[Version, Blob | None] | None:
-        """Return one change from one of the agent's commits, in the form that the next turn should receive.
+        """Adapt one file change from an agent's commit for the next turn, taking the user's later edits into account.
 
-        Return None if the change should be dropped.
+        Return the change and its contents, or None if the change should be dropped.
         """
         path, removals, new = version.path, self._removals, blob
         if path in self._private or (self._is_excluded(path) and not self._new.sent(path)):

@@ -69,7 +69,10 @@ def paths_in_history(top: Path, head: str, sent: Iterable[str] = ()) -> dict[byt
 
 
 def pack_history(top: Path, head: str, store: Chunks) -> tuple[History, list[Listing]]:
-    """Store the history of the commit `head`. Return its refs, and the sections of `Root.git` with its packs."""
+    """Store the git history of the commit `head` as git packs.
+
+    Return the history's refs, and the listings of the stored packs, which the caller adds to `Root.git`.
+    """
     branches = _branches(top)
     tips = [head, *branches.values()]
     tags = _refs(top, *(f"--merged={tip}" for tip in tips), "refs/tags")
@@ -107,9 +110,10 @@ def was_sent(commit: str, record: Sent | None, place: Path) -> bool:
 
 
 def hidden_files(top: Path) -> list[bytes]:
-    """Return the tracked files that would wrongly appear modified to the agent.
+    """Return the tracked files that the agent's `git status` would wrongly show as modified.
 
-    This happens because the agent's git does not have the borrower's settings.
+    These files are marked skip-worktree or assume-unchanged, or use a git filter. The agent's repository does not
+    have those settings.
     """
     return git.unwatched_in(top) + sorted(git.filtered_among(top, git.names(_run(top, "ls-files", "-z"))))
 
@@ -156,10 +160,10 @@ def _reusable(note: Path, top: Path, tips: list[str], shallow: tuple[str, ...], 
 
 
 def _large(layers: list[_Layer]) -> int:
-    """Return how many of the oldest history layers to keep, for use when there are too many layers.
+    """Return how many of the oldest history layers (git packs) to keep when there are too many layers.
 
-    The first layer is always kept. Each following layer is kept as long as it is at least as large as all later
-    layers together.
+    The first layer is always kept. Counting stops at the first layer after it that is smaller than all newer layers
+    combined, or at half of `MAX_LAYERS`.
     """
     sizes = [layer.listing.size for layer in layers]
     return next((at for at in range(1, MAX_LAYERS // 2) if sizes[at] < sum(sizes[at + 1 :])), MAX_LAYERS // 2)

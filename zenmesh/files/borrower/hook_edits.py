@@ -50,7 +50,10 @@ class HookEdits:
         return set(rewritten)
 
     def originals(self, paths: Iterable[bytes]) -> dict[bytes, Blob]:
-        """Return the earlier version of each file that is still exactly as a hook left it."""
+        """Return the contents that each file had before a hook rewrote it.
+
+        Files that have been edited again since the hook ran are omitted.
+        """
         current = read_files(self._disk, paths) if self._directory.exists() else {}
         return {path: old for path, blob in current.items() if (old := self._original(path, blob))}
 

@@ -41,9 +41,10 @@ class IgnoreSearch:
     def rules(
         self, skipped: Container[bytes] = (), exclude: tuple[str, ...] = (), listed: Collection[bytes] | None = None
     ) -> Rules:
-        """Return the rules from all ignore files. Directories that are `skipped` or excluded are not searched.
+        """Return the rules from all ignore files. Directories that are in `skipped` or are excluded are not searched.
 
-        If `listed` contains every path outside `skipped`, only directories that may contain an ignore file are read.
+        To speed up the search, pass all paths outside the skipped directories as `listed`. Only the directories that
+        may contain an ignore file are then read.
         """
         parents = None if listed is None else _parent_directories(self._place, listed)
 

@@ -40,11 +40,14 @@ class Applied(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def work(self) -> str:
-        """The task ID."""
+        """The ID of the task whose result was applied."""
         return self.task.partition(_PART)[0]
 
     def part(self, paths: Iterable[bytes]) -> Applied:
-        """Return the record for a partial apply of this result, which can be undone separately."""
+        """Return the record for applying only `paths` from this result.
+
+        Such a partial apply can be undone separately.
+        """
         return Applied(f"{self.work}{_PART}{os.urandom(8).hex()}", self.sent, self.result, tuple(sorted(paths)))
 
 
@@ -57,8 +60,11 @@ class _Index(msgspec.Struct, array_like=True):
 class Journal(Edits):
     """The edits that undo an apply.
 
-    Each edit has three versions of the file. `base` is the version that the apply wrote, `sent` is the version that
-    was on disk just before the apply, and `result` is the user's file without any of the task's changes.
+    Each edit has three versions of the file:
+
+    - `base`: the version that the apply wrote.
+    - `sent`: the version that was on disk just before the apply.
+    - `result`: the user's file without any of the task's changes.
     """
 
     def __init__(self, applied: Applied, edits: dict[bytes, Edit], renames: Mapping[bytes, bytes]) -> None:

@@ -1,8 +1,9 @@
-"""Find the sections of a repository that are unchanged since its last walk, without walking them.
+"""Find the sections of a repository's file listing that are unchanged since the last walk, without walking them.
 
 Git has just compared each tracked file's inode, size, mtime and ctime with its index (see `comparison.py`). If a file
-matched its entry at the last walk and matches the same entry now, it has not changed: git *vouches* for it. All other
-paths are checked here with `lstat`:
+matched its index entry at the last walk and still matches the same entry, it has not changed. In this module's terms,
+git *vouches* for the file. All other paths are checked with `lstat`:
+
 - directories, untracked files, and files that differ from the index or from the commit;
 - files that git does not check: those in submodules, or marked assume-unchanged or skip-worktree.
 
@@ -49,9 +50,10 @@ class LastWalk(msgspec.Struct, array_like=True):
     groups: Groups  # the summary of the index
 
     def following(self, index: int, entries: IndexEntries) -> LastWalk:
-        """Return this record, updated for a new git index, for example after a commit.
+        """Return a copy of this record that is valid for a new git index, for example after a commit.
 
-        The keys of sections whose index entries have changed are cleared, so that those sections are walked again.
+        If the index entries for a section of the directory have changed, that section's cache key is cleared, so that
+        the section is walked again.
         """
         keys = self.keys.copy()
         for _, (first, last) in self.groups.items() ^ entries.groups.items():
@@ -122,7 +124,7 @@ class Candidates:
         return stamps_of(filter(self.takes, found))
 
     def count(self, unvouched: set[bytes], stamps: Stamps) -> int:
-        """Return the number of entries that a complete walk is expected to find."""
+        """Return the number of files and directories that a complete directory walk is expected to find."""
         return len(self.files) - len(unvouched & self.files) + len(stamps)
 
 

@@ -17,7 +17,11 @@ from zenmesh.files.trees.blobs import Blob, Edit, Edits
 
 
 class LaterWork:
-    """Snapshots the files of `steps` before any hook runs. Raises DirectoryError."""
+    """Keeps a hook from adding the changes of later commits to the current commit. Raises DirectoryError.
+
+    `steps` are the planned commits. Create this object before any hook runs, because it takes a snapshot of their
+    files.
+    """
 
     def __init__(self, plan: Plan, steps: Sequence[Step]) -> None:
         self._plan = plan

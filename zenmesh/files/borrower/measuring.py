@@ -1,6 +1,6 @@
-"""Measure the size of a result, and build the change sets on which the borrower runs its check.
+"""Measure the size of a task's result, and pack its changes so that the borrower can run a check on them.
 
-These change sets contain the tree that the result proposes, without the agent's commits.
+The packed changes contain only the final files, not the agent's commits.
 """
 
 from __future__ import annotations
@@ -24,9 +24,10 @@ from zenmesh.files.trees.store import Chunks
 
 @dataclass(frozen=True, slots=True)
 class Measured:
-    """The size of a result. `changes` contains the root hash of the packed changes.
+    """The size of a task's result, in files and lines.
 
-    If tests were changed, a second hash identifies the same changes without the edits to tests.
+    `changes` contains one or two root hashes. The first identifies all of the packed changes. If the agent changed
+    any tests, the second identifies the same changes with the edits to tests left out.
     """
 
     files: int

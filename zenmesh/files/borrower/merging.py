@@ -72,10 +72,11 @@ class SentFiles:
 
 @dataclass(frozen=True, slots=True)
 class Fork:
-    """The common base of a merge, which lets it follow files and directories that our side has renamed.
+    """The common base of a merge. It lets the merge follow files and directories that the user has renamed.
 
-    `moved` returns the paths that our side may have added to or deleted from `base`. `refusals` checks the files that
-    the merge creates or moves, like `ChangeFilter.refusals`. Both are called only if needed.
+    `moved` is a callback that returns the paths that the user may have added or deleted, relative to `base`.
+    `refusals` is a callback that checks the files that the merge creates or moves, like `ChangeFilter.refusals`. Both
+    are called only if needed.
     """
 
     base: Tree
@@ -89,11 +90,12 @@ class Merge:
     The `writes` attribute maps each path to its new file, or to None to delete it. `conflicts` maps each conflicting
     path to the reason for the conflict.
 
-    By default, the user's side wins a conflict. If `label` is given, conflicting lines get git-style markers, with
-    `label` as the name of the patch's side. A conflicting file from the patch is then also written if the user has no
-    file at that path.
+    By default, the user's side wins a conflict. If `label` is given, conflicting lines get git-style markers instead,
+    with `label` as the name of the patch's side. If a path is in conflict and the user has no file there, the patch's
+    version is written only if `label` is given.
 
-    If `fork` is not given, only the paths in the patch are considered.
+    `fork` is the merge base, which is needed to follow the user's renames. Without it, only the paths in the patch
+    are considered.
     """
 
     def __init__(self, patch: Edits, ours: Tree, label: str = "", fork: Fork | None = None) -> None:
@@ -119,9 +121,10 @@ class Merge:
         return not self.writes and not self.conflicts
 
     def _started(self, path: bytes, edit: Edit) -> Edit:
-        """Return `edit`, with its base changed to `edit.sent` if the user's file currently matches that version.
+        """Choose the merge base for one file, and return `edit` with that base.
 
-        This happens after an earlier turn was applied, or after an interrupted apply.
+        If the user's file is identical to the version that the agent received (`edit.sent`), that version becomes the
+        base. This happens after an earlier turn was applied, or after an interrupted apply.
         """
         return (
             replace(edit, base=edit.sent)
@@ -132,7 +135,8 @@ class Merge:
     def _contested(self, fork: Fork | None, patched: Collection[bytes]) -> dict[bytes, Edit]:
         """Return the paths that git must merge, with their edits.
 
-        If renames could affect the merge, all changed paths qualify.
+        These are normally the paths that both sides have changed. If renames could affect the merge, all changed
+        paths are returned.
         """
         ours, edits = self._ours, self._edits
         both = {path: edit for path, edit in edits.items() if not _is_settled(edit, ours.get(path))}
@@ -193,9 +197,10 @@ class Merge:
         return self._withhold([path for path, one in merged.unmerged.items() if not self._is_taken(path, one)])
 
     def _is_taken(self, path: bytes, versions: Unmerged) -> bool:
-        """Return True if git's output for a conflicting path should be written.
+        """Return True if git's merge output for a conflicting path should be written.
 
-        The output is written if it combines lines from both sides, or if it does not replace one of the user's files.
+        The output is written if it combines lines from both sides. Otherwise, it may be written only if it does not
+        replace one of the user's files.
         """
         if versions.has_two_files:
             return self.writes.get(path) not in (None, self._ours.get(path))
@@ -209,9 +214,10 @@ class Merge:
         return {name: one for name, one in files if one and one.kind is not Kind.LINK and one.size < _MAX_ATTRIBUTES}
 
     def _refuse(self, fork: Fork) -> None:
-        """Turn each write that the file rules reject into a conflict.
+        """Check the files that the merge has created or moved, and record a conflict for each one that is not
+        allowed.
 
-        The patch's own files are not checked here, because they have already been checked.
+        Files that come unchanged from the patch are skipped, because they were checked when the patch was built.
         """
         edits = self._edits
         new = {

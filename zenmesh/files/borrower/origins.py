@@ -38,7 +38,9 @@ class Origin:
     kept: list[str] = field(default_factory=list)
 
     def applied_among(self, result: bytes, paths: Iterable[bytes]) -> set[bytes]:
-        """Return the paths to which `result` was applied at some point. They may have been reverted since."""
+        """Return the subset of `paths` to which `result` has been applied, even if the user later reverted the
+        changes.
+        """
         rest = map(os.fsencode, self.unapplied.get(result.hex(), ()))
         return set(paths).difference(rest) if result.hex() in self.applied else set()
 
@@ -85,8 +87,8 @@ def add_excludes(root: bytes, patterns: Iterable[str]) -> None:
 def note_applied(sent: bytes, result: bytes, place: Path, *, applied: bool, rest: Iterable[bytes] = ()) -> None:
     """Record whether `result` is currently applied in the directory `place`.
 
-    For a partial apply, `rest` lists the paths that were not applied. Nothing is recorded unless the files in `sent`
-    came from `place`.
+    For a partial apply, `rest` lists the paths that were not applied. This does nothing if `place` is not the
+    directory from which the task's files (`sent`) were sent.
     """
     if (origin := recall(sent)) is not None and origin.directory == str(place):
         origin.applied = [one for one in origin.applied if one != result.hex()] + [result.hex()] * applied
@@ -161,7 +163,10 @@ def note_left_out(top: Path, paths: Iterable[bytes]) -> None:
 
 
 def digest_of(rules: Rules) -> bytes:
-    """Return the hash of the persistent rules, as stored in `Root.rules`."""
+    """Return a hash of the ignore rules, as stored in `Root.rules`.
+
+    The `withheld` field is left out, because each scan recomputes it.
+    """
     lasting = {name: value for name, value in asdict(rules).items() if name != "withheld"}
     return sha256(json.dumps(lasting).encode()).digest()[:16]
 
@@ -195,7 +200,7 @@ def remove_old(notes: Iterable[Path]) -> None:
 
 
 def state_directory() -> Path:
-    """Return this user's state directory, where the notes are stored."""
+    """Return zenmesh's state directory for the current user."""
     return Path(os.environ.get("XDG_STATE_HOME") or os.path.expanduser("~/.local/state"), "zenmesh")
 
 

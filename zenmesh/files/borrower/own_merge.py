@@ -64,10 +64,10 @@ def unmerged(place: Path) -> list[bytes]:
 
 
 class OwnMerge:
-    """The merge that is in progress in the working tree `disk`.
+    """The user's in-progress git merge in the working tree `disk`.
 
-    `resolved` lists the paths that git still marks as conflicting. `tree` is the index, with those paths taken from
-    the working tree.
+    `resolved` lists the paths that git still marks as conflicting. Their working-tree versions are assumed to be the
+    resolutions. `tree` is the ID of a tree that combines those versions with the rest of the index.
     """
 
     def __init__(self, disk: WorkingTree, writer: CommitWriter) -> None:

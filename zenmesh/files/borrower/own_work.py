@@ -26,8 +26,9 @@ def files_losing_user_lines(
 ) -> list[bytes]:
     """Return the files in which `writes` would remove lines that the user has not committed.
 
-    Lines that are in HEAD or a merge head, or that an earlier apply wrote, do not count. Only files that were
-    untracked or modified when they were sent are checked, because the merge preserves any lines added after that.
+    A line is not at risk if it is in HEAD or in a commit that is being merged, or if an earlier apply wrote it. Only
+    files that were untracked or modified when the task was sent are checked. Lines that the user added after that are
+    safe, because the merge preserves them.
     """
     record = GitData(conversation.root, store).sent() if conversation.sent.checkout else None
     if record is None or conversation.survey is None:

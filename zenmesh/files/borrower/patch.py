@@ -58,10 +58,11 @@ class Target(Enum):
 
 
 class Patch(Edits):
-    """The conversation's changes that the user does not have yet, limited to those allowed for the given `target`.
+    """The agent's changes relative to the user's files, limited to the changes that are allowed for `target`.
 
     Each rejected edit is stored in `left_out` and passed to the `report` callback. `checked` is the ID of the tree on
-    which a check passed. A file that is not in that tree is rejected, unless a pattern in `include` matches it.
+    which a check passed. An edit that the check did not cover is rejected, unless its path matches a pattern in
+    `include`.
     """
 
     def __init__(
@@ -111,8 +112,8 @@ class Patch(Edits):
     def checked_tree(self) -> Mapping[bytes, Edit] | None:
         """The tree on which the check passed, as edits to the sent files, or None if it is unknown.
 
-        That tree depends on where the check ran. A check on the lender covers all returned files, and a check on the
-        user's node covers only the files that passed the filter.
+        The tree depends on where the check ran. On the lender, the check sees all of the agent's changes. On the
+        user's node, it sees only the changes that `ChangeFilter` allows.
         """
         if not self._checked:
             return None
@@ -180,7 +181,10 @@ class Patch(Edits):
         return set()
 
     def _tell_left_out(self, refusals: Mapping[bytes, str], report: Callable[[bytes, str], None]) -> None:
-        """Report each rejected edit, and each deletion that is part of a rename whose destination was rejected."""
+        """Report each rejected edit.
+
+        If the agent renamed a file and the new path was rejected, also warn that the old path is still deleted.
+        """
         for path, edit in self.left_out.items():
             may_include = refusals[path] in (*TAKEN_BY_INCLUDE, Refusal.NOT_CHECKED) and edit.base is None
             advice = INCLUDE_TAKES_IT if may_include and self.conversation.is_local else ""

@@ -31,8 +31,11 @@ from zenmesh.files.trees.store import Chunks
 class Pending:
     """Compares a patch with the working tree, to find the edits that are missing. Raises DirectoryError or OSError.
 
-    `paths` contains the edits that are missing from the user's files. `taken_back` contains the missing edits that
-    had been applied earlier. `reworked` contains the edits that were once present and now conflict with the files.
+    Each attribute is a set of paths:
+
+    - `paths`: the patch's edit is missing from the user's file.
+    - `taken_back`: the edit is missing now, but had been applied earlier. This is a subset of `paths`.
+    - `reworked`: the edit was applied or committed earlier, and the user has since changed the same lines.
     """
 
     def __init__(self, patch: Patch, tree: WorkingTree, include: Sequence[str] = ()) -> None:
@@ -50,7 +53,10 @@ class Pending:
 
 
 def lacking(patch: Patch) -> Edits:
-    """Return the edits that are missing from the user's files, or all of them if the directory no longer exists."""
+    """Return the edits in `patch` that are missing from the user's files.
+
+    If the user's directory no longer exists, return all of the edits.
+    """
     if patch.conversation.survey is None:
         return patch
     with working_tree(patch.conversation.place) as tree:
@@ -79,9 +85,10 @@ def seems_applied(sent: bytes, result: bytes, store: Chunks) -> bool | None:
 
 
 def edits_behind(paths: Collection[bytes], edits: Edits, ours: Overlay) -> set[bytes]:
-    """Map the `paths` that a merge wrote or found in conflict back to the paths of the edits that caused this.
+    """Return the paths of the edits that caused a merge to write `paths`, or to report conflicts in them.
 
-    If either path of a rename is included in the result, so is the other.
+    The two sets of paths can differ if the merge followed a file that the user has moved. For a rename, the old and
+    new paths are always returned together.
     """
     found = edits.edits.keys() & paths
     if len(found) < len(paths):  # the merge has followed a file that the user has moved
@@ -108,7 +115,7 @@ def reverted_applies(
 ) -> Iterator[tuple[str, list[bytes]]]:
     """Yield each task whose applied changes the user has since reverted, along with the reverted paths.
 
-    A file is included only if it was reverted after the snapshot `sent` was taken. `applies` must be ordered newest
+    Files that were already reverted when the snapshot `sent` was taken are skipped. `applies` must be ordered newest
     first. Raises OSError.
     """
     written = set[bytes]()  # paths whose current contents come from a later apply

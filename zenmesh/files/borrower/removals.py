@@ -19,9 +19,10 @@ from zenmesh.files.trees.blobs import Blob, Edit, Edits
 
 
 class Removals:
-    """The lines that the user removed between the end of the turn `old` and the start of the turn `new`.
+    """The lines that the user removed between two turns, `old` and `new`.
 
-    `left` contains the edits that the agent returned in `old`. Only those files and `paths` are compared.
+    `left` contains the edits that the agent returned in the turn `old`. Only the files in `left` and in `paths` are
+    compared.
     """
 
     def __init__(
@@ -42,9 +43,9 @@ class Removals:
         return bool((lines := self._lines.get(path)) and lines & lines_of(blob))
 
     def base(self, path: bytes) -> Blob | None:
-        """Return a file's version in the conversation's base, without any lines that the user has removed.
+        """Return a file as it is in the conversation's base, but without any lines that the user has since removed.
 
-        If the stored version contains such lines, the user's edit is merged into it.
+        The lines are removed by merging the user's edit into the stored version of the file.
         """
         if not self.are_in(path, base := self._old.base(path)):
             return base

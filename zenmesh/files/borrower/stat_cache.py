@@ -52,7 +52,7 @@ class _Cache(msgspec.Struct, array_like=True):
 
 
 class _Walked(NamedTuple):
-    """A section of the directory listing, as found by the current walk."""
+    """One section of a directory's file listing, as found by the current directory walk."""
 
     key: bytes
     end: bytes  # the sort key of its last path
@@ -77,10 +77,11 @@ def pack_walk(
     candidates: Candidates | None = None,
     rules: bytes = b"",
 ) -> bytes:
-    """Store the entries that `walk` selects under `directory`, which is open as `top`, and return the root hash.
+    """Store the entries that `walk` selects under `directory`, and return the root hash.
 
-    Git's comparison in `candidates` may have missed a file that changed after it began, or up to two seconds earlier.
-    If there may be such a file, the comparison is marked as stale.
+    `top` is an open descriptor for `directory`. `candidates` includes git's list of changed files. Git can miss a
+    file that was modified while the list was being built, or up to two seconds before. If that may have happened, the
+    list is marked as stale.
     """
     origin = origins.name_of(directory)
     file = origins.state_directory() / "stat-cache" / origin.hex()
@@ -120,9 +121,10 @@ def pack_walk(
 def _walk_with_cache(
     top: int, walk: Walk, store: NodeChunks, cache: _Cache, candidates: Candidates | None, rules: bytes, kinds: Kinds
 ) -> tuple[list[_Walked], dict[bytes, _Section], LastWalk | None]:
-    """Walk the directory, using the cache to skip unchanged sections.
+    """Walk the directory, using the cache to skip unchanged sections of its listing.
 
-    Return all sections, the cached sections that need not be read, and the record to save for the next walk.
+    Return all sections, the cached data for the sections whose files need not be read again, and a record of this
+    walk to save for the next one.
     """
     candidates = None if kinds else candidates  # a disk without modes may have no ctimes either
     if candidates and (last := _still_true(cache.last, candidates, rules)):
@@ -211,9 +213,9 @@ def _load(file: Path) -> _Cache:
 
 
 def _held(cache: _Cache, keys: Container[bytes], store: NodeChunks) -> dict[bytes, _Section]:
-    """Return the cached sections with the given keys whose chunks the node still stores.
+    """Look up `keys` in the cache, and return the directory sections whose chunks the node still stores.
 
-    The query also renews those chunks, so that they do not expire.
+    Querying the node also postpones the expiry of those chunks.
     """
     sections = {key: section for key, section in cache.sections.items() if key in keys}
     missing = store.missing(b"".join(section.chunks for section in sections.values()))
@@ -235,7 +237,10 @@ class _SectionReader(Reader):
     _plain: list[tuple[bytes, int | None]]
 
     def read_section(self, top: int, section: list[Found]) -> bool:
-        """Pack the entries of one section. Return False if any entry was skipped, or was replaced after the walk."""
+        """Pack the entries in one section of a directory listing.
+
+        Return False if any entry was skipped, or was replaced on disk after it was listed.
+        """
         self._plain = []
         for above, group in groupby(section, lambda found: found.path[: -len(found.name)]):
             try:

@@ -16,7 +16,10 @@ Writes = Mapping[bytes, Blob | None]
 
 
 class StoredTree:
-    """A read and write view of the directory `root`, which was packed locally. Raises ManifestError."""
+    """Reads and updates a directory in the chunk store. Raises ManifestError.
+
+    `root` is the directory's root hash. The directory must have been packed locally.
+    """
 
     def __init__(self, root: bytes, store: Chunks) -> None:
         self._name, self._root = root, root_of(root, store)

@@ -64,10 +64,10 @@ class DirectoryScan:
             self.rules = replace(self._search.rules(exclude=tuple(exclude)), held=held)
 
     def completed(self, rules: Rules) -> Rules:
-        """Extend `rules` with the `.zenmeshignore` files in directories that the first search skipped.
+        """Extend `rules` with the `.zenmeshignore` files in directories that the initial scan skipped.
 
-        Ignored directories are normally not searched, but an include or a `!` pattern can cause their files to be
-        sent.
+        The scan skips ignored directories. However, an include pattern or a negated (`!`) exclude pattern can cause
+        files in such a directory to be sent, so its ignore files must then be read too.
         """
         if not rules.include and not any(pattern.startswith("!") for pattern in rules.exclude):
             return rules
@@ -115,7 +115,7 @@ class DirectoryScan:
     def _git_rules(
         self, checkout: Checkout, ignored: tuple[list[bytes], list[bytes]], files: list[bytes]
     ) -> GitRules:
-        """Read git's ignore rules. `files` includes every tracked `.gitignore`."""
+        """Return a snapshot of git's ignore rules. `files` must include the path of every tracked `.gitignore`."""
         texts, tracked = [], []
         for top in (b"", *self.known.submodules):
             matched, others = git.ignored_in(self.place / os.fsdecode(top)) if top else ignored
@@ -130,7 +130,10 @@ class DirectoryScan:
         return replace(GitRules.of(checkout, texts, tracked), ignore_case=git.ignores_case(self.place))
 
     def _held(self, prefix: bytes, note: bool) -> tuple[str, ...]:
-        """Return the untracked files that an earlier scan excluded, but that no ignore rule matches any more."""
+        """Return the untracked files that an earlier scan excluded, but that no ignore rule matches any more.
+
+        These files stay excluded, so that editing an ignore file cannot cause a private file to be sent.
+        """
         top = self.place.parents[prefix.count(b"/") - 1] if prefix else self.place
         noted = origins.left_out(top)
         held = under(noted, [prefix + path for path in self.known.untracked])

@@ -1,12 +1,13 @@
-"""Compute the files for a conversation's next turn: the agent's work so far, plus the borrower's later edits.
+"""Compute the files for a conversation's next turn: the agent's work so far, plus the user's later edits.
 
 If the last turn was applied, the working tree already contains both. If not, the agent's work is merged with the
-working tree in memory, and `Root.local` stores the borrower's versions of the files that differ. Every turn's patch
-is therefore relative to the borrower's real files, and includes any earlier turns that were not applied.
+working tree in memory. For each file that the merge changes, the user's own version is stored in `Root.local`. Every
+turn's patch is therefore relative to the user's real files, and includes any earlier turns that were not applied.
 
-In a conflict, the borrower's uncommitted edit wins. A conflict caused by a branch switch, pull or stash, however,
-does not count as rejecting the agent's work. In that case the agent keeps its file, `Root.local` keeps the version
-that the agent started from, and the conflict is deferred until the apply.
+If the agent's work conflicts with an uncommitted edit by the user, the user's edit wins. A conflict caused by a
+branch switch, pull or stash is treated differently, because it does not mean that the user has rejected the work. The
+agent keeps its version of the file, `Root.local` keeps the version that the agent started from, and the conflict is
+reported when the result is applied.
 """
 
 from __future__ import annotations
@@ -50,11 +51,13 @@ def send_next_turn(
     task: str = "",
     on_packed: Callable[[bytes], None] = lambda root: None,
 ) -> bytes:
-    """Store the files for a conversation's next turn. Raises DirectoryError.
+    """Store the files for a conversation's next turn, and return their root hash. Raises DirectoryError.
 
-    `sent` and `result` are the root hashes of the files that the previous turn received and returned. The ignore
-    rules of earlier turns still apply. `task` is the ID under which `apply` recorded `result`. The user's own files
-    are also stored, and `on_packed` is called with their root hash.
+    `sent` and `result` are the root hashes of the files that the previous turn received and returned, and `task` is
+    that turn's task ID. The ignore rules of earlier turns still apply.
+
+    The user's files are stored first, without the agent's unapplied work. `on_packed` is called with the root hash of
+    that copy.
     """
     with Report(tell) as report, as_directory_error():
         conversation = Conversation(sent, store, directory)
@@ -143,8 +146,8 @@ def _kept(conflicts: set[bytes], conversation: Conversation, rules: Rules, switc
 def _never_sent(conversation: Conversation, edits: Mapping[bytes, Edit]) -> tuple[str, ...]:
     """Return the local files that the agent has never seen.
 
-    If the first turn's exclude patterns are unknown, any of these files may have been excluded, so none of them is
-    sent.
+    This is used when the first turn's exclude patterns are unknown. Those patterns may have excluded any of these
+    files, so the caller must not send them.
     """
     seen, survey = set(conversation.sent.base_paths()), conversation.survey
     assert survey is not None

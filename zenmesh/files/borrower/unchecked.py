@@ -42,10 +42,10 @@ def still_checked(sent: bytes, result: bytes | None, checked: str | None, root: 
 
 
 def tell_unchecked(patch: Patch, place: str, landed: Mapping[bytes, Blob | None], tell: Tell) -> None:
-    """Warn if the files written to a destination differ from the files on which the check passed.
+    """Warn if the files written to a destination, such as a branch, differ from the files on which the check passed.
 
-    The destination's files are the tree of `patch`, overlaid with `landed`. `place` names the destination in the
-    warning, for example "the branch".
+    The destination is assumed to contain the final tree of `patch`, except for the paths in `landed`, which gives
+    their actual versions. `place` names the destination in the warning, for example "the branch".
     """
     if (checked := patch.checked_tree) is None:
         tell(

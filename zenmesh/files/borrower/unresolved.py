@@ -96,9 +96,10 @@ def _markers(blob: Blob | None) -> Counter[bytes]:
 
 
 def _labels(markers: Counter[bytes], own: Blob | None) -> set[bytes]:
-    """Return the conflict markers that have a label.
+    """Return the conflict markers that have a label, that is, all except the `=======` separators.
 
-    Lines that are also in the user's own version of the file, such as examples in documentation, are omitted.
+    Markers that are also in `own`, the user's version of the file, are omitted. They may be examples in
+    documentation.
     """
     labelled = Counter({line: count for line, count in markers.items() if not line.startswith(b"=")})
     return set(labelled - _markers(own)) if labelled else set()

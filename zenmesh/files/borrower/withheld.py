@@ -19,7 +19,11 @@ from zenmesh.files.trees.disk import READ, Found, opened
 
 
 def withheld_in(place: Path, known: git.ListedPaths) -> list[bytes]:
-    """Return a repository's untracked secrets and files with hidden edits. Raises DirectoryError or OSError."""
+    """Return the files in a repository that must not be sent. Raises DirectoryError or OSError.
+
+    These are untracked files that appear to contain secrets, and modified files that are marked skip-worktree or
+    assume-unchanged.
+    """
     with opened(place) as top:
         secrets = [found.path for found in _files(top, list(known.untracked)) if has_secret(found)]
         unwatched = [found.path for found in _files(top, list(known.unwatched))]

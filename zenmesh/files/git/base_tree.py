@@ -9,10 +9,11 @@ from zenmesh.files.trees.store import Chunks
 
 
 class BaseTree:
-    """Reads three versions of each file in a sent root.
+    """Reads the three versions of each file that are stored with a task. Raises ManifestError.
 
-    `sent` is what the agent received, `own` is what the borrower had, and `base` is the version in the conversation's
-    base. Raises ManifestError.
+    - `sent`: the version that the agent received.
+    - `own`: the version that the borrower had when the task was sent.
+    - `base`: the version at the conversation's first turn, updated with the borrower's later commits.
     """
 
     def __init__(self, root: bytes, store: Chunks) -> None:
@@ -42,9 +43,10 @@ class BaseTree:
         return list(filter(self.base, dict.fromkeys((*self.tree.entries, *self.older))))
 
     def latest(self, result: bytes | None) -> GitData:
-        """Return the git data that contains the agent's newest commits.
+        """Return the git data that contains the agent's newest commits, which is normally the data in `result`.
 
-        Results from old lenders contain no commits, so the sent data is used for those.
+        If there is no result, or it comes from an older lender that returns no commits, return the git data that was
+        sent with the task.
         """
         returned = self.git if result is None else GitData(result, self._store)
         return returned if WORK in returned.entries else self.git

@@ -30,7 +30,11 @@ _IN_USE = {
 def check_name(
     directory: Path, name: str, advice: str, *, may_exist: bool, variables: Mapping[str, str] | None = None
 ) -> bool:
-    """Raise DirectoryError, with `advice`, unless the branch can be written. Return True if it exists."""
+    """Check that the branch `name` can be written, and return True if it already exists.
+
+    Raises DirectoryError if it cannot be written. If the name is valid but unavailable, the error message includes
+    `advice`.
+    """
 
     def ask(*arguments: str) -> bytes:
         return git.run(directory, *arguments, codes=(0, 1), variables=variables).stdout.removesuffix(b"\n")

@@ -23,9 +23,10 @@ Read = Callable[[bytes], Blob | None]
 
 
 class Step(NamedTuple):
-    """A commit to build.
+    """A description of one commit to create.
 
-    Each parent is BASE, the ID of an earlier step, or an existing commit. `changes` are relative to the first parent.
+    Each parent is `BASE` (the starting commit), the ID of an earlier `Step`, or the ID of an existing commit.
+    `changes` are relative to the first parent.
     """
 
     id: str
@@ -38,11 +39,14 @@ class Step(NamedTuple):
 
 
 class CommitFilter:
-    """Keeps content out of intermediate commits unless the overall diff, from `first` to `last`, shows it.
+    """Keeps intermediate commits from adding content that is not visible in the overall diff.
 
-    Pass it the commits oldest first. A change to a path that is not in the diff is dropped. A file version with lines
-    that are not in the diff is reported. If `strict` is true, or the path is in `folded`, that version is also
-    replaced by the file's final version, as with `git commit --fixup`.
+    The `first` and `last` callbacks return a file's version on each side of that diff. Filter the commits oldest
+    first:
+
+    - A change to a path that is not in the diff is dropped.
+    - A file version with lines that are not in the diff is reported. If `strict` is true or the path is in `folded`,
+      it is also replaced by the file's final version, as with `git commit --fixup`.
     """
 
     def __init__(
@@ -52,7 +56,7 @@ class CommitFilter:
         self.dropped, self.folded, self._unseen = set[bytes](), set[bytes](), set[bytes]()
 
     def passed(self, changes: Mapping[bytes, Blob | None]) -> dict[bytes, Blob | None]:
-        """Return the filtered version of a commit's changes."""
+        """Filter one commit's `changes`, and return the changes to keep."""
         kept = {}
         for path, blob in changes.items():
             first, last = self._first(path), self._last(path)

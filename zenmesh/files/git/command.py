@@ -58,7 +58,7 @@ def git_command(
 ) -> list[str]:
     """Return the command that runs git in `directory`. Raises DirectoryError or OSError.
 
-    `hooks` leaves all of the user's hooks and filters enabled, which requires the user's consent.
+    If `hooks` is true, all of the user's hooks and filters stay enabled. Set it only with the user's consent.
     """
     if hooks:
         return _command(directory, _ALWAYS, arguments)
@@ -112,7 +112,7 @@ def check_login(directory: Path, environment: Mapping[str, str]) -> None:
 
 
 def refusal(setting: Setting, file: str) -> str:
-    """Explain that a program would run a file with uncommitted changes, and how to proceed."""
+    """Return an error message saying that the git `setting` could execute uncommitted changes in `file`."""
     variable = shown(os.fsencode(".".join(filter(None, setting[:3]))))
     return (
         f"the git setting {variable} could execute uncommitted changes in {shown(os.fsencode(file))}. Review the"
@@ -163,7 +163,11 @@ def _filters_off(settings: Iterable[Setting]) -> dict[str, str]:
 def _changed_below(
     top: Path, start: Path, settings: Iterable[Setting], environment: Mapping[str, str]
 ) -> dict[Setting, str]:
-    """Like `changed_files`, for programs that run in `start`, which is `top` or one of its submodules."""
+    """Find the git settings whose programs may load a file with uncommitted changes, and map each one to that file.
+
+    The programs are assumed to run in the directory `start`, which is the repository root `top` or one of its
+    submodules.
+    """
     changed = {}
     for setting in settings:
         loaded = loaded_by(setting.value, start, top, environment.get("PATH", os.defpath))

@@ -116,7 +116,10 @@ class Work(msgspec.Struct, frozen=True):
         return line[::-1], tip
 
     def foundations_of(self, tip: str) -> list[str]:
-        """Return the commits from the sent history that `tip` is based on, other than the conversation's base."""
+        """Return the user's existing commits that the agent merged or rebased onto to produce `tip`.
+
+        The conversation's starting commit (`BASE`) is not included.
+        """
         commits = self.leading_to(tip)
         own = {BASE, *(commit.id for commit in commits)}
         parents = tip, *(parent for commit in commits for parent in commit.parents)
@@ -190,7 +193,7 @@ class GitData:
         return work
 
     def blob(self, version: Version) -> Blob | None:
-        """Return the file or link of `version`, or None for a deletion."""
+        """Return the file or symlink that `version` refers to, or None if it is a deletion."""
         if version.mode not in _KINDS:
             return None
         if (entry := self.entries.get(version.file)) is None:
@@ -213,7 +216,7 @@ def has_history(root: bytes, store: Chunks) -> bool:
 
 
 def decode(data: bytes, kind: type[RecordT]) -> RecordT:
-    """Return the record in `data`. Raises ManifestError."""
+    """Decode the JSON in `data` as a record of type `kind`. Raises ManifestError."""
     try:
         return msgspec.json.decode(data, type=kind)
     except (msgspec.DecodeError, RecursionError, UnicodeError) as error:

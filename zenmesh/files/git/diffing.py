@@ -53,7 +53,10 @@ def patch_of(change: Edits, prefix: bytes, limit: int | None = None) -> bytes:
 
 
 def missing_from(start: bytes, paths: Iterable[bytes], prefix: bytes = b"") -> list[bytes]:
-    """Return the changed `paths` whose diffs are missing or incomplete in the truncated patch `start`."""
+    """Return the changed `paths` whose diffs were cut off, partly or entirely, when a patch was truncated.
+
+    `start` is the part of the patch that remains.
+    """
     files = [{one.old_path, one.path} for one in files_of(start)]
     seen = set[bytes]().union(*files).difference(*files[-1:])
     return [path for path in paths if prefix + path not in seen]

@@ -162,10 +162,10 @@ def ignored_among(directory: Path, paths: list[bytes], scratch: bool = False) ->
 
 
 def checkout_of(directory: Path, *, for_sending: bool = True) -> Checkout:
-    """Return the location of `directory` within its repository, and the ignore rules defined outside that directory.
+    """Return the path of `directory` within its repository, along with the git ignore rules that it inherits.
 
-    Set `for_sending` if the result will be sent to a lender. Symlinks in the working tree are then skipped, since
-    they may point to secrets.
+    Set `for_sending` if the result will be sent to a lender. An ignore file that is reached through a symlink in the
+    working tree is then skipped, because the symlink may point to a secret.
     """
     top, prefix = top_of(directory), _line(directory, "rev-parse", "--show-prefix")
     default = os.path.join(os.environ.get("XDG_CONFIG_HOME") or os.path.expanduser("~/.config"), "git/ignore")
@@ -280,9 +280,11 @@ def id_of(blob: Blob | None) -> bytes:
 def unwatched_in(directory: Path) -> list[bytes]:
     """Return the tracked files whose edits git ignores: those marked skip-worktree or assume-unchanged.
 
-    In a sparse checkout, git disregards skip-worktree while the file exists, so only the file's deletion goes
-    unnoticed. This function reads only the index. Callers that already have a `ListedPaths` should use its
-    `unwatched` field.
+    In a sparse checkout, git disregards skip-worktree for a file that exists on disk, so it ignores only that file's
+    deletion.
+
+    This function reads only the index. A caller that already has a `ListedPaths` should use its `unwatched` field
+    instead.
     """
     rows = names(run(directory, "ls-files", "-z", "-v").stdout)
     return [row[2:] for row in rows if row.startswith(UNWATCHED)]

@@ -1,8 +1,8 @@
 """Finds the hooks and other programs that the user's git runs outside the sandbox.
 
-zenmesh trusts the files of such a program only in the version that the user has committed or checked out with git. It
-therefore never moves HEAD to a different version of those files. `check_programs` enforces this for commits, and
-`check_checkout` for checkouts.
+zenmesh trusts such a program only if the user committed or checked out its files with git. zenmesh therefore never
+moves HEAD to a commit that changes those files. `check_programs` enforces this for commits, and `check_checkout` for
+checkouts.
 """
 
 from __future__ import annotations
@@ -33,13 +33,13 @@ _INCLUDES = r"^include(if\..+)?\.path$"
 def hooks_directory(place: Path) -> Path:
     """Return the repository's hooks directory.
 
-    Hooks are left enabled for this query, because disabling them overrides the path.
+    Git is queried with hooks enabled, because zenmesh disables hooks by overriding this very setting.
     """
     return place / os.fsdecode(git.run(place, "rev-parse", "--git-path", "hooks", hooks=True).stdout[:-1])
 
 
 def commit_hooks(place: Path) -> list[str]:
-    """Return the names of the hooks that a commit would run. The names are safe to print."""
+    """Return the names of the hooks that a commit would run, escaped so that they are safe to print."""
     directory = hooks_directory(place)
     files = [event for event in OF_A_COMMIT if os.access(directory / event, os.X_OK)]
     return [*files, *(shown(os.fsencode(name)) for name in configured_hooks(place, OF_A_COMMIT))]
@@ -58,10 +58,10 @@ def configured_hooks(place: Path, events: Sequence[str]) -> dict[str, str]:
 
 
 def check_programs(place: Path, sections: Container[str] = ("filter",), outcome: str = "committed") -> None:
-    """Raise DirectoryError if a program in these git config sections may load a file with uncommitted changes.
+    """Check that no program in the given git config `sections` may load a file with uncommitted changes.
 
-    zenmesh would disable such a filter rather than run it, and the commit would then contain files that git should
-    have encrypted or stripped.
+    Raises DirectoryError otherwise. zenmesh would have to disable such a filter rather than run it, and the commit
+    would then contain files that the filter should have encrypted or stripped.
     """
     environment = git.environment()
     settings = [one for one in named_programs(place, environment) if one.section in sections]

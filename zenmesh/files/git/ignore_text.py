@@ -78,10 +78,10 @@ def _spellings(line: str) -> list[str]:
 
 
 def _shell_path(pattern: str, directory: Path, start: Path) -> str:
-    """Detect a pattern that was written as a shell path, and return a description of the mistake, or "".
+    """Detect an ignore pattern that was mistakenly written as a shell path, such as an absolute path.
 
-    Such a pattern names something in `directory` when resolved from `start`, but does not match it as an ignore
-    pattern.
+    When resolved from `start`, such a path points to something in `directory`. As an ignore pattern, however, it does
+    not match that file. Return a description of the mistake, or "" if there is none.
     """
     names = pattern.split("/")
     plain = list(takewhile(lambda name: not set(name) & set("*?[\0"), names))

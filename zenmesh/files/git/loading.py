@@ -28,7 +28,11 @@ _MODULE = re.compile(r"\w+(?:\.\w+)*")
 
 @dataclass
 class Loaded:
-    """The files that a command may load. Each `(directory, suffix)` in `kinds` stands for all matching files."""
+    """The files that a command may load.
+
+    `files` lists individual files. Each `(directory, suffix)` pair in `kinds` stands for all files with that suffix
+    in or below that directory.
+    """
 
     files: set[Path] = field(default_factory=set)
     kinds: set[tuple[Path, str]] = field(default_factory=set)

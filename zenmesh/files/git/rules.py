@@ -43,9 +43,10 @@ T = TypeVar("T")
 
 @dataclass(frozen=True, order=True)
 class IgnoreFile:
-    """A `.zenmeshignore` file in a directory above or below the sent directory.
+    """A `.zenmeshignore` file in a parent directory or a subdirectory of the sent directory.
 
-    The paths `above` and `below` are each either empty or end with a slash.
+    For a file in a parent directory, `above` is the path from there down to the sent directory. For a file in a
+    subdirectory, `below` is the path of that subdirectory. Each path ends with a slash unless it is empty.
     """
 
     text: str
@@ -77,7 +78,7 @@ class Rules:
 
     @property
     def lasting(self) -> Rules:
-        """The rules that apply to a path regardless of its contents."""
+        """A copy of these rules without `withheld`, the list of files that are excluded because of their contents."""
         return replace(self, withheld=())
 
     def joined(self, other: Rules) -> Rules:

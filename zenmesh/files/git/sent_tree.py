@@ -54,7 +54,10 @@ class SentTree:
         )
 
     def rules(self) -> Rules:
-        """Return the sender's ignore rules, as far as they can be reconstructed from the files that were sent."""
+        """Return the sender's ignore rules, reconstructed from the ignore files among the files that were sent.
+
+        The result may be incomplete.
+        """
         paths, name = self.base_paths(), os.fsencode(IGNORE_FILE)
         inner = (path for path in paths if path.endswith(b"/" + name))
         others = (IgnoreFile(self._text(path), below=os.fsdecode(path.removesuffix(name))) for path in inner)

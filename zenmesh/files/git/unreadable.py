@@ -68,7 +68,10 @@ class Form(Enum):
 
 
 def form_of(path: bytes, edit: Edit) -> Form:
-    """Return how an edit is displayed. This depends on the new version, since that is the one applied."""
+    """Classify an edit for display: as text, media, binary data, or too large to compare.
+
+    The file type is determined from the new version, because that is the version that would be applied.
+    """
     if (blob := edit.result or edit.base) is None:
         return Form.TEXT
     start = next(iter(blob.pieces()), b"")[:_SAMPLE]
@@ -123,9 +126,10 @@ def warnings_of(edits: Mapping[bytes, Edit]) -> list[str]:
 
 
 def _with_new_faults(texts: Mapping[bytes, Blob], edits: Mapping[bytes, Edit], gone: list[Blob]) -> dict[bytes, str]:
-    """Return the text files that contain a new suspicious line.
+    """Map each text file that contains a new suspicious line to the reason why the line is suspicious.
 
-    A line is not new if it was in the file's old version, or in a file that the change deletes.
+    For example, a line is suspicious if it is extremely long or contains invisible characters. A line is not new if
+    it was in the file's old version, or in a file that the change deletes.
     """
     found, suspects = dict[bytes, str](), dict[tuple[bytes, bytes], str]()
     for path, blob in texts.items():
@@ -156,7 +160,10 @@ def _fault(line: bytes, *, may_pad: bool) -> str:
 
 
 def _unusual_lines(blob: Blob | None) -> Iterator[bytes]:
-    """Yield a file's lines, skipping blocks that cannot contain a suspicious line."""
+    """Yield the lines of a file that may hide something from a reviewer.
+
+    Blocks of plain text that pass a quick check are skipped. All lines in the other blocks are yielded.
+    """
     for block in _blocks(blob):
         plain = block.replace(b"\r\n", b"\n")
         if (

@@ -96,7 +96,7 @@ def has_wide_gap(line: str) -> bool:
 
 
 def decoded(data: bytes) -> str:
-    """Decode text for `visible`, which escapes any bytes that are not valid UTF-8."""
+    """Decode `data` as UTF-8 for display. Invalid bytes are preserved, so that `visible()` can escape them."""
     return data.decode(errors="surrogateescape")
 
 

@@ -49,13 +49,13 @@ def receive_git(sent: bytes, changes: bytes | None, store: Chunks, directory: Pa
 
 
 class LentRepository:
-    """The initial state of a task's `.git`, recorded so that the repository can be reused for a later turn.
+    """Records the initial state of a task's `.git`, so that the repository can be reused for a later turn.
 
-    The `update` step of the git program resets `.git` to what it would be in a fresh tree, but keeps the objects and
-    the index. Any git settings that the agent changed are therefore discarded.
+    Between turns, the `update` step of `mesh.agents.run.git_program` resets `.git` to that state, but keeps the
+    objects and the index. Any git settings that the agent changed are therefore discarded.
 
-    Create this object before any program has run in `directory`. `made` is as in `Baseline`. Methods raise
-    DirectoryError.
+    Create this object before any program has run in `directory`. `made` lists paths that count as ignored regardless
+    of the ignore rules. Methods raise DirectoryError.
     """
 
     def __init__(self, directory: Path, sent: bytes, store: Chunks, made: Iterable[bytes]) -> None:
@@ -69,9 +69,10 @@ class LentRepository:
         self._settings[_EXCLUDE] = b"".join(rule for rule in rules if rule not in added)
 
     def receive(self, sent: bytes, made: Iterable[bytes]) -> None:
-        """Replace the task's git data with the git data in `sent`, and write the instructions for the `update` step.
+        """Replace the task's git data with the git data in `sent`, to prepare the repository for the next turn.
 
-        Packs that the repository already has are not written again.
+        This also writes `update.json`, which tells the sandboxed git program how to update the repository. Packs that
+        the repository already has are not written again.
         """
         with as_directory_error("the repository's history"), opened(self._directory) as top:
             data = GitData(sent, self._store)
@@ -93,7 +94,7 @@ class LentRepository:
             self._packs = packs
 
     def note_update(self) -> None:
-        """Record the commit that the `update` step created from the files."""
+        """Record the ID of the commit that the sandboxed git program created when it updated the repository."""
         with as_directory_error("the task's repository"):
             if (commit := self._read_id("zenmesh/commit")) != self._commit:
                 self._commit, self.stale = commit, {}
@@ -154,9 +155,10 @@ def stamp_of_refs(directory: Path) -> int | None:
 
 
 def pack_work(top: int, store: Chunks, tell: Tell, caps: Caps) -> tuple[Listing, set[bytes]]:
-    """Store the agent's commits. Return their listing, and the ignored new files that the agent committed.
+    """Store the agent's commits in the chunk store.
 
-    Errors are reported but not raised, so that the changed files can still be returned.
+    Return the listing of the stored data, and the paths of new files that the agent committed although git ignores
+    them. Errors are reported rather than raised, so that the changed files can still be sent to the borrower.
     """
     try:
         with parent_of(top, _DATA + WORK.encode()) as (parent, name):

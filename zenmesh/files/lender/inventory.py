@@ -33,7 +33,7 @@ _BLOCK = 4096  # the assumed disk overhead of each entry, in bytes
 
 
 class Item(msgspec.Struct, array_like=True, gc=False):
-    """A manifest entry, with its state when it was written to disk."""
+    """A manifest entry, together with the status that its file had when it was written to disk."""
 
     entry: Entry
     digest: bytes = b""  # the git object ID of a file or symlink, or the SHA-1 of a file in `.git`
@@ -72,7 +72,7 @@ class Inventory(msgspec.Struct):
 
     @staticmethod
     def load(file: Path) -> Inventory:
-        """Read what `save` wrote. Raises OSError and msgspec.DecodeError."""
+        """Read an inventory that `save()` wrote to `file`. Raises OSError or msgspec.DecodeError."""
         return msgspec.msgpack.decode(file.read_bytes(), type=Inventory)
 
 
@@ -119,10 +119,10 @@ def notes_mapped_writes(directory: Path) -> bool:
 
 
 def prune(directory: Path, inventory: Inventory, discard: Callable[[Path], None], by_ctime: bool = False) -> None:
-    """Mark the items that the agent left untouched, and discard all other files. Raises DirectoryError.
+    """Discard every file in `directory` that the agent has added or modified. Raises DirectoryError.
 
-    Agents must not have access to `directory`. If `by_ctime` is true, changes are detected without reading file
-    contents.
+    The remaining files are marked as untouched in `inventory`. Agents must not have access to `directory`. If
+    `by_ctime` is true, changes are detected from file metadata alone, without reading file contents.
     """
     items = {item.entry.path: item for item in inventory.written()}
     for item in items.values():

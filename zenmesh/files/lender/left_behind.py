@@ -21,9 +21,10 @@ _FEW = 100  # match moved files by name only up to this many files; in `node_mod
 
 
 def summary(paths: Sequence[bytes]) -> str:
-    """Summarize the outermost ignored paths in one message. A name such as `__pycache__` is listed only once.
+    """Return one message that lists the ignored `paths`. A recurring name such as `__pycache__` is listed only once.
 
-    Tool reports come last, so that they do not crowd out the agent's own files.
+    Files that tools generate, such as test reports, are listed last, so that they do not crowd out the files that the
+    agent wrote.
     """
     outermost = whole_directories(paths)
     caches = set(outermost).difference(paths)

@@ -53,9 +53,10 @@ class Baseline(msgspec.Struct):
 
     @staticmethod
     def load(data: bytes, directory: Path) -> Baseline:
-        """Deserialize a baseline from `dump`, adapting it to the checkpoint's files as restored in `directory`.
+        """Deserialize a baseline that `dump` saved in a checkpoint. Raises DirectoryError.
 
-        Raises DirectoryError.
+        `directory` must contain the restored checkpoint. Restoring gives files new inodes and timestamps, so the
+        baseline is updated with the new values for the files that the agent had not changed.
         """
         try:
             saved = msgspec.msgpack.decode(data, type=Baseline)
@@ -104,7 +105,8 @@ def receive_repository(
 ) -> tuple[Baseline, Inventory]:
     """Write the files in `root` as a new git repository, and return its baseline and inventory.
 
-    If `used` is given, unchanged files are moved from that earlier task's directory instead of being written again.
+    `used` is the directory of an earlier task. If it is given, identical files are moved from there instead of being
+    written again.
     """
     try:
         with filling(directory) as top:
@@ -130,12 +132,13 @@ def pack_changes(
 ) -> bytes:
     """Store everything that was added, modified or deleted since `baseline`, and return the root hash.
 
-    For a repository, the change includes the agent's commits. It omits `.git`, worktrees, and new files that the
-    repository ignores, unless the agent committed them.
+    For a repository, the agent's commits are stored too. `.git` and additional worktrees are omitted. New files that
+    git ignores are also omitted, unless the agent committed them.
 
-    `ignored` is called with each outermost ignored path. These paths are also reported through `tell`, except for
-    caches and the paths in `expected`, which are not the agent's work. Paths in `untouched` were just found to be
-    unchanged, and are not walked again.
+    - `ignored`: called with each ignored file or directory, but not with the contents of an ignored directory.
+    - `tell`: receives a message that lists those ignored paths, except for caches and the paths in `expected`.
+    - `expected`: ignored paths that are known not to be the agent's work.
+    - `untouched`: paths that were just found to be unchanged, and need not be examined again.
 
     Raises DirectoryError.
     """

@@ -132,7 +132,11 @@ class RepositoryWriter:
             self._new.packs[page] = files
 
     def _compare(self) -> None:
-        """Clear the `untouched` flag of each item that differs between the reused tree and the new manifest."""
+        """Compare the earlier task's tree with the new manifest, and update each item's `untouched` flag.
+
+        An item can be reused only if the agent left it untouched and the new manifest describes the same file. A
+        directory can be reused only if all of its contents can.
+        """
         before, changed = _only_in(self._old, self._new), []
         for path, item in _only_in(self._new, self._old).items():
             old = before.pop(path, None)

@@ -12,11 +12,12 @@ from zenmesh.files.trees.disk import stamp
 
 
 class Untouched:
-    """The set of sent paths that the agent has not changed, judged by comparing their file stamps with `stamps`.
+    """The set of sent paths that the agent has not changed.
 
-    A directory is included only if nothing in it is new or changed. A path is included only after it has been passed
-    to `see()`, so a walk that ends early cannot hide a change. `prefix` is the path from the top of that walk to the
-    task's directory.
+    `stamps` maps each sent path to a hash of its original file metadata. A path joins the set only when a directory
+    walk passes it to `see()` with the same metadata, so a walk that ends early cannot hide a change. A directory
+    joins the set only if nothing in it is new or changed. `prefix` is the path from the top of the walk to the task's
+    directory.
     """
 
     def __init__(self, stamps: Mapping[bytes, int], prefix: bytes = b"") -> None:

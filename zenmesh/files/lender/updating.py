@@ -68,9 +68,10 @@ def update(
 ) -> Difference:
     """Update a task's directory in place for the next turn, and update `baseline` to match.
 
-    The directory must contain the files in `old` plus the agent's `changes`, and ends up containing the files in
-    `new`. Raises DirectoryError if the update cannot be done in place, after which the directory must not be given to
-    an agent.
+    Before the call, the directory must contain the files in `old` plus the agent's `changes`. Afterwards, it contains
+    the files in `new`.
+
+    Raises DirectoryError if the update cannot be done in place. The directory must then not be given to an agent.
     """
     with as_directory_error("the task's directory"), opened(directory) as top, remembering():
         before, after = _root(old, store), _root(new, store)

@@ -1,4 +1,5 @@
-"""Changes that other swarms request to a lender's own project.
+"""Handles change requests, in which another swarm asks for a change to the lender's own project.
 
-The project's owner reviews and applies such a change, so it reuses much of the borrower's code.
+The project's owner reviews and applies the change much as a borrower would, so this package reuses a lot of the code
+in `zenmesh.files.borrower`.
 """

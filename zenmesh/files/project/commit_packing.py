@@ -83,7 +83,7 @@ class CommitPacker:
     def pack_commit(self, commit: str, base: str) -> bytes:
         """Pack `commit` and return its root hash. Raises DirectoryError.
 
-        The ignore files in the commit `base` are applied in addition to the commit's own.
+        Files are excluded if they match an ignore file in either `commit` or the commit `base`.
         """
         repository, (last, root, chunks) = OwnRepository(self._top), self._last
         if (commit, base) == last and self._has(chunks):
@@ -155,7 +155,11 @@ def _select(
 
 
 def _check_settings(repository: OwnRepository, commit: str, files: dict[bytes, Row]) -> None:
-    """Raise DirectoryError if the project's `.zenmesh.toml` would not take effect in an agent's copy."""
+    """Check that the project's `.zenmesh.toml` would take effect in an agent's copy of `commit`.
+
+    Raises DirectoryError if, for example, the file's name is misspelled or it is a symlink to a file that agents do
+    not receive.
+    """
     if (row := files.get(FILE.encode())) is not None and row.kind is not Kind.LINK:
         return
     if file_of(repository, commit, FILE):  # raises for a directory or a broken symlink
@@ -228,10 +232,10 @@ def _sections(rows: Iterable[Row]) -> Iterator[list[Row]]:
 
 
 def _add(repository: OwnRepository, section: list[Row], packer: Packer) -> bool:
-    """Pack a section.
+    """Pack one section of a commit's file listing, and return True if the packed section can be cached.
 
-    Return False if it cannot be cached because it contains a symlink that points outside the directory, since such
-    symlinks are stored separately.
+    A section cannot be cached if it contains a symlink that points outside the directory, because such symlinks are
+    stored separately.
     """
     is_whole = True
     with tempfile.TemporaryFile() as objects:

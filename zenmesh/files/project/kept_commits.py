@@ -40,7 +40,7 @@ def kept_commits(
 ) -> list[KeptCommit]:
     """Return the agent's commits that produce the proposed `edits`, with parents before their children.
 
-    The `sent` callback reads the files that `edits` does not cover. Raises DirectoryError.
+    The `sent` callback returns the original version of a file that is not in `edits`. Raises DirectoryError.
     """
 
     def final(path: bytes) -> Blob | None:
@@ -59,7 +59,7 @@ def kept_commits(
 def _commits(
     data: GitData, edits: Mapping[bytes, Edit], final: Callable[[bytes], Blob | None], gate: CommitFilter
 ) -> list[KeptCommit]:
-    """Return the agent's commits, with their changes filtered by the `CommitFilter` `gate`. Raises ManifestError."""
+    """Return the agent's commits, after passing their changes through the filter `gate`. Raises ManifestError."""
     work = data.work() or Work()
     if work.problem:
         raise ManifestError(shown(work.problem.encode(errors="replace")))

@@ -89,7 +89,7 @@ class Proposal:
 
     @property
     def edits(self) -> Mapping[bytes, Edit]:
-        """The versions of each changed path."""
+        """A mapping from each changed path to its `Edit`, which holds the old and new versions."""
         return self._patch.edits
 
     def lines(self) -> tuple[int, int]:
@@ -132,9 +132,9 @@ class Proposal:
     ) -> tuple[str, str]:
         """Create the branch `name` in the repository at `top`, and return its name and commit.
 
-        If a branch already contains the commit for `review`, that branch is returned, so retrying after a crash is
-        idempotent. If `inert` is true, commit messages neither trigger forge actions nor contain the borrower's
-        request. The `mask` callback hides secrets in the messages.
+        If a branch was already created for `review`, that branch is returned instead, so it is safe to retry after a
+        crash. If `inert` is true, commit messages omit the borrower's request, and cannot trigger actions on a forge
+        such as GitHub. The `mask` callback hides secrets in the messages.
         """
         repository, mark = OwnRepository(top), f"{MARK}: {review}"
         if not repository.commit_of(self.commit):

@@ -55,9 +55,9 @@ class Blob:
 
 @dataclass(frozen=True, slots=True)
 class Edit:
-    """The versions of one path before and after an agent's work.
+    """The versions of one file before and after an agent's work.
 
-    None means that the file does not exist in that version.
+    A version is None if the file does not exist at that point.
     """
 
     base: Blob | None  # the version in the sender's directory at the time of sending

@@ -23,9 +23,10 @@ class DirectoryError(ZenmeshError):
 
 
 class UnusableChange(DirectoryError):
-    """An accepted change cannot be used as a task's starting point until the project's owner merges it.
+    """A task cannot start from an accepted change.
 
-    This also covers a change whose branch the owner has deleted. The message is safe to show to the borrower.
+    Either the project's owner must merge the change first, or the owner has deleted its branch. The error message is
+    safe to show to the borrower.
     """
 
 
@@ -44,7 +45,7 @@ class Conflict(DirectoryError):
 
 
 class Report:
-    """Emits a message for each affected path, but repeats the same message for at most `NAMED` paths.
+    """Reports a message for each affected path, listing at most `NAMED` paths per distinct message.
 
     Use it in a `with` statement. On exit, it reports how many further paths were not listed.
     """

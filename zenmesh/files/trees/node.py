@@ -28,9 +28,10 @@ class NodeChunks:
         self._sending: Callable[[], list[int]] = list  # waits for the in-flight chunks and returns their sizes
 
     def expect(self, total: Callable[[], int]) -> None:
-        """Start reporting progress.
+        """Start reporting upload progress.
 
-        `total` returns the expected number of bytes, and is called only if there is a progress callback.
+        `total` is a function that returns the expected number of bytes. It is called only if a progress callback is
+        set.
         """
         if self._progress is not None:
             self._done, self._total = 0, total()

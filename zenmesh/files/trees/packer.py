@@ -65,7 +65,7 @@ class ListingWriter:
         return Listing(self.entries, self.size, b"".join(self._pages))
 
     def end_section(self) -> Listing:
-        """End the current section: store any pending entries, and return the section's contents."""
+        """End the current section of the list: store any pending entries, and return the section's listing."""
         self._end_shared()
         self._end_page()
         (entries, size, pages), self._section = self._section, (self.entries, self.size, len(self._pages))

@@ -96,7 +96,7 @@ class _Version1Reader(Reader):
 
 
 def entry_of(path: bytes, kind: Kind, status: os.stat_result, size: int = 0) -> Entry:
-    """Return an entry with the mode and time of `status`."""
+    """Return a manifest entry for `path`, with the mode and modification time taken from `status`."""
     return Entry(path, kind, size, 0, b"", status.st_mode & 0o777, min(max(status.st_mtime_ns, 0), _LATEST))
 
 
@@ -126,8 +126,9 @@ def snapshot(
 def pack(directory: Path, store: Chunks, skip: Tell | None = None) -> bytes:
     """Store a directory in manifest format version 1, in which identical contents always produce the same root hash.
 
-    That format has no modes, timestamps or symlinks that point outside the directory. An entry that cannot be sent
-    raises DirectoryError. If the `skip` callback is given, the entry is skipped and reported to the callback instead.
+    That format cannot represent modes, timestamps, or symlinks that point outside the directory. By default, an entry
+    that cannot be sent raises DirectoryError. If the `skip` callback is given, the entry is skipped and reported to
+    the callback instead.
     """
     packer = Packer(store)
     with Report(skip or (lambda _: None)) as report, as_directory_error(directory):

@@ -65,9 +65,10 @@ def links_from(path: bytes, target_of: Callable[[bytes], bytes | None]) -> list[
 
 
 def safe_target(link: Entry, prefix: bytes = b"") -> bytes:
-    """Return a target for `link` that stays inside the directory, or b"" if there is none.
+    """Return a target for the symlink `link` that stays inside the sent directory, or b"" if there is none.
 
-    The symlink's exact target is preferred over its normalized form.
+    The symlink's original target is returned if it is safe. Otherwise, the normalized target stored in the manifest
+    is returned.
     """
     return (
         link.target if link.target and stays_inside(prefix + link.path, plain_target(link.target)) else link.content
