@@ -13,6 +13,7 @@ new review from REQUEST_REPORT, and receives a REVIEW_DECISION only for the task
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from typing import Any
@@ -59,6 +60,7 @@ from zenmesh.codes import plain
 
 MAX_WAITING = 20  # open reviews per borrower; further tasks of that borrower wait
 MAX_DECIDED = 100  # decided reviews that are kept per borrower
+MAX_DELETED_IDS = 1000
 MAX_KEPT = 64 * 1024  # bytes; a review stores answers up to this size in full, to resend them
 MAX_EARLIER_ANSWER = 4000  # characters
 MAX_NOTES = 100  # per change
@@ -79,6 +81,7 @@ class Reviews(Service):
         self.requests = ReceivedRequests(context)
         self._entitlement = Entitlement(context, roster)
         self._reviews: dict[bytes, Review] = {}  # the oldest first
+        self._deleted: deque[str] = deque(maxlen=MAX_DELETED_IDS)  # the request IDs of recently deleted reviews
         self._accepting: dict[bytes, list[int]] = {}  # the requests that wait for a branch
         self._comparing: dict[int, Callable[[Mapping[Based, str]], Outcome]] = {}  # the answers, by request
         files.keep_found(self.name, self._needed)
@@ -342,6 +345,7 @@ class Reviews(Service):
         Return the root hashes of their changes. The deletion becomes durable with the next journal compaction.
         """
         found = [self._reviews.pop(review.id) for review in self._covered(covers)]
+        self._deleted.extend(review.draft.conversation for review in found)
         self.requests.delete(covers)
         return [review.draft.changes for review in found if review.draft.changes]
 
@@ -410,7 +414,11 @@ class Reviews(Service):
         review = self._find_to_decide(asked.review, now, out)
         if isinstance(review, Failure):
             out.reply(request_id, review)
-        elif review.is_open and not review.id.hex().startswith(asked.review) and self._was_amended(review):
+        elif (
+            review.is_open
+            and not review.id.hex().startswith(asked.review)
+            and self._was_amended(review, asked.review)
+        ):
             short = review.id.hex()[:8]
             why = (
                 f"{review.swarm} has amended this request: specify the ID of the review that you read. The newest is"
@@ -427,10 +435,14 @@ class Reviews(Service):
         else:
             out.reply(request_id, _too_late(review))
 
-    def _was_amended(self, review: Review) -> bool:
-        """Return True if the borrower has replaced a review of the same request, possibly after the owner read it."""
-        others = self._of(review.draft.borrower)
-        return any(one.draft.key == review.draft.key and one.state is ReviewState.REPLACED for one in others)
+    def _was_amended(self, review: Review, prefix: str) -> bool:
+        """Return True if the request ID `prefix` may have referred to another change when the owner read it.
+
+        The borrower can replace, withdraw or delete a review, and then submit another change under the same ID.
+        """
+        others = (one for one in self._of(review.draft.borrower) if one.draft.key == review.draft.key)
+        is_amended = any(one.id != review.id and one.state is not ReviewState.SENT_BACK for one in others)
+        return is_amended or any(id_.startswith(prefix) for id_ in self._deleted)
 
     def _make_branch(self, review: Review, out: Outbox) -> None:
         draft, based = review.draft, self._based(review)
