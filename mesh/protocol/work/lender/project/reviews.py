@@ -153,7 +153,7 @@ class Reviews(Service):
                 return replace(review.result, run=order.run, proposal=review.proposal(review.result))
         # The order's limits were computed without the cost of a revision that the borrower has not acknowledged.
         request, newest = self.requests.get(borrower, order.conversation), self.newest((borrower, order.conversation))
-        if request is not None and newest is not None and (newest.revising or request.is_requester_behind):
+        if request is not None and newest is not None and (newest.revising or self._awaits_ack(request)):
             return later(f"{me} has sent the change back, and this turn must wait for the revision", retry_after_s=2)
         taken = {one.draft.conversation for one in reviews if one.is_pending} | self._drafts.working(borrower)
         if len(taken - {order.conversation}) >= MAX_WAITING and not order.read_only:
@@ -500,7 +500,7 @@ class Reviews(Service):
                 kind=FailureKind.USAGE, message="the comment must not be empty: describe what should change"
             )
         request = self.requests.get(*review.draft.key)
-        if not review.terms.revisions or (request and request.revoked):
+        if not review.terms.revisions or (request and request.revoked) or self._is_older(review.draft.borrower):
             request = None  # the borrower's node decides whether a revision starts
         if why := self.why_no_agent(review) or (request and self._why_no_revision(request, review)):
             return Failure(kind=FailureKind.REJECTED, message=f"{why}: accept or reject the change instead")
@@ -569,7 +569,15 @@ class Reviews(Service):
     def _is_unreported(self, review: Review) -> bool:
         """Return True if the borrower needs a REQUEST_REPORT before it can process a decision on this review."""
         request = self.requests.get(*review.draft.key)
-        return request is not None and request.is_requester_behind and request.revised.task == review.draft.task
+        return request is not None and self._awaits_ack(request) and request.revised.task == review.draft.task
+
+    def _awaits_ack(self, request: ReceivedRequest) -> bool:
+        """Return True if the borrower has yet to acknowledge a revision, and is able to."""
+        return request.is_requester_behind and not self._is_older(request.borrower)
+
+    def _is_older(self, borrower: PeerId) -> bool:
+        """Return True if the borrower cannot read reports, for example because an older backup has taken over."""
+        return self._direct.reaches(borrower) and not self._direct.knows(borrower, Feature.REQUESTS)
 
     def _has_asked(self, peer: PeerId, ack: ReviewAck) -> bool:
         return ack.review in self._reviews and self._reviews[ack.review].draft.borrower == peer
