@@ -65,7 +65,7 @@ def make_server(target: str | None, credentials: str | None, root: Path, no_sett
         git_variables.restore(home_named(target))
     tools = Tools(node, root)
     place = sha256(os.fsencode(root.resolve())).hexdigest()  # a request outlives this server
-    session = f"{place}#{new_key()}"  # its questions see the accepted changes of those requests
+    session = f"{place}#session:{new_key()}"  # its questions see the accepted changes of those requests
     call = QuestionHeartbeat(functools.partial(_call_for_user, node, session, no_settings))
 
     @asynccontextmanager

@@ -36,8 +36,8 @@ class ProjectCall(ServiceOperation):
     conversation: Key = "default"
     """A name of your choice. Calls with the same name belong to the same conversation.
 
-    A conversation named `NAME#SUFFIX` has its own questions, and those see the changes that were requested in the
-    conversation `NAME` and have been accepted."""
+    A conversation named `NAME#session:SUFFIX` has its own questions, but shares its change requests with the
+    conversation `NAME`."""
     max_tokens: Annotated[int, Meta(ge=1, le=10**12)] | None = None
     """The maximum number of model tokens that the task may use."""
     max_usd: Annotated[float, Meta(ge=0.0001, le=1e6)] | None = None
@@ -73,7 +73,7 @@ class ResolvedProjectCall:
     @property
     def request_key(self) -> str:
         """The task key of the change requests from the caller's conversation to the project."""
-        return f"request-{self._key_for(self.call.conversation.partition('#')[0])}"
+        return f"request-{self._key_for(self.call.conversation.partition('#session:')[0])}"
 
     def _key_for(self, conversation: str) -> str:
         requester = self.asker

@@ -206,7 +206,8 @@ def test_follow_ups_start_from_the_accepted_changes_of_their_own_conversation():
     def start():
         return [(one.review, one.optional) for one in scene.agents.runs[-1].order.builds_on]
 
-    for conversation, expected in ("default", [(review, True)]), ("default#2", [(review, True)]), ("other", []):
+    seen = [(review, True)]
+    for conversation, expected in ("default", seen), ("default#session:2", seen), ("other", []):
         ask(scene.sim, "alpha", AskProject(project="api", text="Which fields?", conversation=conversation))
         assert start() == expected
     scene.id = scene.request("Add tax.")
