@@ -120,10 +120,10 @@ class SentRequests(Service):
         An open request is included because its owner may already have accepted it.
         """
         self._adopt(out)
-        found = (_reviewed(self._turns(one.id)) for one in self._requests.values() if one.key == key)
+        turns = (turn for one in self._requests.values() if one.key == key for turn in self._turns(one.id))
         states = ReviewState.ACCEPTED, ReviewState.WAITING
-        turns = [turn for turn in found if turn and turn.review and turn.review.state in states]
-        return tuple(Proposed(turn.swarms[0], turn.conversation) for turn in turns[-MAX_FOLLOWS:])
+        usable = (turn for turn in turns if turn.review and turn.review.state in states)
+        return tuple(dict.fromkeys(Proposed(turn.swarms[0], turn.conversation) for turn in usable))[-MAX_FOLLOWS:]
 
     # cancellation
 

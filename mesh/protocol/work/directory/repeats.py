@@ -14,8 +14,9 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from mesh.protocol.archive_io import Search
 from mesh.protocol.core.context import Context
-from mesh.protocol.work.borrower.conversations.requested import last_turn
+from mesh.protocol.work.borrower.sent_requests import MAX_TURNS
 from mesh.protocol.work.borrower.store import TaskStore
 from mesh.protocol.work.borrower.task import Task
 from mesh.protocol.work.borrower.tasks import Tasks
@@ -90,8 +91,10 @@ class Repeats:
 
         That code includes the caller's accepted changes, which do not change the project's commit.
         """
-        request = self._store.with_key(call.request_key)
-        review = last_turn(self._store, request).review if request else None
-        if review and review.state is ReviewState.ACCEPTED and review.updated_ms > question.submitted_ms:
-            return False
+        newest = self._store.with_key(call.request_key)
+        for id_ in (newest.id, *(one.conversation for one in newest.builds_on)) if newest else ():
+            for turn in self._store.search(Search(conversation=id_), MAX_TURNS):
+                review = turn.review
+                if review and review.state is ReviewState.ACCEPTED and review.updated_ms > question.submitted_ms:
+                    return False
         return question.state is TaskState.DONE and question.commit == call.project.commit
