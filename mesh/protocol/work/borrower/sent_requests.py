@@ -6,7 +6,7 @@ A request has further tasks only if the requester adds to it, or if an older own
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Container, Iterable, Iterator, Mapping
 from contextlib import suppress
 from functools import partial
 from typing import Any
@@ -27,6 +27,7 @@ from mesh.protocol.spending import NO_USAGE
 from mesh.protocol.task_events import escaped
 from mesh.protocol.work.borrower.answers import Answers, Refused, refusable
 from mesh.protocol.work.borrower.attempt import task_of
+from mesh.protocol.work.borrower.conversations.requested import is_untold
 from mesh.protocol.work.borrower.notices import (
     ChangeRequested,
     OutcomesUsed,
@@ -187,7 +188,8 @@ class SentRequests(Service):
     def _on_ended(self, notice: TaskEnded, now: Instant, out: Outbox) -> None:
         task = notice.task
         if task.state is TaskState.DONE:
-            self._use((*map(task_of, task.told[-MAX_TURNS:]), *task.after), out)
+            self._use(task.after, out)
+            self._use(map(task_of, task.told[-MAX_TURNS:]), out, task.told)
         elif task.change.is_request and task.code != Code.QUEEN_REPLACED:
             self.withdraw(task, now, out)
 
@@ -204,14 +206,21 @@ class SentRequests(Service):
         ):
             self._save(request, out)
 
-    def _use(self, tasks: Iterable[str], out: Outbox) -> None:
-        """Remove the requests of these tasks from the inbox. Requests that are still open stay listed."""
+    def _use(self, tasks: Iterable[str], out: Outbox, told: Container[str] | None = None) -> None:
+        """Remove the requests of these tasks from the inbox. Requests that are still open stay listed.
+
+        If an agent has used them, `told` lists the outcomes that it received. A later outcome stays listed too.
+        """
+
+        def is_needed(turn: Task) -> bool:
+            return turn.is_open or (told is not None and is_untold(turn, told))
+
         if all(one.used for one in self._requests.values()):
             return
         with suppress(StoreError):
             for task in filter(None, map(self._store.get, tasks)):
                 request = self._requests.get(task.conversation)
-                if request and not request.used and not any(turn.is_open for turn in self._turns(request.id)):
+                if request and not request.used and not any(map(is_needed, self._turns(request.id))):
                     self._save(replace(request, used=True), out)
 
     def _on_removed(self, notice: TasksRemoved, now: Instant, out: Outbox) -> None:

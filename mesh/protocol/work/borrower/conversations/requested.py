@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Container, Iterable, Sequence
 
 import msgspec
 
@@ -69,7 +69,8 @@ def add_request_outcomes(task: Task, earlier: Sequence[Task], store: TaskStore) 
     outcomes: dict[str, dict[str, str]] = {}
     for request in requests_of(store, earlier):
         for turn in store.with_next_turns(request):
-            if (id_ := _outcome_id(turn)) not in task.told and _has_outcome(turn) and (whole := store.whole(turn)):
+            if is_untold(turn, task.told) and (whole := store.whole(turn)):
+                id_ = _outcome_id(turn)
                 outcomes[id_] = outcome_of(request, whole)
                 if turn.next_turn:  # the next turn has the whole change
                     outcomes[id_].pop("diff", None)
@@ -78,6 +79,11 @@ def add_request_outcomes(task: Task, earlier: Sequence[Task], store: TaskStore) 
         tag = news_tag(task.id)
         rows = "\n".join(msgspec.json.encode(outcomes[id_], enc_hook=plain).decode() for id_ in told)
         task.told, task.news = (*task.told, *told), f"\n\n{LABEL.format(tag)}\n<{tag}>\n{rows}\n</{tag}>".encode()
+
+
+def is_untold(turn: Task, told: Container[str]) -> bool:
+    """Return True if a change request's turn has an outcome whose ID is not in `told`."""
+    return _has_outcome(turn) and _outcome_id(turn) not in told
 
 
 def _outcome_id(turn: Task) -> str:
