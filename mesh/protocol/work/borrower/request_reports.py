@@ -123,7 +123,8 @@ class RequestReports(Service):
         before = task.review
         assert before is not None, "the task has a change"
         comments = tuple(map(escaped, reported.comments))
-        if (before.id, before.revising, before.comments) == (reported.proposal.review, reported.revising, comments):
+        # Each revision begins once and ends once. This also limits the events that an owner's node can add.
+        if (len(comments), not reported.revising) <= (len(before.comments), not before.revising):
             return False
         for comment in comments[len(before.comments) :]:
             task.add_event(Reviewed(state=ReviewState.SENT_BACK.value, text=comment))
