@@ -312,6 +312,15 @@ class Task(Struct, array_like=True, kw_only=True):
         return not self.ended or self.change.waits
 
     @property
+    def may_spend(self) -> bool:
+        """True while a change request's task is open, or its owner's node may not know that it was given up.
+
+        Until the last run has reported, that node may have a change in review, and may revise it.
+        """
+        is_unreported = self.state is not TaskState.DONE and any(one.run == self.run for one in self.reserved)
+        return self.is_open or (is_unreported and self._revisions > 0)
+
+    @property
     def label(self) -> str:
         return f"'{self.name}'" if self.name else f"task {self.id[:8]}"
 

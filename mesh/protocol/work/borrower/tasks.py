@@ -382,7 +382,7 @@ class Tasks(Service):
             if (found := self._store.get(task.charged_to)) is None or (payer := self._store.whole(found)) is None:
                 return
             payer.usage += more
-            if (task.requested and payer.budget.hold_for(task, is_open=task.is_open)) or more.total:
+            if (task.requested and payer.budget.hold_for(task, is_open=task.may_spend)) or more.total:
                 self._store.save(payer, now)
                 out.notify(TaskCharged(payer))
 
