@@ -150,6 +150,10 @@ def test_the_pull_request_of_a_review_has_the_request_in_its_title_and_text():
     ("request_text", "title"),
     [
         ("Could you please add a currency to orders? The shop needs it.", "Add a currency to orders"),
+        ("Hi Alice,\nplease add a currency.", "Add a currency"),
+        ("Hello! Add a currency.", "Add a currency"),
+        ("---\nAdd a currency.", "Add a currency"),
+        ("?", "Requested change"),
         ("Add a code, e.g. EUR, to orders.py. Thanks", "Add a code, e.g. EUR, to orders.py"),
         ("Add a currency to each order, so that " + "the shop can show it " * 5, "Add a currency to each order"),
         ("Add " + "field " * 20, "Add " + "field " * 11 + "field…"),

@@ -32,6 +32,8 @@ _MAX_REQUEST = 4_000
 _REQUEST_IN_TITLE = 80
 _SHORTEST_TITLE = 20
 _SENTENCE_END = re.compile(r"(?<!\b\w\.\w)[.?!](?:\s+|$)")  # not in "e.g."
+_UNTITLED = "Requested change"
+_GREETING = re.compile(r"(?:hi|hello|hey|dear)(?: +\w+)?[,:]?", re.IGNORECASE)
 _POLITE = re.compile(r"^(?:(?:hi|hello)[,!]? +)?(?:(?:can|could|would) you +)?(?:please,? +)?", re.IGNORECASE)
 _CLAUSE = re.compile(r"[:;] | \(|,? (?:so that|because|since|which) |, (?:so|and|for example|e\.g\.) ")
 _COMMENT = re.compile(r"<!--.*?-->", re.DOTALL)
@@ -92,11 +94,12 @@ def review_description(review: Review, secrets: Secrets) -> str:
 
 
 def title_of(request: str) -> str:
-    """Turn the first sentence of a request into a title.
+    """Turn the first sentence of a request into a title. A greeting is skipped.
 
     A sentence that is too long is cut before a clause that gives details or a reason, or else between two words.
     """
-    sentence = _SENTENCE_END.split(request.splitlines()[0].lstrip("# "))[0]
+    sentences = (one for line in request.splitlines() for one in _SENTENCE_END.split(line.lstrip("# ").strip()))
+    sentence = next((one for one in sentences if re.search(r"\w", one) and not _GREETING.fullmatch(one)), _UNTITLED)
     title = _POLITE.sub("", sentence) or sentence
     if len(title) > _REQUEST_IN_TITLE:
         cuts = [
