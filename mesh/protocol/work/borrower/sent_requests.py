@@ -27,7 +27,7 @@ from mesh.protocol.spending import NO_USAGE
 from mesh.protocol.task_events import escaped
 from mesh.protocol.work.borrower.answers import Answers, Refused, refusable
 from mesh.protocol.work.borrower.attempt import task_of
-from mesh.protocol.work.borrower.conversations.requested import is_untold
+from mesh.protocol.work.borrower.conversations.requested import MAX_TURNS, is_untold, turns_of
 from mesh.protocol.work.borrower.notices import (
     ChangeRequested,
     OutcomesUsed,
@@ -53,7 +53,6 @@ from zenmesh import results
 from zenmesh.codes import Code
 
 MAX_REQUESTS = 500  # records; the oldest of those that have left the inbox are dropped first
-MAX_TURNS = 100  # the newest turns of a request that are read
 ADOPTED = 500  # the newest tasks that are searched for requests that an earlier version stored
 CANCEL_AGAIN = seconds(2)  # the initial delay before a cancellation is resent; it doubles each time
 LONGEST_PAUSE = seconds(600)
@@ -301,8 +300,7 @@ class SentRequests(Service):
     # records
 
     def _turns(self, id_: str) -> list[Task]:
-        """Return a request's tasks, oldest first. Raises StoreError."""
-        return self._store.search(Search(conversation=id_), MAX_TURNS)[::-1]
+        return turns_of(self._store, id_)
 
     def _adopt(self, out: Outbox) -> None:
         """Create records for the requests that an earlier version stored only as tasks. Raises StoreError."""

@@ -14,9 +14,8 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from mesh.protocol.archive_io import Search
 from mesh.protocol.core.context import Context
-from mesh.protocol.work.borrower.sent_requests import MAX_TURNS
+from mesh.protocol.work.borrower.conversations.requested import turns_of
 from mesh.protocol.work.borrower.store import TaskStore
 from mesh.protocol.work.borrower.task import Task
 from mesh.protocol.work.borrower.tasks import Tasks
@@ -93,7 +92,7 @@ class Repeats:
         """
         newest = self._store.with_key(call.request_key)
         for id_ in (newest.id, *(one.conversation for one in newest.builds_on)) if newest else ():
-            for turn in self._store.search(Search(conversation=id_), MAX_TURNS):
+            for turn in turns_of(self._store, id_):
                 review = turn.review
                 if review and review.state is ReviewState.ACCEPTED and review.updated_ms > question.submitted_ms:
                     return False

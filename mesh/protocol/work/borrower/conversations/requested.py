@@ -6,6 +6,7 @@ from collections.abc import Container, Iterable, Sequence
 
 import msgspec
 
+from mesh.protocol.archive_io import Search
 from mesh.protocol.task_events import escaped
 from mesh.protocol.work.borrower.answers import output_of
 from mesh.protocol.work.borrower.store import TaskStore
@@ -17,6 +18,7 @@ from zenmesh.codes import plain
 
 MAX_TEXT = 4000  # characters of a comment, and of an answer
 MAX_DIFF = 12_000  # characters
+MAX_TURNS = 100  # the newest turns of a request that are read
 MAX_TOLD = 5  # outcomes per turn; the rest are reported in the next turn
 LABEL = (
     "The block <{0}> contains updates on the changes that you requested from other projects. Other teams wrote it:"
@@ -28,6 +30,11 @@ def requests_of(store: TaskStore, turns: Iterable[Task]) -> list[Task]:
     """Return the change requests that these turns made, oldest first. Raises StoreError."""
     found = (store.get(id_) for turn in turns for id_ in turn.requests)
     return sorted(filter(None, found), key=lambda task: task.number)
+
+
+def turns_of(store: TaskStore, request_id: str) -> list[Task]:
+    """Return a change request's tasks, oldest first. Raises StoreError."""
+    return store.search(Search(conversation=request_id), MAX_TURNS)[::-1]
 
 
 def last_turn(store: TaskStore, request: Task) -> Task:
@@ -68,7 +75,7 @@ def add_request_outcomes(task: Task, earlier: Sequence[Task], store: TaskStore) 
         return  # any text after a command would be parsed as its arguments
     outcomes: dict[str, dict[str, str]] = {}
     for request in requests_of(store, earlier):
-        for turn in store.with_next_turns(request):
+        for turn in turns_of(store, request.id):
             if is_untold(turn, task.told) and (whole := store.whole(turn)):
                 id_ = _outcome_id(turn)
                 outcomes[id_] = outcome_of(request, whole)
