@@ -46,7 +46,8 @@ class Bases:
     def of(self, peer: PeerId, most: int = KEPT) -> tuple[bytes, ...]:
         """Return the root hashes that may be used as delta bases with `peer`, newest first.
 
-        The result has up to `most` directories that came from a user, and up to `most` others, such as checkpoints.
+        The limit `most` applies separately to directories that a user uploaded and to all other directories, such as
+        checkpoints.
         """
         found, counts = [], [0, 0]
         for root, has_origin in self._roots.get(peer, {}).items():

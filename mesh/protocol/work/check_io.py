@@ -1,6 +1,7 @@
-"""The orders and notices by which a node checks the results of its own tasks.
+"""The messages exchanged with the runtime to check the results of this node's own tasks.
 
-A check is an ordinary task for the built-in pool `CHECKER`. Each order is answered by one notice.
+A check is an ordinary task for the built-in pool `CHECKER`. The runtime answers each order in this module with
+exactly one notice.
 """
 
 from __future__ import annotations
@@ -54,7 +55,8 @@ class MeasureResult(msgspec.Struct, frozen=True, kw_only=True):
 class ResultMeasured(msgspec.Struct, frozen=True, kw_only=True):
     """The answer to `MeasureResult`: the size of the result and the changes to check, or an error.
 
-    If `changes` has a second root, that root contains the same changes without the changes to tests.
+    `changes` holds up to two root hashes. The first has all of the changes. The second, if present, omits the changes
+    to test files.
     """
 
     task: str

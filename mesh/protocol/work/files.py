@@ -66,9 +66,12 @@ class Files(Protocol):
         ...
 
     def cache_found(self, find: Callable[[], Iterable[bytes]]) -> None:
-        """Register `find`, which lists directories that are worth caching. `delete` skips them."""
+        """Register `find`, a callback that lists directories to keep in the cache. `delete` does not remove them."""
         ...
 
     def delete(self, roots: Iterable[bytes], done: Call | None, now: Instant, out: Outbox) -> None:
-        """Delete these directories and all chunks without an owner, except for data that is still referenced."""
+        """Delete these directories, and any chunks that have no owner.
+
+        Data that is still referenced elsewhere is kept.
+        """
         ...

@@ -61,7 +61,10 @@ class Permit(Struct, frozen=True, array_like=True, kw_only=True):
         return swarm is not None and (self.swarms is None or swarm in self.swarms)
 
     def objection(self, swarm: bytes | None, cost_milli: int, at_ms: int, *, idle: bool) -> str:
-        """Return why the work may not move to this swarm, or "". `idle` means a conversation between turns."""
+        """Return why the permit forbids moving the work to `swarm`, or "" if the move is allowed.
+
+        Set `idle` for a conversation with no running turn, whose permit stays valid for longer.
+        """
         if not self.admits(swarm):
             return "the borrower did not specify this swarm with --to"
         if self.budget_milli is not None and cost_milli > self.budget_milli:

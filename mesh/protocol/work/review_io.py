@@ -40,10 +40,10 @@ class BasesCompared(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class MakeBranch(msgspec.Struct, frozen=True, kw_only=True):
-    """An order to create a branch from an accepted change. It is answered by `BranchMade`.
+    """An order to create a git branch from an accepted change. It is answered by `BranchMade`.
 
-    The order is repeated after a crash. It is idempotent: a review never gets a second branch, regardless of
-    `branch`.
+    The order is repeated after a crash, so it is idempotent: each review gets at most one branch, even if a repeated
+    order specifies a different branch name.
     """
 
     review: str

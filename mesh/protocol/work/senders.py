@@ -94,10 +94,11 @@ def guarded(
     parties: Mapping[Sender, IsSender],
     otherwise: Mapping[MessageType, Handle] | None = None,
 ) -> dict[MessageType, Heard]:
-    """Wrap each handler in a check of the message's sender.
+    """Wrap each message handler so that it runs only if the sender is authorized.
 
-    `parties` defines how the service recognises each kind of sender. `otherwise` provides handlers for messages that
-    fail the check. They are needed where an honest sender would keep resending a message until it gets an answer.
+    `parties` maps each sender role to a function that checks whether a peer has that role. `otherwise` provides
+    fallback handlers for messages that fail the check. A fallback is needed if an honest sender would keep resending
+    the message until it gets a reply.
     """
 
     def guard(kind: MessageType, handle: Handle) -> Handle:

@@ -259,7 +259,7 @@ class Transfers(Service):
         self._cut_off(link.peer)
 
     def _on_departed(self, departed: Departed, now: Instant, out: Outbox) -> None:
-        """End the transfers that only a former member could complete."""
+        """Fail the fetches whose only sources have left the federation."""
         self._bases.forget(departed.peers)
         for fetch in list(self._fetches.values()):
             if all(peer in departed.peers for peer in fetch.sources) and self._fetches.get(fetch.root) is fetch:
@@ -291,7 +291,10 @@ class Transfers(Service):
             self._ask(fetch.sources[0], now, out)
 
     def _ask(self, peer: PeerId, now: Instant, out: Outbox) -> None:
-        """Request as many chunks as the path from `peer` can carry, shared evenly among its directories."""
+        """Request more chunks from `peer`, until the window of outstanding requests is full.
+
+        The requests are divided evenly among the directories that are being fetched from that peer.
+        """
         source = self._sources.get(peer)
         if source is None or not self._context.links.is_established(peer):
             return
@@ -475,7 +478,10 @@ class Transfers(Service):
         self._serve(link.peer, client, now, out)
 
     def _serve(self, peer: PeerId, client: _Client, now: Instant, out: Outbox) -> None:
-        """Read and send a peer's requested chunks, running at most BURST ahead of the rate limit."""
+        """Read and send the chunks that a peer has requested, subject to the rate limit.
+
+        Short bursts (BURST) are allowed.
+        """
         while client.queue and len(client.reading) < READS:
             if client.paced > now + BURST:
                 again = client.paced - BURST
@@ -497,9 +503,9 @@ class Transfers(Service):
         return any(client is not None and root in client.offered for client in clients)
 
     def _drop_base(self, root: bytes) -> None:
-        """Stop using a directory as a delta base for peers that lost access to it partway through a fetch.
+        """Stop using a directory as a delta base for peers whose access was withdrawn in the middle of a fetch.
 
-        Otherwise, a later delta could leak the parts of the directory that those peers never received.
+        Otherwise, a later delta could leak the parts of the directory that the peer never received.
         """
         for peer, client in self._clients.items():
             if root in client.served and not self._is_offered(root, peer):

@@ -153,7 +153,10 @@ class Ledger(Service):
         return not account.lent and account.swarm == self._context.me.swarm
 
     def _name(self, swarm: bytes, name: str) -> str:
-        """Return a swarm's display name. Its ID is added if another swarm has had that name, as after a reinstall."""
+        """Return a swarm's display name.
+
+        If another swarm has had the same name, for example before a reinstall, the swarm's ID is appended.
+        """
         return f"{name} ({swarm.hex()})" if ambiguity(self._context.chain, name) else name
 
     def _book(

@@ -1,4 +1,8 @@
-"""Presents the records of all borrower services as one set, so that a new service is replicated automatically."""
+"""Combines the journal records of all borrower services for replication to backups.
+
+Replication does not depend on any particular service, so the records of a newly added service are included
+automatically.
+"""
 
 from __future__ import annotations
 
@@ -48,7 +52,8 @@ class BorrowedWork:
 def _reads(service: Service, kind: RecordKind) -> bool:
     """Return True if the service handles records of this kind.
 
-    The probe restores an empty record. That is never valid, so a service that handles the kind raises RemoteError.
+    To find out, the service is asked to restore an empty record. An empty record is never valid, so a service that
+    handles the kind raises RemoteError.
     """
     try:
         return service.restore(kind, b"")

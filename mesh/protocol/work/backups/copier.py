@@ -108,10 +108,10 @@ class Copier(Service):
             backup.away_since = now
 
     def stop(self, now: Instant, out: Outbox) -> None:
-        """Send all held replies, so that no client is left waiting.
+        """On shutdown, send all replies that were held back, so that no client is left waiting.
 
-        Held messages to lenders are sent only if this node has no backups. A backup might not have stored the records
-        that those messages depend on.
+        Held messages to lenders are sent only if this node has no backups. If it has backups, the messages stay
+        unsent, because a backup might not have stored the records that they depend on.
         """
         self._held.hold_messages(self._position)
         self._held.release(-1 if self._backups else self._position, now + PATIENCE, out)
@@ -222,4 +222,4 @@ class Copier(Service):
 
 
 def _wake(now: Instant, out: Outbox) -> None:
-    """Do nothing. The timer exists only to trigger a step, so that `end_step` runs."""
+    """A timer callback that does nothing. Firing the timer makes the node process a step, which calls `end_step`."""

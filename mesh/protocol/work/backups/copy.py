@@ -112,7 +112,7 @@ class Copy(Service):
         self.keep(self._open_work(records, without, now, out), out)
 
     def keep(self, records: Iterable[Record], out: Outbox) -> None:
-        """Start a new generation with these records, unfiltered."""
+        """Replace the stored copy with exactly these records, written as a new generation of COPIED records."""
         self._write(self._next.number + 1, [*records, (COMPLETE, b"")], out)
 
     def drop(self, ids: Iterable[str], out: Outbox) -> list[bytes]:
@@ -127,7 +127,10 @@ class Copy(Service):
     def _open_work(
         self, records: Iterable[Record], without: Collection[str], now: Instant, out: Outbox
     ) -> list[Record]:
-        """Write ended tasks and effects to the store, and return the remaining records."""
+        """Write ended tasks and effects to the task store, and return the records of the unfinished work.
+
+        Tasks whose IDs are in `without` are skipped.
+        """
         kept: list[Record] = []
         for kind, body in records:
             if kind == RecordKind.TASK:

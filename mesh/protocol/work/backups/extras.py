@@ -81,16 +81,17 @@ class Extras:
     def _is_recent(self, task: Task, now: Instant) -> bool:
         """Return True if the task ended within this node's retention period.
 
-        An older task would already have expired on this node, or the deletion request that records its removal would
-        have.
+        Older tasks are not worth merging, because this node would already have expired them. This node may also no
+        longer know whether the user removed them, because deletion requests expire too.
         """
         days = min(KEEP_DAYS, self._context.config.archive_days)
         return task.ended_ms >= self._context.wall_ms(now) - days * DAY_MS
 
     def _rank(self, extra: Task) -> tuple[bool, bool]:
-        """Return a sort key that puts locally open tasks last, with running tasks at the very end.
+        """Return a sort key that determines the order in which transferred tasks are merged.
 
-        Ending a task can start other open tasks. This order avoids starting one that the same parcel reports as done.
+        Tasks that are still open on this node are merged last, and running tasks last of all. Merging a result can
+        start other open tasks, and this order avoids starting a task that the same parcel reports as done.
         """
         own = self._store.active(extra.id)
         return own is not None, own is not None and own.state is TaskState.RUNNING

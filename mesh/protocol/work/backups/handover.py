@@ -31,7 +31,7 @@ from zenmesh.codes import Code
 
 
 class TaskTransfer(Service):
-    """Streams this node's ended tasks to the queen that replaced it, until that queen has them all.
+    """After a failover, streams this node's ended tasks to the new queen until the new queen has all of them.
 
     The transfer runs only while this node is one of the new queen's backups.
     """
@@ -78,9 +78,9 @@ class TaskTransfer(Service):
             self._send_next(self._parts, now, out)
 
     def _on_removed(self, notice: TasksRemoved, now: Instant, out: Outbox) -> None:
-        """Restart the stream, so that the queen discards the parcel in flight.
+        """Restart the stream after tasks were removed from this node.
 
-        That parcel may contain a removed task.
+        The parcel in flight may contain a removed task, and restarting makes the queen discard that parcel.
         """
         if self.is_under_way:
             self._start_over(now, out)

@@ -1,7 +1,7 @@
 """Holds back a queen's messages and replies until its backups have stored the records written before them.
 
-This is "persist before send" with the backups as the disk. All of the borrower's messages wait in one queue, so to a
-lender the delay looks like a slower network.
+This extends the "persist before send" rule to replication: a record counts as persisted once the backups have it. All
+outgoing messages wait in a single queue and keep their order, so a lender only notices higher latency.
 """
 
 from __future__ import annotations
@@ -32,9 +32,10 @@ class _HeldReply(NamedTuple):
 
 
 class ToLenders(Wrapped):
-    """The borrower's outgoing transport to its lenders. A position is an index into the queen's records.
+    """The borrower's outgoing transport to its lenders, which can hold messages until records are replicated.
 
-    A replaced queen sends only deletion requests, and only to its successor.
+    The `position` arguments are sequence numbers of the queen's journal records. After this node has been replaced as
+    queen, the transport sends only deletion requests, and only to the new queen.
     """
 
     def __init__(self, context: Context, inner: Direct) -> None:

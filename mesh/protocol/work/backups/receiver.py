@@ -101,7 +101,10 @@ class Receiver(Service):
         self.unlinked(link, now, out)
 
     def unlinked(self, link: Link, now: Instant, out: Outbox) -> None:
-        """Discard a partly received task transfer, because the peer may remove those tasks before reconnecting."""
+        """Discard a partly received task transfer when its sender disconnects.
+
+        The sender may remove some of those tasks before it reconnects, so the received data could be out of date.
+        """
         if link.peer in self._incoming and self._incoming[link.peer].extras:
             del self._incoming[link.peer]
 
@@ -164,8 +167,8 @@ class Receiver(Service):
     def _fetched(self, incoming: _Incoming, root: bytes, error: str, now: Instant, out: Outbox) -> None:
         """Handle the result of a directory fetch.
 
-        A failed fetch is retried until a deadline. The directory is then skipped, because the queen may not have it,
-        or this node's disk may be full.
+        A failed fetch is retried until a deadline, after which the directory is skipped. Some failures are permanent:
+        for example, the queen may not have the directory, or this node's disk may be full.
         """
         if self._incoming.get(incoming.sender) is not incoming:
             return

@@ -92,7 +92,10 @@ class Takeovers(Service):
         return True
 
     def _repeat_departures(self, now: Instant, out: Outbox) -> None:
-        """Notify the services of all former members again, because the previous queen may have missed a departure."""
+        """Notify the services again of every swarm that has left the federation.
+
+        The previous queen may have missed one of these departures.
+        """
         chain = self._context.chain
         handlers = [handle for one in self._work.services if (handle := one.notices().get(Departed))]
         for swarm, member in sorted(chain.state.membership.everyone.items()):
@@ -140,9 +143,9 @@ class Takeovers(Service):
                 self._context.timers.set("unaware", now + ASK_AGAIN, self._look)
 
     def _is_aware(self, peer: PeerId, now: Instant, out: Outbox) -> bool:
-        """Check whether `peer` has received the takeover block.
+        """Return True if `peer` has received the block that records the takeover.
 
-        If so, resume work messages on its link and return True.
+        In that case, also resume exchanging work messages with the peer.
         """
         link = self._context.links.get(peer)
         if link is not None and link.height < self._unaware[peer]:

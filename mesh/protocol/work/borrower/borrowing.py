@@ -160,7 +160,7 @@ class Borrowing(Service):
         return unknown or self._offers.refusal(Requirements("", type_, swarm=swarm), now)
 
     def held(self) -> list[BorrowedLease]:
-        """Return the held leases, which this node keeps even when they have no task to run."""
+        """Return the long-lived leases, which this node keeps even while they have no task to run."""
         return [borrowed for borrowed in self._leases.values() if borrowed.held is not None]
 
     def find_held(self, beginning: str) -> BorrowedLease | None:
@@ -180,10 +180,10 @@ class Borrowing(Service):
         return next((borrowed for borrowed in (*held, *spare) if self.fits(borrowed, want)), None)
 
     def fits(self, borrowed: BorrowedLease, want: Requirements, *, asked: bool = False) -> bool:
-        """Return True if the lease may run a task with these requirements.
+        """Return True if the lease may run a task with the requirements `want`.
 
-        `asked` means that the lease was requested for this task, in which case lender preferences are not checked
-        again.
+        Set `asked` if the lease was requested specifically for this task. The lease is then accepted even if another
+        lender would now be preferred.
         """
         if (
             borrowed.type != want.type

@@ -48,9 +48,10 @@ def _whole(id_: str, store: TaskStore) -> Task | None:
 
 
 def _unheard(task: Task | None, store: TaskStore, now: Instant) -> Iterator[SteeringMessage]:
-    """Yield the earlier prompts that no model has answered, newest first.
+    """Yield the conversation's earlier prompts that never got a model response, newest first.
 
-    Some of them may have reached the agent anyway. The agent's adapter filters out those duplicates.
+    Some of these prompts may have reached the agent even so. Resending them is safe, because the agent's adapter
+    filters out duplicates.
     """
     if task is not None and task.prompt == CHECK and task.check is not None and task.check.exit_status:
         yield SteeringMessage(
@@ -63,9 +64,10 @@ def _unheard(task: Task | None, store: TaskStore, now: Instant) -> Iterator[Stee
 
 
 def _passed(last: Task, task: Task, tree: str | None) -> Check | None:
-    """Return the last turn's check result if it passed and the project's commands have not changed.
+    """Return the check result of the turn `last`, if the check passed and `task` has the same project settings.
 
-    If `tree` is given, it replaces the tree ID in the result, because the tree ID depends on which files are sent.
+    If `tree` is given, it replaces the git tree ID in the result. The same work can have different tree IDs,
+    depending on which files were sent.
     """
     if (check := last.check) is None or check.exit_status or check.tree is None or last.project != task.project:
         return None

@@ -1,10 +1,10 @@
 """Receives the checkpoints that arrive in the middle of a turn, or after the task has ended.
 
-A late checkpoint must not replace a newer one. A task therefore accepts a checkpoint only if it comes from the last
-lender of the task's last attempt, and has a higher number than the earlier checkpoints (`Turn.takes`).
+A late checkpoint must not replace a newer one. A task therefore accepts a checkpoint only from the most recent lender
+of its last attempt, and only if the checkpoint's number is higher than all earlier ones (see `Turn.takes`).
 
 The next turn is a separate task, with its own copy of the checkpoint that it starts from. A late checkpoint updates
-that copy only if the turn's first attempt has not started.
+that copy only if the next turn has not started running.
 """
 
 from __future__ import annotations

@@ -99,9 +99,10 @@ def set_setting(task: Task, setting: Setting, value: Any) -> None:
 
 
 def _settings_of(task: Task, kind: Derived) -> dict[str, Any]:
-    """Return the task's settings that differ from their defaults.
+    """Return the task's settings that differ from their defaults, by name.
 
-    A numeric setting that is an upper bound for the derived task is included even if it has its default value.
+    A numeric setting is also included at its default value if it acts as an upper limit for a derived task of this
+    `kind`.
     """
     return {
         setting.name: value

@@ -41,7 +41,7 @@ _NO_LEASE = bytes(16)
 
 @dataclass(slots=True)
 class _Watch:
-    """The timing of one grant."""
+    """Timing data for one effect grant: when its holder must have stopped, and how long other runs have waited."""
 
     holder: Holder
     free_at: Instant | None  # when the holder is certain to have stopped
@@ -110,8 +110,8 @@ class Grants:
     def _grant(self, effect: Effect, holder: Holder, now: Instant, out: Outbox) -> None:
         """Persist `holder` as the holder of the effect's grant.
 
-        A repeated request with a timeout is persisted too. That write holds back the answer until the backups have
-        stored it.
+        If the grant has a timeout, it is written again even when the holder merely repeats its request. The write
+        delays the reply until the backups have stored the grant.
         """
         effect = replace(effect, holder=holder)
         self._store.save_effect(effect, now, out)
@@ -125,7 +125,10 @@ class Grants:
         return is_holder or watch.holder.released or (watch.free_at is not None and now >= watch.free_at)
 
     def _wait(self, effect: Effect, now: Instant, out: Outbox) -> Before:
-        """Ask the holder's lender about its run. Return UNCONFIRMED once the wait has lasted too long."""
+        """Ask the holder's lender whether the run that holds the grant is still active.
+
+        Return the status to report to the waiting run: RUNNING, or UNCONFIRMED once the wait has lasted too long.
+        """
         watch = self._watch(effect, now)
         watch.waited += min(now - watch.asked_at, MAX_PAUSE)
         watch.asked_at = now

@@ -162,7 +162,7 @@ def event_rows(lines: Iterable[Line]) -> Iterator[results.TaskEvent]:
 
 
 def next_line(output: TaskOutput) -> int:
-    """Return the number of the line that follows `output`, capped at the largest number of the wire format."""
+    """Return the line number that follows the last line of `output`, capped at the wire format's largest integer."""
     return min((1 << 63) - 1, output.first + len(output.lines))
 
 

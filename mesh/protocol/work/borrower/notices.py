@@ -51,7 +51,10 @@ class TaskCompares(Struct, frozen=True):
 
 
 class CheckSubmitted(Struct, frozen=True):
-    """The user submitted a trial run of a project's commands. The built-in pool that runs it may need starting."""
+    """The user submitted a trial run of a project's setup and check commands.
+
+    Trial runs use a built-in pool, which must be started if it is not running yet.
+    """
 
     task: Task
 
@@ -122,7 +125,10 @@ class RunMoved(Struct, frozen=True):
 
 
 class Attached(Struct, frozen=True):
-    """Reports that a client able to answer the agent's questions is waiting up to `wait_s` for this task's events."""
+    """An interactive client has attached to this task, and can answer the agent's questions.
+
+    The client waits up to `wait_s` seconds for the task's events.
+    """
 
     task: Task
     wait_s: int
@@ -142,7 +148,7 @@ class TasksHandedOver(Struct, frozen=True):
 
 
 class ChangeRequested(Struct, frozen=True):
-    """A task turned out to be a turn of a change request."""
+    """A task has been identified as a change request to another project, or as a later turn of such a request."""
 
     task: Task
 
@@ -154,6 +160,9 @@ class OutcomesUsed(Struct, frozen=True):
 
 
 class StepsDropped(Struct, frozen=True):
-    """A plan no longer needs the changes of these tasks, and no longer reserves a budget for their revisions."""
+    """A plan no longer needs the changes that these tasks submitted for review.
+
+    The plan therefore stops reserving budget for revising those changes.
+    """
 
     tasks: tuple[str, ...]

@@ -1,8 +1,8 @@
 """Notifies the node's owner when a turn, plan or review ends, and when an agent or a proposal needs a response.
 
-An agent asks questions only while a client is attached, but a notified user can come back to answer. If the node has
-a notify command, a turn that once had a client therefore counts as attached until it ends. The lender limits how long
-the agent waits for an answer.
+Normally, an agent asks questions only while a client is attached. With a notify command, however, the user can be
+notified and come back to answer. In that case, a turn that has had a client at any point counts as attached until it
+ends. The lender limits how long the agent waits for an answer.
 
 Notifications are not persisted. Each is sent after the event that caused it is written, so a crash in between loses
 the notification.
@@ -146,10 +146,10 @@ class Notifications(Service):
         self._order(notification(event, f"{agent} {what}", self._message(task), row), now, out)
 
     def _message(self, task: Task) -> str:
-        """Return the body of a notification: the task's title and the command that opens it.
+        """Return the body of a notification: the task's title and the command that opens the task.
 
-        For a change request, both refer to the chat that created the request. The title is always the user's first
-        prompt, because a later prompt may repeat text from a lender.
+        For a change request, the title and command are those of the chat that created the request. The title is
+        always the user's first prompt, because a later prompt may quote untrusted text from a lender.
         """
         first = None
         with suppress(StoreError):

@@ -4,8 +4,8 @@ A lender that fails three tasks in a row is skipped, as long as another lender i
 a pause it receives tasks again, and each further failure doubles the pause. If all lenders are failing, none is
 skipped.
 
-One task counts as at most one failure per lender. If the task also fails at a lender with no recent failures, the
-task is the likely cause, and it counts against no lender.
+Each task counts as at most one failure per lender. If a task also fails at a second lender that has had no recent
+failures, the task itself is probably at fault, and its failures are not counted against any lender.
 """
 
 from __future__ import annotations
@@ -109,7 +109,10 @@ class ReceivedOffers:
             self._away[peer] = self._offers.pop(peer)
 
     def is_back(self, peer: PeerId) -> None:
-        """Discard the offers that a lender made before it disconnected, once it has had time to send new ones."""
+        """Discard the offers that were remembered from before `peer` disconnected.
+
+        Call this after the lender has reconnected and has had time to send new offers.
+        """
         self._away.pop(peer, None)
 
     def refused(self, peer: PeerId, type_: str, why: str) -> None:
@@ -184,12 +187,15 @@ class ReceivedOffers:
         return allowed is not None and type_ not in allowed
 
     def without_access(self) -> list[tuple[str, str]]:
-        """Return (lender name, agent type) for each pool that this swarm could use if it were granted access."""
+        """Return (lender name, agent type) for each pool that is lent only to other swarms.
+
+        Agent types that the federation's policy forbids this swarm to borrow are omitted.
+        """
         pools = (one for one in self._lent_to_others() if not (self.is_forbidden(one[1]) or self.of(*one)))
         return sorted({(self._context.name_of_peer(peer), type_) for peer, type_ in pools})
 
     def denies(self, peer: PeerId, type_: str) -> bool:
-        """Return True if the lender refused a request for this agent type for any reason except being busy."""
+        """Return True if the lender refused a request for this agent type for a reason other than being busy."""
         return (peer, type_) in self._denied
 
     def allows(self, want: Requirements, peer: PeerId, cost_milli: int) -> bool:
@@ -267,7 +273,7 @@ class ReceivedOffers:
         )
 
     def _why_unnamed(self, want: Requirements, peer: PeerId) -> str:
-        """Return why this lender is excluded from automatic selection, or "" if it is not.
+        """Return why `peer` must not be selected automatically, or "" if it may be.
 
         A distrusted lender is used only if the user specifies it explicitly.
         """
@@ -322,7 +328,10 @@ class ReceivedOffers:
         return {peer: offer for peer, offer in found.items() if peer not in records or not records[peer].suspect}
 
     def prefer(self, peer: PeerId, want: Requirements, now: Instant) -> None:
-        """Temporarily prefer a lender that has pre-started an agent for such tasks, unless a cheaper one is free."""
+        """Temporarily prefer `peer` for tasks with the requirements `want`, because it has pre-started an agent.
+
+        A cheaper lender with a free agent still takes precedence.
+        """
         kind = _kind_of(want)
 
         def forget(then: Instant, out: Outbox) -> None:
@@ -347,7 +356,11 @@ class ReceivedOffers:
         return min(two, key=lambda peer: self.terms(peer, want.type))
 
     def has_better(self, want: Requirements, lender: PeerId) -> bool:
-        """Return True if `lender` is not a candidate, or if this node or a cheaper lender has a free agent."""
+        """Return True if a task with the requirements `want` should use a different lender than `lender`.
+
+        This is the case if `lender` is not a suitable candidate, or if this node or a cheaper lender has a free
+        agent.
+        """
         me, candidates = self._context.me.peer, self.candidates(want)
         ranks = {peer: (peer != me, offer.cost_milli) for peer, offer in candidates.items()}
         return lender not in ranks or any(candidates[peer].free and ranks[peer] < ranks[lender] for peer in ranks)
@@ -406,10 +419,10 @@ class ReceivedOffers:
         return "" if self._context.is_out() else forbidden_text(want.type, self.allowed_types() or ())
 
     def _why_blocked(self, want: Requirements) -> str:
-        """Return an explanation if a lender of this type is excluded because it is blocked.
+        """Return an explanation if a lender offers the requested agent type but is excluded because it is blocked.
 
-        Return an empty string if another suitable lender is only disconnected, because the task can wait for that
-        lender.
+        Return an empty string if another suitable lender is temporarily offline, because the task can wait for that
+        lender to reconnect.
         """
         if self._away_with(want):
             return ""
@@ -448,7 +461,11 @@ class ReceivedOffers:
         return sorted({offer.type for peer, offer in self if self._is_named(want, peer)})
 
     def are_complete(self, now: Instant) -> bool:
-        """Return True once each member has sent its offers or has had time to, or the contact window has passed."""
+        """Return True once this node has waited long enough after startup for the other members' offers.
+
+        That is the case when every member has either sent its offers or been connected long enough to send them. The
+        wait also ends when the profile's `contact_window` has elapsed.
+        """
         context = self._context
         if now - context.started >= context.config.profile.contact_window:
             return True
@@ -490,7 +507,10 @@ class ReceivedOffers:
         return Failure(kind=FailureKind.REJECTED, message=why or self._why_not_offered(want, named, now))
 
     def _why_no_member(self, want: Requirements, named: list[PeerId]) -> str:
-        """Return an error message if this swarm, or every swarm that the task specifies, is not a member."""
+        """Return an error message if the task cannot run because of federation membership, or "" otherwise.
+
+        Either this swarm is not a member of the federation, or none of the swarms that the task specifies is.
+        """
         late = [peer for peer, swarm in self._context.may_follow.items() if swarm in want.swarms]
         if late and not named:
             return f"{self._names(late)} must join this federation first"
@@ -598,9 +618,9 @@ class ReceivedOffers:
 
 
 def _kind_of(want: Requirements) -> tuple[object, ...]:
-    """Return the requirements that restrict the choice of lender, as a key for standby agents.
+    """Return a lookup key made of the requirements that restrict the choice of lender.
 
-    A task is directed to a standby agent only if its key matches the key for which the agent was started.
+    A task is sent to a pre-started (standby) agent only if the agent was started for requirements with the same key.
     """
     choices = want.choices or Choices()
     return want.type, want.swarms, want.pinned_lender, choices.model, choices.effort

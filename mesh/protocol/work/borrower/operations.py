@@ -237,7 +237,7 @@ class TaskOperations(Service):
 
 
 def _within(room: int, tasks: Iterable[Task]) -> Iterator[Task]:
-    """Yield the first task, and as many more as fit into `room` bytes."""
+    """Yield tasks for as long as their results fit in `room` bytes. The first task is always yielded."""
     for index, task in enumerate(tasks):
         room -= ROW_BYTES + len(task.value or task.output or b"") + len(task.error)
         if index and room < 0:

@@ -141,23 +141,27 @@ class Reports(Service):
         self._limit_tokens(task, now, out)
 
     def _turn_away_progress(self, peer: PeerId, progress: TaskProgress, now: Instant, out: Outbox) -> None:
-        """Cancel a run that reports progress although this node is not tracking it.
+        """Cancel a run that reports progress but is unknown to this node or no longer current.
 
-        This applies only if this node has replaced an earlier queen, which may have started the run.
+        This is done only after a failover to this node, because the previous queen may have started runs that this
+        node has no record of.
         """
         if self._context.speaks_for(self._context.me.peer)[1:] and not self._is_current(progress.run):
             self._direct.send(peer, MessageType.TASK_CANCEL, TaskCancel(run=progress.run), now, out)
 
     def book_run(self, peer: PeerId, run: str, usage: Usage, now: Instant, out: Outbox) -> None:
-        """Add the part of a run's total `usage` that its lender `peer` has not reported before. Raises StoreError."""
+        """Record the new usage of a run, given the cumulative `usage` that its lender `peer` has reported.
+
+        Raises StoreError.
+        """
         if (held := self._held(peer, run)) is not None:
             self._book(*held, usage, now, out, works=False)
 
     def _book(self, task: Task, attempt: Attempt, usage: Usage, now: Instant, out: Outbox, *, works: bool) -> None:
         """Add newly reported usage to the task, its ancestors and the ledger, in one write.
 
-        If `works` is true, the run is still in progress, so the next portion of the task's budget is also reserved
-        for it.
+        Set `works` if the run is still in progress. The next portion of the task's budget is then reserved for the
+        run.
         """
         more = usage - attempt.usage
         if not more.total:
@@ -317,10 +321,10 @@ class Reports(Service):
             self._store.commit_soon(now, acknowledge)
 
     def _check_lease(self, task: Task, why: str, now: Instant, out: Outbox) -> None:
-        """Abandon the attempt if its lease has ended.
+        """Abandon the task's current attempt if its lease has ended.
 
-        This is checked after a fetch, because `Tasks` ignores the loss of a lease while the result's files are being
-        fetched.
+        Call this after fetching a result's files. `Tasks` ignores a lost lease during the fetch, so the loss would
+        otherwise go unnoticed.
         """
         if task.state is TaskState.RUNNING and self._tasks.borrowing.find(task.on) is None:
             self._tasks.give_up(task, why, now, out)
@@ -392,10 +396,10 @@ class Reports(Service):
 
 
 def _without(missing: list[bytes], result: TaskResult) -> TaskResult:
-    """Remove from a result the parts of its checkpoint that could not be fetched.
+    """Return the result without the checkpoint directories that could not be fetched (`missing`).
 
-    The agent's history is always removed, because the lender keeps a copy. The changes are removed only if they are
-    in `missing`.
+    The agent's history is dropped from the checkpoint in any case, because the lender keeps a copy. If the file
+    changes are missing, the whole checkpoint is dropped.
     """
     saved = result.checkpoint
     assert saved is not None, "a result with missing extra directories must have a checkpoint"

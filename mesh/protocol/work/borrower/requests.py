@@ -105,7 +105,10 @@ class LeaseRequests(Service):
         return True
 
     def wait(self, want: Requirements, now: Instant, out: Outbox) -> None:
-        """Send requests to some busy lenders, so that they send new offers as soon as an agent is free."""
+        """Join the waiting lists of some busy lenders, by sending each a lease request.
+
+        A lender that refuses because it is busy sends new offers as soon as an agent is free.
+        """
         lenders = (
             [PeerId(want.pinned_lender)]
             if want.pinned_lender
@@ -128,9 +131,9 @@ class LeaseRequests(Service):
         self._waits_at = {row: priority for row, priority in self._waits_at.items() if row[0] != peer}
 
     def look_again(self) -> None:
-        """Forget at which lenders this node is waiting for an agent.
+        """Forget which lenders' waiting lists this node has joined.
 
-        The node then registers with those lenders again, which recovers from a lost message.
+        The node will then send those lenders new requests, in case an earlier message was lost.
         """
         self._waits_at.clear()
         self.forecast.denied.clear()
@@ -140,7 +143,9 @@ class LeaseRequests(Service):
         return {request.want.name for request in self._requests.values()}
 
     def asks_by(self, decision: ProposalId) -> bool:
-        """Return True if a lease request for the agents allocated by `decision` is still awaiting a response."""
+        """Return True if this node has an unanswered lease request for the agents that the vote `decision`
+        allocated.
+        """
         return any(request.decision == decision for request in self._requests.values())
 
     # from a request to its answer

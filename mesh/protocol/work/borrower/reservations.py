@@ -99,7 +99,10 @@ class Reservations(Service):
             self._ask_next(order, now, out)
 
     def _declined(self, notice: Declined, now: Instant, out: Outbox) -> None:
-        """Ask the next lender after a refused `zenmesh request`. Allocations are retried when new offers arrive."""
+        """Handle a lender's refusal. For a `zenmesh request` command, try the next lender.
+
+        A request for agents that the queens allocated is not retried here, but when new offers arrive.
+        """
         if notice.request.command is not None:
             order = self._orders.pop(notice.request.command)
             self._note_refusal(order, notice, now)

@@ -161,9 +161,10 @@ class AskedReviews(Service):
         out.notify(TaskReviewed(task.id, is_new=True))
 
     def _link(self, task: Task, turn: Task, now: Instant) -> None:
-        """Record `turn` as the successor of the task's last turn, if it is a later turn of the same conversation.
+        """Record `turn` as the next turn after the task's last turn.
 
-        The check is needed because the lender supplies the turn's ID, and could name any task.
+        Does nothing unless `turn` is a later turn of the same conversation. This must be verified because the lender
+        supplies the turn's ID, and could name any task.
         """
         last = self._store.whole(self._store.with_next_turns(task)[-1])
         if last and last.ended and turn.conversation == task.conversation and turn.number > last.number:
@@ -171,9 +172,9 @@ class AskedReviews(Service):
             self._store.save(last, now)
 
     def _on_departed(self, departed: Departed, now: Instant, out: Outbox) -> None:
-        """Mark the open reviews at a departed member as expired.
+        """Mark open reviews as expired when the project's owner has left the federation.
 
-        The member deletes them, so no decision will arrive.
+        The owner's node deletes these reviews, so it will never send a decision.
         """
         note = f"{self._context.me.name if self._context.is_out() else departed.name} has left the federation"
         with suppress(StoreError, Refused):  # on failure, `_may_change` still treats the reviews as closed
@@ -208,7 +209,11 @@ class AskedReviews(Service):
         return False
 
     def _may_change(self, turn: Task, operation: TaskReview) -> bool:
-        """Return True if the turn is still active, or its review is pending with an owner that is still a member."""
+        """Return True if the turn's review status can still change.
+
+        This is the case while the turn is active, or while its review is pending and the project's owner is still a
+        federation member.
+        """
         if turn.review is not None and turn.review.revising and not operation.follow:
             return False
         return turn.is_open and (turn.review is None or bool(self._context.swarm_of(PeerId(turn.review.lender))))

@@ -29,9 +29,10 @@ def keep_result(task: Task, attempt: Attempt, result: TaskResult) -> None:
 
 
 def error_of(task: Task, result: TaskResult) -> str:
-    """Return a result's error message with an error code.
+    """Return a result's error message with an error code attached.
 
-    The borrower assigns the code, because the lender cannot tell which option set the limit that was reached.
+    The borrower determines the final code. For example, if a run reached a cost limit, only the borrower knows
+    whether that was the task's limit or the conversation's.
     """
     if not result.error:
         return ""

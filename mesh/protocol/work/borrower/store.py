@@ -227,7 +227,7 @@ class TaskStore(Service):
     def live(self, task: Task) -> Live:
         """Return the in-memory progress and output of a task.
 
-        For an ended task the result has no output, because the output is then stored in the task record.
+        For an ended task, the returned object has no output lines, because they have been moved to the task record.
         """
         if task.ended or not task.attempt:
             return Live(task.permille, task.note)
@@ -319,10 +319,10 @@ class TaskStore(Service):
         return []
 
     def has_files(self, task: Task, now: Instant) -> bool:
-        """Return True if a task's files are still kept. Files may be large, so they expire long before the result.
+        """Return True if a task's files have not expired yet.
 
-        A turn's files are kept longer if no later turn has succeeded, because they may be the only copy of the
-        agent's work.
+        Files can be large, so they are deleted long before the task's result. A turn's files are kept longer if no
+        later turn has succeeded, because they may be the only copy of the agent's work.
         """
         age_ms = self._context.wall_ms(now) - task.ended_ms
         return not task.ended or age_ms <= KEEP_FILES_MS or (age_ms <= KEEP_LAST_WORK_MS and self._is_last_work(task))

@@ -397,7 +397,11 @@ class Submission(Service):
         return tuple(swarm for swarm in blocked if swarm in passed)
 
     def _protect_open_agents(self, subtask: Task, parent: Task) -> None:
-        """Raise Refused if a subtask would give a lender access to a local open agent without the user's consent."""
+        """Raise Refused if a subtask could let a lender use a local agent that runs outside the closed sandbox.
+
+        This is allowed if the agent's pool is lent to that lender, or if the user named this swarm with `--to` on the
+        top-level task.
+        """
         ancestors, me = [parent, *self._store.ancestors(parent)], self._context.me
         if me.swarm in ancestors[-1].swarms or not subtask.admits(me.swarm):
             return
@@ -411,9 +415,9 @@ class Submission(Service):
                 raise Refused(FailureKind.REJECTED, f"subtask rejected: {why}; {remedy}")
 
     def _may_use_personal(self, task: Task) -> bool:
-        """Return True if an agent that may run this task could use the user's personal files.
+        """Return True if the task might run on an agent that uses the user's personal instructions and skills.
 
-        If no such agent is offered, the files do not need to be sent.
+        If it cannot, those files do not need to be sent.
         """
         offers = self._offers.matching(
             Requirements("", task.type, swarms=task.swarms, despite_block=task.despite_block)
@@ -497,10 +501,10 @@ class Submission(Service):
             raise Refused(FailureKind.REJECTED, unmet)
 
     def _note_offers(self, tasks: Sequence[Task], want: Requirements) -> None:
-        """Update new tasks according to the offers that match their requirements.
+        """Add warnings to new tasks about the features and permissions that the matching agents do not support.
 
-        This adds warnings about features and permissions that the matching agents do not support. A task that asks
-        about or works on a lender's project also starts a conversation.
+        If the task is a question about a lender's project or a change to that project, also make it the first turn of
+        a conversation.
         """
         first = tasks[0]
         matching = self._offers.matching(want)
@@ -553,12 +557,15 @@ def subtask_keys(parent: Task) -> str:
 
 
 def _tries_project(task: Task) -> bool:
-    """Return True for a task that only runs a project's commands, in this node's own sandbox."""
+    """Return True if the task is a trial run of a project's setup and check commands in the local sandbox."""
     return task.type == CHECKER and task.project is not None and not (task.swarms or task.comparison)
 
 
 def _check_is_last(last: Task, later: Sequence[Task]) -> None:
-    """Raise Refused unless `last` has ended, and all later turns have failed or were cancelled."""
+    """Raise Refused unless the conversation can be continued from the turn `last`.
+
+    `last` must have ended, and each of the `later` turns must have failed or been cancelled.
+    """
     newest = next((turn for turn in later if turn.state not in _REPEATABLE), last)
     short = newest.id[:8]
     if not newest.ended:

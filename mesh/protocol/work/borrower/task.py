@@ -335,7 +335,7 @@ class Task(Struct, array_like=True, kw_only=True):
 
     @property
     def askable(self) -> tuple[str, ...]:
-        """The projects that the task's agent may ask without the user's approval."""
+        """The projects to which the task's agent may send questions without the user's approval."""
         return *self.ask, *self.request_changes
 
     @property
@@ -402,10 +402,10 @@ class Task(Struct, array_like=True, kw_only=True):
         self.start_in = options.start_in or ""
 
     def left_ms(self, wall_ms: int) -> int:
-        """Return the time until the task's deadline.
+        """Return the time until the task's deadline, in milliseconds.
 
-        If the clock was set back to before the submission, the submission time is used, so the deadline is not
-        extended.
+        If `wall_ms` is earlier than the submission time because the clock was set back, the submission time is used
+        instead. This limits how far a clock change can extend the deadline.
         """
         assert self.deadline_ms is not None, "it has a deadline"
         return self.deadline_ms + self._waited_ms(wall_ms) - max(wall_ms, self.submitted_ms)
@@ -436,7 +436,7 @@ class Task(Struct, array_like=True, kw_only=True):
         return any(attempt.usage.total > spent.get(attempt.run, -1) for attempt in other.attempts)
 
     def arrive(self, lender: str, swarm: str, agent: str, wall_ms: int) -> None:
-        """Record that the current run is now at this lender."""
+        """Record that the current run has started at this lender, or has migrated to it."""
         before = self.attempt_of(self.run)
         usage = NO_USAGE if before is None else before.usage
         attempt = Attempt(run=self.run, lender=lender, swarm=swarm, agent=agent, started_ms=wall_ms, usage=usage)
@@ -476,9 +476,10 @@ class Task(Struct, array_like=True, kw_only=True):
 
     @property
     def _revisions(self) -> int:
-        """How often the owner's node may revise the task's change by itself.
+        """The number of times that the project owner's node may revise the task's change without involving this node.
 
-        This is 0 for a task that shares its limits with other tasks, because only this node knows what they spent.
+        This is 0 for a task that shares its budget with other tasks, because only this node knows how much of the
+        shared budget is left.
         """
         if not self.change.is_request or self.parent or self.subtask_depth or self.askable:
             return 0

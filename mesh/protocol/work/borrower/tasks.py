@@ -135,9 +135,10 @@ class Tasks(Service):
         files.keep_found("tasks", store.roots)
 
     def restore(self, kind: RecordKind, body: bytes) -> bool:
-        """On a RESTORED record, mark all open tasks as restored.
+        """Handle a RESTORED journal record, which indicates that this node's data was restored from a backup.
 
-        A restored task still accepts a result from an earlier run, but is never run again.
+        All tasks that were open at that point are marked as restored. Such a task still accepts a result from an
+        earlier run, but is never run again.
         """
         if kind is RecordKind.RESTORED and cbor.decode(body):
             for task in self._store.all_active():
@@ -202,7 +203,7 @@ class Tasks(Service):
         self.changed(task, now, out)
 
     def awaits_checkpoint(self, task: Task, now: Instant) -> bool:
-        """Return True while the coding agent of a task that this node terminated may still send a checkpoint."""
+        """Return True if a final checkpoint may still arrive for a task that this node has recently terminated."""
         if not (task.ended and task.attempts) or task.attempts[-1].answered:
             return False
         recent = 0 <= self._context.wall_ms(now) - task.ended_ms < CHECKPOINT_WITHIN // MILLISECOND
@@ -210,14 +211,17 @@ class Tasks(Service):
         return recent and bool(saves) and task.turn.takes(task.lender, task.run, LAST)
 
     def project_of(self, task: Task) -> str:
-        """Return the name of the project that a task works on. While it is not offered, return the agent type."""
+        """Return the name of the project that a task works on.
+
+        If the lender's current offers do not include the project, return the agent type instead.
+        """
         offer = self._offers.of(PeerId(task.lender), task.type)
         return (offer and offer.project) or task.type
 
     def origin(self, turn: Task) -> Task:
-        """Return the turn that holds the agent's latest work as of the ended turn `turn`.
+        """Return the most recent turn that ran on an agent, searching backwards from the ended turn `turn`.
 
-        This is `turn` itself, unless it never reached an agent. In that case it is the nearest earlier turn that did.
+        That turn holds the agent's latest work. It is `turn` itself, unless `turn` ended before it reached an agent.
         """
         for _ in range(SKIPPED_TURNS):
             if turn.attempts or (before := self._store.get(turn.continues)) is None:
@@ -324,17 +328,18 @@ class Tasks(Service):
         task.budget.reserve(in_parts=in_parts, shared=shared)
 
     def part_for_request(self, asker: Task) -> Limits:
-        """Return the budget for a change request: half of the requesting turn's unreserved limits.
+        """Return the budget for a new change request: half of the requesting turn's unreserved budget.
 
-        The turn keeps the other half for itself, because a lender never gives back budget that it has been granted.
+        The turn keeps the other half so that it can continue, because budget that has been granted to a lender cannot
+        be taken back.
         """
         left = self._left_for("", asker)
         return Limits(left.tokens and left.tokens // 2, left.micro_usd and left.micro_usd // 2)
 
     def _left_for(self, run: str, parent: Task) -> Limits:
-        """Return what is left of the limits of `parent` for `run`.
+        """Return how much of the budget of the task `parent` is available to `run`.
 
-        The reservations of all other runs of `parent` and of its subtasks are deducted.
+        This is the unspent budget, minus the amounts reserved for all other runs of `parent` and its subtasks.
         """
         held = (
             Usage(part.tokens, micro_usd=part.micro_usd)
@@ -356,10 +361,11 @@ class Tasks(Service):
                 self._plan_look(now)
 
     def count_attempt(self, attempt: Task, more: Usage, now: Instant) -> None:
-        """Copy an ended attempt's reservations to its parent best-of task, where plans and later turns look for them.
+        """Update a best-of task's budget after one of its attempts has ended or has reported late usage (`more`).
 
-        `more` is newly reported usage. It is added to the parent only if the parent has ended, because an active
-        parent already counts it as subtask usage.
+        The attempt's outstanding reservations are copied to the best-of task, because plans and later turns look only
+        at that task. `more` is added only if the best-of task has ended. While it is active, the same usage is
+        already counted as subtask usage.
         """
         if not (attempt.is_attempt and attempt.ended):
             return
@@ -387,7 +393,10 @@ class Tasks(Service):
                 out.notify(TaskCharged(payer))
 
     def count_turns(self, task: Task) -> None:
-        """Update how much of a conversation's limit the earlier turns have used. Raises StoreError."""
+        """Recompute how much of the conversation's spending limit was used by the turns before `task`.
+
+        Raises StoreError.
+        """
         if task.conversation_limit is not None and (task.continues or task.asked):
             turns = self._store.search(Search(conversation=task.conversation), COUNTED_TURNS)
             task.budget.count_turns([turn for turn in turns if turn.id != task.id])
@@ -415,9 +424,9 @@ class Tasks(Service):
             self.waiters.many_changed(now, out)
 
     def _remedy(self, want: Requirements) -> str:
-        """Return a hint for a user who is waiting for a coding agent while their own turns occupy a matching agent.
+        """Return a hint for a user whose task is waiting because their other tasks occupy the matching coding agents.
 
-        Return "" if none of this node's turns is running on a matching agent.
+        Return "" if none of this node's tasks is running on a matching agent.
         """
         pools = {peer: offer for peer, offer in self._offers.candidates(want).items() if offer.coding_agent}
         runs = (task for task in self._store.all_active() if task.state is TaskState.RUNNING) if pools else ()
@@ -457,10 +466,10 @@ class Tasks(Service):
                 self.terminate(task, TaskState.FAILED, coded(why, Code.NO_LENDER), now, out)
 
     def _lender_is_away(self, want: Requirements) -> bool:
-        """Return True if a conversation's next turn is waiting for a particular lender that is unavailable.
+        """Return True if a conversation's next turn is waiting for a lender that is currently unavailable.
 
-        If the conversation is pinned to a lender, this means that the lender is unreachable. Otherwise, it means that
-        the agent type is offered only with a different coding agent than the one that the conversation needs.
+        There are two cases. Either the conversation is pinned to a lender that is unreachable, or the requested agent
+        type is on offer, but no lender runs it with the coding agent that the conversation needs.
         """
         if want.pinned_lender:
             return not self._direct.reaches(PeerId(want.pinned_lender))
@@ -469,9 +478,9 @@ class Tasks(Service):
         return bool(self._offers.matching(want._replace(coding_agent="")))
 
     def _check_types(self, now: Instant, out: Outbox) -> None:
-        """Fail the tasks that were accepted before all offers had arrived, if no offer fits them.
+        """Fail any task that was accepted provisionally at startup, if no lender turns out to offer a suitable agent.
 
-        The check is postponed until this node is connected to at least one peer.
+        The check waits until this node is connected to at least one peer, and has had time to receive the offers.
         """
         if self._unchecked and self._context.links.established and self._offers.are_complete(now):
             unchecked, self._unchecked = self._unchecked, []
@@ -480,7 +489,7 @@ class Tasks(Service):
                     self.terminate(task, TaskState.FAILED, Coded(Code.NO_LENDER, refusal.message), now, out)
 
     def _why_elsewhere(self, group: Group) -> str:
-        """Return why a conversation must leave the lender that has its workspace, if another lender can take it."""
+        """Return why a conversation should move from its current lender to another, or "" if it should stay."""
         task, lender = group.tasks[0], PeerId(group.want.pinned_lender)
         if not (lender and task.turn.has_history):
             return ""
@@ -510,7 +519,9 @@ class Tasks(Service):
         return ""
 
     def _swarm_of(self, peer: PeerId) -> bytes | None:
-        """Return the swarm ID of `peer`, if it is a member or is still expected to join this federation."""
+        """Return the swarm ID of `peer`, or None if that swarm is neither a member nor expected to join this
+        federation.
+        """
         return self._context.swarm_of(peer) or self._context.may_follow.get(peer)
 
     def _leave_lender(self, task: Task, why: str, now: Instant, out: Outbox) -> None:
@@ -753,8 +764,8 @@ class Tasks(Service):
     def _gets_project_tools(self, task: Task, lender: PeerId, now: Instant) -> bool:
         """Return True if the agent should be given the tools for contacting other projects.
 
-        That is the case if the task may ask a project, or if a user is attached who can approve such a question. Once
-        a turn has the tools, later turns keep them.
+        The agent gets them if the task has permission to send questions to a project, or if a user is attached who
+        can approve such questions. Once a turn has the tools, later turns keep them.
         """
         if not (self._offers.coding_agent(lender, task.type) and self._direct.knows(lender, Feature.PROJECTS)):
             return False
@@ -944,7 +955,10 @@ class Tasks(Service):
         return task.lease is None and bool(self._offers.candidates(want).keys() - set(want.failed))
 
     def _keep_for_user(self, task: Task, attempt: Attempt, result: TaskResult, now: Instant) -> None:
-        """Record details of the last run that an offline user would have missed, such as unanswered questions."""
+        """Save details of the last run in the task, for a user who was offline while it ran.
+
+        For example, this records the questions that the agent asked but that nobody answered.
+        """
         live = self._store.live(task)
         if attempt.started_ms <= result.ended_ms < self._context.wall_ms(now) - LATE_MS:
             task.finished_ms = result.ended_ms

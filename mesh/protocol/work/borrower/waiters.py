@@ -42,10 +42,10 @@ class Waiters:
         out: Outbox,
         has_news: Callable[[], bool] = lambda: False,
     ) -> None:
-        """Register a waiting request.
+        """Register an API request that waits for `tasks`.
 
-        `answer` is called when `has_news` returns True, at `until`, or when tasks end. If only some of the tasks have
-        ended, the call is delayed by GATHER so that more results can share one reply.
+        `answer` is called when `has_news` returns True, when the deadline `until` is reached, or when tasks end. If
+        only some of the tasks have ended, the call is delayed by GATHER so that more results can share one reply.
         """
         active = {task.id: task for task in tasks if not task.ended}
         if not active or until <= now or has_news():
@@ -92,7 +92,9 @@ class AttachedClients:
         self._until: dict[str, Instant] = {}
 
     def extend(self, task: Task, wait_s: int, now: Instant) -> None:
-        """Record a request from an attached client, which waits up to `wait_s`."""
+        """Mark the task's conversation as having a client attached for the next `wait_s` seconds, plus a grace
+        period.
+        """
         name = task.conversation or task.id
         until = max(self._until.get(name, 0), now + (wait_s + GRACE_S) * SECOND)
         self._until = {other: then for other, then in self._until.items() if then > now} | {name: until}

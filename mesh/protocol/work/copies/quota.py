@@ -41,10 +41,10 @@ RETRY_AFTER_S = 5
 
 
 class Copy(Struct, frozen=True, array_like=True, kw_only=True):
-    """The body of a COPY record: the directories that one run or move has in the chunk cache.
+    """The body of a COPY record, which lists the directories that belong to one run or move in the chunk cache.
 
-    The record is written only in snapshots and on clean shutdown. If a crash loses it, its chunks have no owner, and
-    the next deletion removes them.
+    The record is written only in snapshots and on clean shutdown. If it is lost in a crash, the directories' chunks
+    no longer have an owner, and are removed by the next deletion.
     """
 
     run: str  # the run name or move ID
@@ -178,7 +178,10 @@ class DiskQuota(Service):
         self._excess += roots
 
     def _trim_conversations(self, borrower: PeerId, type_: str, out: Outbox) -> tuple[list[bytes], int]:
-        """End the idle histories and drafts that do not fit. Return their roots and the remaining space."""
+        """Delete a borrower's oldest idle agent histories and drafts until the rest fit in its disk quota.
+
+        Return the root hashes of the deleted items, and the space that remains.
+        """
         lender = self._lender
         histories, drafts = lender.conversations.of_pool(borrower, type_), lender.drafts.of_pool(borrower, type_)
         busy = {one.conversation for one in drafts if one.waits or lender.roster.has_turn(*one.key)}
@@ -191,7 +194,10 @@ class DiskQuota(Service):
         return list(filter(None, roots)), room
 
     def _trim_copies(self, copies: list[Copy], room: int, now: Instant) -> list[bytes]:
-        """Forget the copies that do not fit, are too many or have expired. Return their roots."""
+        """Drop the cached copies that have expired, exceed MAX_COPIES, or do not fit in `room` bytes.
+
+        Return their root hashes.
+        """
         too_large, _ = _beyond(room, copies)
         expired = [copy for copy in copies if copy.ends_ms <= self._context.wall_ms(now)]
         roots: list[bytes] = []

@@ -106,9 +106,10 @@ class Removals(Service):
         self._start(_Removal(None, searches, roots=list(roots), then=then, only_here=True), now, out)
 
     def remove_too(self, ids: Sequence[str], then: Call, now: Instant, out: Outbox) -> None:
-        """Remove tasks as `task/rm` does, at the request of an earlier queen, and call `then` when done.
+        """Remove tasks as `task/rm` does, at the request of a previous queen, and call `then` when done.
 
-        If the removal cannot start now, nothing happens: the earlier queen repeats its request until it is confirmed.
+        Does nothing if the removal cannot start now. This is safe because the previous queen repeats its request
+        until this node confirms it.
         """
         if self._requests.status_of(HERE) == "deleted" and not any(map(self._store.active, ids)):
             searches = deque(Search(prefix=id_) for id_ in ids if len(id_) == 32)
@@ -119,10 +120,11 @@ class Removals(Service):
         return {id_ for request in self._requests.open() if request.lender == peer for id_ in request.asked.tasks}
 
     def remove_late_turns(self, queen: PeerId, now: Instant, out: Outbox) -> bool:
-        """Remove turns that an earlier queen transferred to this node after their conversation was removed.
+        """Remove any turns that the previous queen transferred to this node after their conversation had been
+        removed.
 
-        Such turns are stored first and then removed, so that their lenders receive deletion requests as for any other
-        task. Return True while any of them remain.
+        Such turns are first stored and then removed normally, so that their lenders receive deletion requests. Return
+        True if any such turns still exist.
         """
         found: list[Task] = []
         for request in (one for one in self._requests.open() if one.lender == queen and one.whole):
@@ -248,7 +250,7 @@ class Removals(Service):
                 self._store.save(whole, now)
 
     def _requests_for(self, removal: _Removal, tasks: list[Task], now: Instant) -> Iterator[Request]:
-        """Yield the requests to all nodes that have copies of these tasks, this node first."""
+        """Yield a deletion request for each node that has copies of these tasks, starting with this node."""
         ids = list(dict.fromkeys(task.id for task in tasks))
         yield self._request(HERE, "", ids, (), now)
         if removal.only_here:
@@ -266,9 +268,9 @@ class Removals(Service):
     def _ask_queen(
         self, removal: _Removal, tasks: list[Task], queen: PeerId | None, now: Instant
     ) -> Iterator[Request]:
-        """Yield the deletion request for the queen that replaced this node, if any.
+        """Yield the deletion request for the queen that replaced this node, if there is one.
 
-        Also adds a warning if copies will remain that only the current queen can remove.
+        If some copies of the tasks can only be removed from the queen's node, also add a warning to `removal`.
         """
         is_backup = self._context.backup() is not None
         handed = set[str]()
@@ -285,7 +287,7 @@ class Removals(Service):
     def _ask_lenders(self, tasks: list[Task], removed: set[str], now: Instant) -> Iterator[Request]:
         """Yield a deletion request for each lender of these tasks.
 
-        A lender is asked to delete a whole conversation only if it did not take part in any of the remaining turns.
+        The request covers a whole conversation only if the lender ran none of the turns that are being kept.
         """
         talks = dict.fromkeys(_conversation(task) for task in tasks if not task.batch)
         others = (turn for id_ in talks for turn in self._turns(id_) if turn.id not in removed)
@@ -321,7 +323,8 @@ class Removals(Service):
     def _is_reported(self, request: Request) -> bool:
         """Return True if a deletion request's status should be shown to the user.
 
-        A request is hidden if it is kept only in case an earlier queen becomes a backup again.
+        Requests to former nodes of this swarm are hidden. They are kept only in case such a node becomes a backup
+        again.
         """
         return request.swarm != _backup_name(request.lender) or self._context.swarm_of(request.lender) is not None
 
@@ -409,10 +412,10 @@ def _nothing(now: Instant, out: Outbox) -> None:
 
 
 def _is_handed_over(task: Task, removal: _Removal) -> bool:
-    """Return True if a task that is removed at a replaced queen should also be removed at its successor.
+    """Return True if removing a task from this node, a former queen, should also remove it from the new queen.
 
-    A cleanup on the old queen must not delete a task that the successor ran itself, or that ended differently at the
-    successor.
+    A cleanup on the former queen must not delete a task that the new queen ran itself, or that ended differently
+    there.
     """
     if removal.withdraws:  # the user specified its conversation
         return task.code != Code.QUEEN_REPLACED

@@ -1,4 +1,7 @@
-"""Decides when a borrower is refused even though agents are free: drain, schedule, quota or upstream error."""
+"""Decides when to refuse a borrower even though agents are free.
+
+The possible reasons are a drain, the pool's schedule, an exhausted quota, or an upstream API error.
+"""
 
 from __future__ import annotations
 

@@ -1,14 +1,13 @@
-"""Tracks the swarms that this node's owner has blocked, and the swarms that later join by their invitation.
+"""Tracks the swarms that this node's owner has blocked, and any swarms that a blocked swarm later invites.
 
 A blocked swarm could evade the block by inviting a new swarm that it controls. The chain records who invited a
-member, but not when, so a block stores the members that existed when it began. Those members remain trusted, as do
-the swarms that they invite.
+member, but not when. Each block therefore stores the list of members at the time of blocking. Those members remain
+trusted, as do the swarms that they invite. If this swarm joins another federation, the list is replaced with that
+federation's members.
 
-A block applies to the whole swarm, so its record is replicated to the queen's backups. It ends when it is removed
-from the configuration that defined it. A block inherited from an earlier queen is not in the local configuration, and
-ends with `lent/unblock`.
-
-If this swarm joins another federation, each block records that federation's members instead.
+A block applies to all nodes of this swarm, so its record is replicated to the queen's backups. A block is normally
+lifted by removing it from the configuration. A block inherited from an earlier queen is not in the local
+configuration, and is lifted with `lent/unblock` instead.
 """
 
 from __future__ import annotations
@@ -83,9 +82,10 @@ class Blocks(Service):
         self.update(out)
 
     def update(self, out: Outbox) -> None:
-        """Persist new and lifted blocks.
+        """Persist the blocks that were added or lifted since the last call.
 
-        A new block needs the member list, so a node that is still joining the federation records it later.
+        A block's record includes the federation's member list. If this node is still joining, new blocks are
+        therefore persisted by a later call.
         """
         context, kept = self._context, self._names()
         for name in [name for name in self._begun if name not in kept]:

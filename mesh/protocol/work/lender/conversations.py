@@ -123,7 +123,7 @@ class Conversations(Service):
         return [one for one in here if not self._roster.has_turn(one.borrower, one.id)]
 
     def absent(self, borrower: PeerId, id_: str, type_: str) -> Unavailable | None:
-        """Return why the next turn cannot start from the state stored here, or None if it can."""
+        """Return why a conversation's next turn cannot start on this node, or None if it can."""
         one, pool, me = self._get(borrower, id_), self._roster.pools.get(type_), self._context.me.name
         if self._roster.has_turn(borrower, id_):
             return Unavailable(ANOTHER_TURN)
@@ -155,7 +155,10 @@ class Conversations(Service):
         return self.keep_state(self.after(run, None, now), state, size, now, out)
 
     def keep_state(self, one: Conversation, state: bytes | None, size: int, now: Instant, out: Outbox) -> bool:
-        """Store the state that a turn saved. Return False if there is none, or the task has no conversation."""
+        """Store the agent state that a turn saved.
+
+        Return False if the turn saved no state, or does not belong to a conversation.
+        """
         if state is None or not one.id:
             return False
         ends_ms = self._context.wall_ms(now) + CONVERSATION_S * 1000
@@ -213,9 +216,9 @@ class Conversations(Service):
             self._announce_later(borrower, pause, now)
 
     def _announce_later(self, borrower: PeerId, pause: Instant, now: Instant) -> None:
-        """Schedule a repeat of the TASK_MOVED announcements to a borrower.
+        """Schedule the TASK_MOVED announcements to be sent to a borrower again.
 
-        The borrower may ignore the first one while it is still waiting for the previous lender's last result.
+        The borrower may ignore the first announcement if it is still waiting for a result from the previous lender.
         """
         again = partial(self._announce_all, borrower, 2 * pause)
         self._context.timers.set(("announce to", borrower), now + pause, again)
@@ -247,10 +250,10 @@ class Conversations(Service):
             self._context.timers.set("conversations", now + LOOK_FOR_OLD, self._expire)
 
     def end(self, old: list[Conversation], out: Outbox) -> None:
-        """End these conversations, except those with a running turn.
+        """Drop the saved state of these conversations, skipping any that have a running turn.
 
-        The list of nodes that a conversation visited is kept after its state is dropped, so that deletions can be
-        forwarded.
+        Each conversation's list of previous lenders is kept, so that deletion requests can still be forwarded to
+        them.
         """
         for one in old:
             if not self._roster.has_turn(one.borrower, one.id):

@@ -1,12 +1,11 @@
-"""MOVE_OFFERS: finds swarms that lend to a borrower but not to this node.
+"""Finds move destinations that lend to a borrower but not to this node, using MOVE_OFFERS messages.
 
-For example, Alice and Carol both lend only to Bob. AGENT_OFFERS tell Alice nothing about Carol's pool, yet Bob's work
-may move there. Each node therefore announces its pools that are lent only to specific swarms, along with those
-swarms.
+For example, Alice and Carol both lend only to Bob. Alice receives no AGENT_OFFERS for Carol's pool, yet Bob's work
+may move there. Each node therefore announces its restricted pools, and the swarms that may use them.
 
-A task's permit cannot reflect a block that is added after it was signed. A swarm that blocks others therefore also
-announces which swarms it still trusts. Every member stores that list, because the swarm's work may move while the
-swarm is offline.
+MOVE_OFFERS also carries a list of trusted swarms. A task's permit cannot reflect a block that is added after the
+permit was signed, so a swarm that blocks others announces which swarms it still trusts. Every member stores that
+list, because the swarm's work may move while the swarm is offline.
 
 A swarm without blocks sends no list, and neither do older nodes. A stored list is therefore dropped if the swarm's
 queen does not send one on a new connection.
@@ -84,7 +83,10 @@ class Destinations(Service):
         self.publish(now, out)
 
     def linked(self, link: Link, now: Instant, out: Outbox) -> None:
-        """Exchange move offers with a peer. Called again once both sides have seen a takeover."""
+        """Exchange move offers with a peer that has connected.
+
+        After a failover, this is called again once both nodes know about the new queen.
+        """
         if self._own != MoveOffers(()):
             self._tell(link.peer, now, out)
         if link.peer in self._heard:
@@ -112,9 +114,10 @@ class Destinations(Service):
         return self._trusted.get(self._context.swarm_behind(borrower) or b"")
 
     def inherit(self, borrower: PeerId, trusted: Trusted, out: Outbox) -> None:
-        """Update an offline borrower's trusted swarms from the list sent by the source of a move.
+        """Update the stored list of swarms that an offline borrower trusts.
 
-        The update can only remove swarms from the list that this node already has.
+        `trusted` is the copy of that list that the source node sent with a move. The update can remove swarms from an
+        existing list, but never add any.
         """
         swarm, known = self._context.swarm_behind(borrower), self.trusted_by(borrower)
         if (
@@ -125,9 +128,9 @@ class Destinations(Service):
             self._write(Trust(swarm, tuple(one for one in trusted if known is None or one in known)), out)
 
     def lending_to(self, borrower: PeerId, type_: str) -> dict[PeerId, Offer]:
-        """Return the nodes that lend this type specifically to the borrower, each with a placeholder offer.
+        """Return the nodes that have a restricted pool of this agent type which `borrower` may use.
 
-        The number of free agents at these nodes is unknown.
+        Each node is mapped to a placeholder offer, because its number of free agents is unknown.
         """
         swarm = self._context.swarm_of(borrower)
         return {
@@ -138,7 +141,7 @@ class Destinations(Service):
         }
 
     def lent_to_others(self) -> list[tuple[PeerId, str]]:
-        """Return (node, agent type) for each pool that is lent only to specific swarms, not including this one."""
+        """Return (node, agent type) for each pool of another node that this swarm is not allowed to borrow from."""
         me = self._context.me.swarm
         return [
             (peer, offer.type)
@@ -157,10 +160,10 @@ class Destinations(Service):
         self._follow(peer, now, out)
 
     def _tell(self, peer: PeerId, now: Instant, out: Outbox) -> None:
-        """Send this node's move offers to a peer.
+        """Send this node's move offers, including its list of trusted swarms, to a peer.
 
-        The recipient is always listed as trusted, even if it is blocked. If it is the only blocked swarm, no trusted
-        list is sent.
+        The recipient is always listed as trusted, even if it is blocked. If the list would then contain every other
+        member, it is omitted.
         """
         trusted, swarm = self._own.trusted, self._context.swarm_of(peer)
         if trusted is not None:
@@ -169,7 +172,10 @@ class Destinations(Service):
         self._direct.send(peer, MessageType.MOVE_OFFERS, replace(self._own, trusted=trusted), now, out)
 
     def _follow(self, peer: PeerId, now: Instant, out: Outbox) -> None:
-        """Store the trusted list that a queen sent on this connection, or the fact that it sent none."""
+        """Store the list of trusted swarms that `peer` sent, or record that it sent none.
+
+        Does nothing unless `peer` is the queen of its swarm.
+        """
         member = self._context.chain.member_by_peer(peer)
         if member is not None and member.peer == peer and (peer in self._heard or self._direct.reaches(peer)):
             self._write(Trust(member.swarm, self._heard.get(peer, MoveOffers(())).trusted), out)

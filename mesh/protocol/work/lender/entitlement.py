@@ -68,7 +68,10 @@ class Entitlement:
         return pool is not None and not pool.confined and not self.may_borrow(peer, pool)
 
     def may_keep(self, lent: LentLease) -> bool:
-        """Return True while the configuration and the bookings allow new tasks on this lease."""
+        """Return True if the borrower may still start new tasks on this lease.
+
+        It may not if the agent is booked for another swarm, or if the configuration no longer allows the lease.
+        """
         if lent.agent.booked is not None and lent.agent.booked[1] != self.swarm_of(lent.borrower):
             return False
         return not lent.agent.retired and self.may_borrow(lent.borrower, lent.agent.pool)
@@ -136,7 +139,10 @@ class Entitlement:
         return self.priority(lent.borrower) if named is None else PRIORITIES.index(named)
 
     def refusal(self, peer: PeerId, type_: str, budget_milli: int | None) -> str:
-        """Return why `peer` cannot have such an agent even if one is free, or an empty string."""
+        """Return why `peer` may not lease an agent of this type within its budget, or an empty string if it may.
+
+        Whether an agent is currently free is not considered.
+        """
         pool, name = self._roster.pools.get(type_), self._context.name_of_peer(peer)
         if pool is None or not self.may_borrow(peer, pool):
             return f"{self._context.me.name} does not lend agents of type {type_} to {name}"
@@ -147,8 +153,8 @@ class Entitlement:
     def room(self, peer: PeerId, *, booked: bool = False) -> int:
         """Return how many more agents `peer` may lease.
 
-        By default, agents that are set aside for its open bookings count against its limit. Pass `booked=True` when
-        granting those agents, so that they do not count.
+        By default, the agents that are set aside for the peer's bookings count against its limit. Pass `booked=True`
+        to exclude them, when granting leases on those same agents.
         """
         swarm = self._context.swarm_behind(peer)
         if swarm is None or peer == self._context.me.peer:
@@ -161,7 +167,7 @@ class Entitlement:
         return self._most_agents(swarm) - len(in_use.union(aside))
 
     def most(self, peer: PeerId) -> int:
-        """Return how many agents `peer` may have concurrently."""
+        """Return the maximum number of agents that `peer` may lease concurrently."""
         if peer == self._context.me.peer:
             return len(self._roster.agents)
         swarm = self._context.swarm_behind(peer)
@@ -172,7 +178,7 @@ class Entitlement:
         return DEFAULT_AGENTS if most is None else most
 
     def longest_s(self, peer: PeerId, wanted_s: int) -> int:
-        """Return how long `peer` may have an agent."""
+        """Return the lease duration to grant `peer`: `wanted_s`, capped at the maximum that the policy allows."""
         swarm = self._context.swarm_behind(peer)
         if swarm is None or peer == self._context.me.peer:
             return wanted_s

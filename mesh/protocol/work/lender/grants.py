@@ -63,12 +63,15 @@ class HeldGrants:
         out.trace(TraceKind.EFFECT, run=report.run, step="completed", key=key)
 
     def repeat_done(self, name: str, now: Instant, out: Outbox) -> None:
-        """Send a run's last `done` reports again. Call this before sending its result again."""
+        """Resend a run's latest reports of completed effects. Call this before resending the run's result."""
         for report in self._done.get(name, ()):
             self._direct.send(borrower_of(name), MessageType.EFFECT, report, now, out)
 
     def release(self, name: str, key: str, now: Instant, out: Outbox) -> None:
-        """Tell the borrower that the agent has stopped an action whose outcome is unknown."""
+        """Release an effect grant after the agent has stopped, and notify the borrower.
+
+        This is used when it is unknown whether the agent completed the effect.
+        """
         grant, borrower = self._remove(name, key), borrower_of(name)
         if grant is None:
             return
@@ -78,7 +81,7 @@ class HeldGrants:
             self._direct.send(borrower, MessageType.EFFECT, report, now, out)
 
     def release_run(self, name: str, now: Instant, out: Outbox) -> None:
-        """Release the grants of a run that its agent no longer works on."""
+        """Release all effect grants of a run, after its agent has stopped working on it."""
         for key in list(self._held.get(name, ())):
             self.release(name, key, now, out)
 

@@ -290,7 +290,9 @@ class Lending(Service):
         return LeaseRefusal(request.correlation, busy, absent.reason, moved_to=absent.moved_to, gone=absent.gone)
 
     def _booked(self, peer: PeerId, type_: str) -> list[Agent]:
-        """Return the agents that are currently set aside for the borrower's bookings, as many as its limit allows."""
+        """Return the agents that are set aside for the bookings of `peer`, up to the number that it may still
+        lease.
+        """
         if not (agents := self._calendar.claimable(peer, type_)):
             return []
         return agents[: max(0, self._entitlement.room(peer, booked=True))]
@@ -438,7 +440,10 @@ class Lending(Service):
         self._direct.send(borrower, MessageType.LEASE_STATE, state, now, out)
 
     def reserve(self, agent: Agent, lease: Lease, borrower: PeerId, now: Instant, out: Outbox) -> LentLease:
-        """Reserve a free agent for a run that is migrating to this node, at this node's price and time limit."""
+        """Reserve a free agent for a run that is migrating to this node.
+
+        The new lease uses this node's price and maximum duration, not those of the previous lender.
+        """
         own = msgspec.structs.replace(
             lease,
             agent=agent.name,

@@ -49,11 +49,11 @@ class Metering:
         self._meters: dict[str, _Meter] = {}
 
     def has(self, name: str) -> bool:
-        """Return True until the runtime is done with the run."""
+        """Return True if the run is still being metered, which it is until the runtime has finished with it."""
         return name in self._meters
 
     def run(self, name: str) -> Run | None:
-        """Return a run until the runtime is done with it, even after its lease has ended."""
+        """Return the metered run with this name, or None. A run may still be metered after its lease has ended."""
         return self._meters[name].run if name in self._meters else None
 
     def runs(self) -> list[Run]:
@@ -84,7 +84,7 @@ class Metering:
         self._meters.pop(name, None)
 
     def share(self, now: Instant, out: Outbox) -> None:
-        """Send each changed quota to the runtime."""
+        """Send the runtime an updated quota for each run whose borrower's quota has changed."""
         for meter in self._meters.values():
             quota = self._availability.quota(meter.run.borrower, meter.pool, now)
             if quota is not None and quota != meter.quota:

@@ -80,9 +80,9 @@ class OwnOffers:
         waiting[request.type] = max(waiting.get(request.type, 0), min(request.priority, len(PRIORITIES) - 1))
 
     def served(self, peer: PeerId, type_: str) -> None:
-        """Record that `peer` was granted a lease, and raise the rank of the other waiting borrowers.
+        """Record that `peer` was granted a lease, and move the other waiting borrowers up in the ranking.
 
-        This prevents the borrower with the lowest latency from always winning.
+        Otherwise the borrower with the lowest network latency would get every agent that becomes free.
         """
         others = self._invited.pop(type_, {}) | dict.fromkeys(self._waiters(type_))
         self._passed_over.update((other, type_) for other in others)
@@ -222,7 +222,10 @@ def _listing(names: Sequence[str], room: int) -> tuple[str, ...]:
 
 
 def _whole_second(at: Instant) -> Instant:
-    """Round a time down to a whole second, when the node wakes up anyway."""
+    """Round a time down to a whole second.
+
+    The node already wakes up once a second, so a timer set for this time causes no extra wakeup.
+    """
     return at // SECOND * SECOND
 
 
@@ -231,10 +234,10 @@ def _terms(offers: AgentOffers) -> list[Offer]:
 
 
 def _is_near(offer: Offer, last_sent: Offer) -> bool:
-    """Return True if `offer` differs so little from the last sent offer, `last_sent`, that the update can be delayed.
+    """Return True if the change from `last_sent` to `offer` is small enough that sending it can be delayed.
 
-    This is the case if the number of free agents is unchanged. It is also the case if the number has neither doubled
-    nor halved, provided that neither offer shows a completely idle pool.
+    A change is small if the number of free agents is the same, or differs by less than a factor of two. A change to
+    or from a completely idle pool is never small.
     """
     fewer, more = sorted((offer.free, last_sent.free))
     return fewer == more or more < min(2 * fewer, offer.total)

@@ -110,7 +110,7 @@ class LentLease:
 
     @property
     def promised(self) -> Instant:
-        """The end time that was reported to the borrower."""
+        """The time until which the lease is guaranteed. This is the end time that was reported to the borrower."""
         return self.ends if self.yields is None else self.yields
 
     def left_s(self, now: Instant) -> int:
@@ -162,12 +162,15 @@ class Run:
 
     @property
     def allowed(self) -> Limits:
-        """The portion of the run's spending limits (`limits`) that the borrower has released to it so far."""
+        """The part of the run's budget (`limits`) that the borrower has authorized it to spend so far."""
         return (self.order.allowance or Allowance()).after(self.spent_before)
 
 
 class Arriving(NamedTuple):
-    """A move to this node, with its callbacks. It is tracked from MOVE_REQUEST until the run ends."""
+    """A run or conversation that is migrating to this node, with callbacks for its lifecycle events.
+
+    It is tracked from MOVE_REQUEST until the run ends.
+    """
 
     borrower: PeerId
     conversation: str

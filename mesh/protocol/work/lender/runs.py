@@ -180,10 +180,9 @@ class Runs(Service):
                 self._conclude_turn(turn, RunEnded(run=turn.name, lost=True), now, out)
 
     def stop(self, now: Instant, out: Outbox) -> None:
-        """On shutdown, persist each run's final usage, so that its borrower can recover the unused allowance.
+        """On shutdown, persist each run's final usage, so that its borrower can reclaim the unspent budget.
 
-        No result is stored for a run that migrated to this node, because it may resume from its saved copy after the
-        restart.
+        No result is stored for a run that migrated to this node, because such a run may resume after the restart.
         """
         runs = {run.name: run for run in self._lender.metering.runs()} | self._roster.runs
         for name, run in runs.items():
@@ -232,7 +231,11 @@ class Runs(Service):
         return self._under_way(name) or self._results.has(name) or self._lender.metering.has(name)
 
     def owner(self, peer: PeerId, run: str) -> PeerId:
-        """Return the borrower node under which a run is recorded: `peer` itself, or a queen that it replaced."""
+        """Return the peer ID under which a borrower's run is recorded.
+
+        This is normally `peer`. After a failover, it may be the previous queen of the same swarm, which started the
+        run.
+        """
         nodes = self._context.speaks_for(self._context.successor_of(peer))
         return next((node for node in nodes if self.knows(run_name(node, run))), peer)
 
@@ -349,7 +352,8 @@ class Runs(Service):
     def _state_for(self, run: Run) -> bytes | None:
         """Return the root hash of the agent history that a run starts with, or None.
 
-        A run that migrated to this node needs none, because the history is part of its migrated copy.
+        The result is None for a run that migrated to this node, because the migrated state already includes the
+        history.
         """
         order = run.order
         if run.checkpoint is not None:
@@ -361,15 +365,19 @@ class Runs(Service):
         return None
 
     def _saves_progress(self, run: Run) -> bool:
-        """Return True if this run's progress is sent to the borrower, which may pass it to another lender.
+        """Return True if this run's saved progress is sent to the borrower, so that another lender can resume from
+        it.
 
-        This applies only to agents in `lines` mode.
+        Only agents in `lines` mode save progress in this way.
         """
         may_leave = run.pool.mode is Mode.LINES and not (run.pool.coding_agent or _is_private(run))
         return may_leave and run.order.takes_checkpoints and self._direct.knows(run.borrower, Feature.SAVED_PROGRESS)
 
     def _open_turn(self, run: Run, now: Instant, out: Outbox) -> Turn | None:
-        """Persist a coding agent's run, if its borrower accepts checkpoints."""
+        """Persist a record of a coding agent's run, so that its checkpoint can be delivered even after a crash.
+
+        Does nothing and returns None for other agents, or if the borrower does not accept checkpoints.
+        """
         pool = run.pool
         if not (run.order.takes_checkpoints and pool.coding_agent):
             return None
@@ -519,10 +527,11 @@ class Runs(Service):
             self._context.timers.set(("on its way", run.name), now + SECOND, partial(self._tell_fetching, run))
 
     def _tell_fetching(self, run: Run, now: Instant, out: Outbox) -> None:
-        """Report the progress of the run's slowest directory transfer every second, if it has changed.
+        """Report to the borrower how far the transfer of the run's input files has progressed, and repeat every
+        second.
 
-        The percentage appears only in the progress note, because the numeric progress value describes the agent's
-        work.
+        The percentage is that of the slowest directory, and is sent only if it has changed. It appears in the
+        progress note, because the numeric progress field is reserved for the agent's work.
         """
         percent = min(map(self._lender.files.permille, _directories(run.order)), default=0) // 10
         note = str(frozen("note", Code.FETCHING_FILES, f": {percent}%" if percent else ""))  # older chats read it too
@@ -674,9 +683,11 @@ class Runs(Service):
         self._lender.metering.close(notice.run, now, out)
 
     def _agent_is_idle(self, notice: AgentReady | AgentGone, now: Instant, out: Outbox) -> None:
-        """Handle an agent becoming idle or exiting: any of its runs that are still stopping are reported as lost.
+        """Handle an agent becoming idle or exiting. Any of its runs that have not finished stopping are reported as
+        lost.
 
-        The runtime always reports saved work before it sends this notice, so nothing more can arrive for those runs.
+        The runtime always reports a run's saved work before it sends this notice, so there is nothing left to wait
+        for.
         """
         self._grants.release_agent(notice.agent, now, out)
         for turn in self._unfinished.stopping():
@@ -791,7 +802,9 @@ class Runs(Service):
         )
 
     def _wanted_back(self, lent: LentLease, now: Instant) -> bool:
-        """Return True if the borrower should not send its next task on this lease."""
+        """Return True if this node needs the agent back, so the borrower should not send another task on this
+        lease.
+        """
         lender, pool = self._lender, lent.agent.pool
         return (
             lender.offers.others_wait(lent.borrower, pool.type)
@@ -861,7 +874,7 @@ def _chat_for(run: Run) -> Chat:
 
 
 def _for_later(order: TaskOrder, why: str, retry_after_s: int = 0) -> TaskResult:
-    """Return a refusal that does not count against the task."""
+    """Return a result that refuses the order temporarily, without counting as a failure of the task."""
     return TaskResult(order.run, None, why, lost=True, trouble=True, retry_after_s=retry_after_s)
 
 

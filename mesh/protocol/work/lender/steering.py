@@ -114,10 +114,10 @@ class Steering:
     def _tell_words(self, dialogue: _Dialogue, fetched: int, error: str, now: Instant, out: Outbox) -> None:
         """Deliver the pending steering messages to the agent in order, fetching their attachments first.
 
-        If a fetch fails, delivery resumes with the next TASK_STEER.
+        If a fetch fails, delivery resumes when the next TASK_STEER arrives.
 
-        An answer is also delivered as a plain message with the question's ID. The agent ignores that message if it
-        has already received the answer as a reply to its open question.
+        The user's answers to questions are among these messages, although they are also forwarded separately. The
+        agent uses the question's ID to ignore an answer that it has already received.
         """
         run, dialogue.fetching = dialogue.run, False
         if error or self._dialogues.get(run.name) is not dialogue:
@@ -149,9 +149,9 @@ class Steering:
             out.add(Instruct(order=TellRun(run=run.name, attended=attended, duration_s=max(1, left // SECOND))))
 
     def _plan_look(self, dialogue: _Dialogue, now: Instant) -> bool:
-        """Return True if a client that can answer the agent's questions is attached.
+        """Return True if an interactive client is attached, and the agent may still wait for answers.
 
-        In that case, also set a timer to check again when the attachment or the waiting allowance expires.
+        If so, also set a timer to check again when the client's attachment expires or the waiting time runs out.
         """
         until, patience = dialogue.attached_until, _patience(dialogue.run)
         if until <= now or not patience:

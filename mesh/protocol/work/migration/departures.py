@@ -188,10 +188,10 @@ class Departures:
 
 
 def _needs(request: MoveRequest, permit: Permit | None) -> list[Feature]:
-    """Return the features that a destination must support to take over this work.
+    """Return the protocol features that a destination must support to take over this work.
 
-    An old node drops the permit, so it could move the task again at any price. A task with a budget therefore
-    requires permit support, unless `--to` already restricts it to specific swarms.
+    For example, a task with a price limit requires permit support, unless `--to` restricts it to specific swarms. An
+    older node would discard the permit, and could then move the task to a lender at any price.
     """
     only_a_budget = permit is not None and permit.swarms is None and permit.budget_milli is not None
     used = {

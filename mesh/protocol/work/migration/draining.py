@@ -182,7 +182,7 @@ class Draining(Service):
             attempts.pause = min(2 * attempts.pause, LAST_RETRY)
 
     def _moving(self) -> int:
-        """Count the moves that are in progress in either direction, or queued."""
+        """Return the number of moves to or from this node that are in progress or queued."""
         queued = sum(one.move is None and not one.obstacle for one in self._attempts.values())
         coming = sum(lent.state is LentState.RESERVED for lent in self._lender.roster.leases.values())
         return queued + coming + sum(move.state is MoveState.MOVING for move in self._moves.all())

@@ -47,7 +47,10 @@ class MoveRetries(Service):
             self._look(move, work, now + RETRY_WITHIN, LOOK, now, out)
 
     def _look(self, move: Move, work: Work, until: Instant, pause: Instant, now: Instant, out: Outbox) -> None:
-        """Start the move once the connection is up and the destination's offers have arrived."""
+        """Restart an aborted move if the destination has reconnected and sent its offers.
+
+        Otherwise, check again later.
+        """
         if now > until or not self._departures.is_current(work) or any(one.work is work for one in self._moves.all()):
             return
         linked = move.destination is not None and self._context.links.is_established(move.destination)

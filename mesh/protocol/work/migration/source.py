@@ -125,8 +125,9 @@ MOVES: Transitions[Step | MoveState] = Transitions(
 class Handoff(Struct, frozen=True, array_like=True, kw_only=True):
     """The body of a MOVE record, which stores the handoff of an agent to another node.
 
-    `over` is set once the destination has answered. `back` is set once requests for the agent are no longer forwarded
-    to the destination, because the agent has returned or the destination is lost.
+    The `over` flag is set once the destination has answered. The `back` flag is set when this node stops forwarding
+    the agent's requests to the destination, either because the agent has moved back or because the destination is
+    lost.
     """
 
     move: Bytes16
@@ -261,7 +262,9 @@ class Moves(Service):
                 self._give_up(move, f"the connection to {move.to} was lost", now, out)
 
     def _on_departed(self, departed: Departed, now: Instant, out: Outbox) -> None:
-        """End the moves whose borrower or destination has left the federation, and stop their forwarding."""
+        """End the moves whose borrower or destination has left the federation, and stop forwarding requests for
+        them.
+        """
         why = "the borrower or the destination is no longer a member of the federation"
         for move in list(self._moves.values()):
             if borrower_of(move.run) in departed.peers or move.destination in departed.peers:
@@ -590,7 +593,10 @@ class Moves(Service):
     # agents that come back
 
     def handoffs(self, request: MoveRequest) -> list[Handoff]:
-        """Return this node's earlier handoffs of the lease that `request` proposes to move to this node."""
+        """Return the records of this node's earlier handoffs of the lease in `request`.
+
+        There are such records if the lease moved away from this node before, and `request` would move it back.
+        """
         given = [move.handoff for move in self._moves.values() if move.handoff is not None]
         return [one for one in given if (one.lease, borrower_of(one.run)) == (request.lease.id, request.borrower)]
 
@@ -685,7 +691,10 @@ class Moves(Service):
         out.reply(request_id, Success(result=self.row(move)))
 
     def _write_off(self, move: Move, handoff: Handoff, why: str, now: Instant, out: Outbox) -> None:
-        """Stop forwarding to a move's destination. Abort the move if the destination has not answered."""
+        """Give up on a move's destination, and stop forwarding requests to it.
+
+        If the destination never confirmed the handoff, the move is marked as aborted.
+        """
         move.handoff = msgspec.structs.replace(handoff, over=True, back=True)
         out.persist(RecordKind.MOVE, cbor.encode_struct(move.handoff))
         self._context.timers.cancel(("handoff", move.id))

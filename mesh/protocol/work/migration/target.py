@@ -87,10 +87,10 @@ ARRIVALS: Transitions[Stage] = Transitions(
 
 
 class Staged(Struct, frozen=True, array_like=True, kw_only=True):
-    """The body of an ARRIVAL record: an arriving agent whose files have all been fetched.
+    """The body of an ARRIVAL record, which describes an incoming agent whose files have all been fetched.
 
-    `epoch` is 0 before HANDOFF. After HANDOFF, this node owns the agent, and resumes it from `root` after a restart.
-    `over` is set once the run has ended or the move was aborted.
+    `epoch` is 0 until HANDOFF arrives. From then on, this node owns the agent, and resumes it from the directory
+    `root` after a restart. The `over` flag is set once the run has ended or the move was aborted.
     """
 
     source: str
@@ -176,10 +176,10 @@ class Arrivals(Service):
                 yield RecordKind.ARRIVAL, cbor.encode_struct(arrival.staged)
 
     def begin(self, now: Instant, out: Outbox) -> None:
-        """At startup, track the arrivals that were restored from disk.
+        """At startup, start tracking the incoming moves that were loaded from disk.
 
-        A run is resumed only when its borrower asks for it, because this node's disk may have been restored from an
-        old backup.
+        A run is resumed only after its borrower asks for it. The data on disk could come from an old backup, in which
+        case the run may no longer be wanted.
         """
         self._arrivals = {id_: one for id_, one in self._arrivals.items() if not self._has_left(one)}
         for arrival in self._arrivals.values():
@@ -355,7 +355,7 @@ class Arrivals(Service):
         self._direct.send(peer, MessageType.MOVE_ANSWER, answer, now, out)
 
     def _expect(self, arrival: Arrival, now: Instant) -> None:
-        """Register the arrival with the other services, and limit its reservation to the duration of a lease."""
+        """Register an incoming move in the roster, and set a timeout of one lease duration for its handoff."""
         request = arrival.request
         self._roster.arriving[request.lease.id] = Arriving(
             arrival.borrower,
@@ -429,10 +429,10 @@ class Arrivals(Service):
         self._context.timers.set(("arrival", arrival.request.move), now + PATIENCE, ask)
 
     def _late(self, arrival: Arrival, now: Instant, out: Outbox) -> None:
-        """Drop an arrival whose handoff is overdue.
+        """Drop an incoming move whose handoff is overdue.
 
-        A fully staged conversation is kept, because the source may already have handed it off and deleted its own
-        copy.
+        A conversation whose files have all arrived is kept longer, because the source may already have sent the
+        handoff and deleted its own copy.
         """
         if arrival.ours:
             return
@@ -483,9 +483,9 @@ class Arrivals(Service):
         self._direct.send(peer, MessageType.MOVE_ACTIVE, MoveActive(move=handoff.move), now, out)
 
     def _take_conversation(self, arrival: Arrival, staged: Staged, now: Instant, out: Outbox) -> None:
-        """Store the conversation state as of its last completed turn.
+        """Store an incoming conversation's state as of its last completed turn.
 
-        If the run that is being moved is later lost, its turn restarts from this state.
+        If a running turn is being moved too and is later lost, that turn restarts from this state.
         """
         request, conversations = arrival.request, self._lender.conversations
         if request.state is None or conversations.held(arrival.borrower, request.order.conversation):

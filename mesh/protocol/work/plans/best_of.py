@@ -314,9 +314,10 @@ class BestOf(Service):
             )
 
     def _follow(self, check: Task, winner: Task) -> None:
-        """Make a `task check` inherit its settings from the winning task.
+        """Make a `task check` task inherit its settings from the winning task.
 
-        A next turn continues from the winner's files, so it should also have the winner's settings.
+        If the user continues from the check task, the next turn uses the winner's files, so it needs the winner's
+        settings too.
         """
         project = check.project
         clear_settings(check)

@@ -61,9 +61,9 @@ class Budgets:
         return step.earlier_reserved_micro_usd + own
 
     def _still_counting(self, step: Step) -> Task | None:
-        """Return a step's task if the task may have newer usage figures than the step's record, otherwise None.
+        """Return a step's task if the task's usage may be more recent than the step's record, or None otherwise.
 
-        This is possible while the step is open. It is also possible while the step has a reservation, because a
-        lender can report usage after the task ends.
+        Usage can change while the step is open. It can also change after the task has ended, as long as budget is
+        still reserved for the step, because a lender may report usage late.
         """
         return self._store.get(step.task) if step.state not in ENDED or step.reserved_micro_usd else None

@@ -1,8 +1,8 @@
-"""Finds the git branches produced by a plan that will not have passed the checks of all their steps.
+"""Finds the git branches that a plan will produce without running the checks of all the steps that they contain.
 
-A check is valid only for the tree on which it ran, and a branch has the tree of its last step. A merge step runs the
-checks of all earlier steps. Any other step runs only its own check, because the step may deliberately change
-behaviour that an earlier check tests.
+A branch contains the files as of its last step, and a check only verifies the files that it ran on. If the last step
+is a merge, it runs the checks of all earlier steps. Any other step runs only its own check, because it may
+deliberately change behaviour that an earlier check tests.
 """
 
 from __future__ import annotations

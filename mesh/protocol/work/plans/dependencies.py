@@ -175,7 +175,7 @@ class Dependencies(Service):
         return task
 
     def _release(self, now: Instant, out: Outbox) -> None:
-        """Pass the dependencies' outcomes to the ready tasks, as far as memory allows."""
+        """Start preparing the tasks whose dependencies are done, pausing if the queue is using too much memory."""
         while len(self._combining) < COMBINING and (task := self._next_ready()) is not None:
             if self._store.load_in_memory()[1] >= MAX_BYTES and self._tasks.queue:
                 self._context.timers.set("dependencies", now + LOOK_AGAIN, self._release)
@@ -189,9 +189,10 @@ class Dependencies(Service):
         self._tasks.may_begin(now, out)
 
     def _next_ready(self) -> Task | None:
-        """Return the next ready task to process, skipping tasks that share a dependency with a merge in progress.
+        """Return the next task whose dependencies are done, or None.
 
-        This ensures that a result that is slow to read occupies only one of the COMBINING slots.
+        A task is skipped while the results of one of its dependencies are being merged for another task. This
+        prevents a single slow result from occupying all of the COMBINING merge slots.
         """
         busy = {id_ for task, _ in self._combining.values() for id_ in task.after}
         return next((task for task in self._ready.values() if busy.isdisjoint(task.after)), None)

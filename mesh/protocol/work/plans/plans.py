@@ -115,7 +115,7 @@ class Plans(Service):
         self._look_at(lambda step: step.review is ReviewState.WAITING, now, out)
 
     def has_dropped(self, task: Task) -> bool:
-        """Return True if `task` belongs to a plan, but none of the plan's open steps is waiting for its change."""
+        """Return True if `task` belongs to a plan that no longer needs the task's change."""
         turns = [turn.id for turn in self._store.with_next_turns(task)]
         steps = self._open.get(task.in_plan, {}).values()
         return bool(task.in_plan) and not any(step.change in turns for step in steps)
@@ -154,9 +154,10 @@ class Plans(Service):
         self._answers.reply(request_id, row, now, out)
 
     def _is_same(self, before: Plan, operation: RunPlan) -> bool:
-        """Return True if the request reruns this plan.
+        """Return True if `operation` is a rerun of the existing plan `before`, rather than a new plan with the same
+        name.
 
-        Raises Refused if it would replace a different, running plan.
+        Raises Refused if it is a new plan and `before` is still running.
         """
         if before.source == (operation.source or "") or self._has_moved(before, operation):
             return True
@@ -208,9 +209,10 @@ class Plans(Service):
         self._tasks.may_begin(now, out)
 
     def _has_moved(self, before: Plan, operation: RunPlan) -> bool:
-        """Return True if the request reruns a plan that this node inherited from an earlier queen.
+        """Return True if `operation` is a rerun of a plan that this node inherited in a failover.
 
-        The plan file's path may differ on this node, so the plan is matched by its step names and repositories.
+        The plan file may have a different path on this node, so the plans are compared by their step names and
+        repositories.
         """
         steps = [(step.name, step.options.origin or "") for step in operation.steps]
         me = self._context.me.peer
@@ -431,9 +433,9 @@ class Plans(Service):
 
 
 def _reason(ended: Task) -> Coded:
-    """Return the reason to show for a step's ended task.
+    """Return the explanation to display for a step whose task has ended.
 
-    This is the task's error. For a merge or best-of task without an error, it is the warnings about the task's check.
+    This is normally the task's error. If a merge or best-of task has no error, its warnings are used instead.
     """
     text = ended.error
     if not text and (ended.comparison or ended.merges):

@@ -17,8 +17,8 @@ from zenmesh.common.coded_rows import warning_fields, warnings_in
 class Step(Struct, array_like=True, kw_only=True):
     """One step of a plan. The fields from `state` onward are set when the step's task ends.
 
-    If a steering message arrives too late for that task, or the task's change is sent back, the next turn becomes the
-    step's task.
+    A step can continue in a further turn, if a steering message arrived too late or the step's change was sent back
+    for revision. `task` then refers to the new turn.
     """
 
     name: str

@@ -1,11 +1,13 @@
 """Asks the user for confirmation before this node acts on behalf of a running task.
 
-The question is an event of the turn, so every client displays and answers it like a question from the agent. However,
-this node creates the question and stores the answer. A lender cannot forge such a question, because
-`mesh.protocol.task_events.checked` rejects events that use its ID.
+The question is added to the turn's events, so every client displays and answers it like a question from the agent.
+However, this node creates the question and stores the answer. A lender cannot forge such a question, because
+`mesh.protocol.task_events.checked` rejects a lender's events that use a confirmation question's ID.
 
-An approval applies to the whole conversation, and a refusal only to the current turn. An approval must specify the
-question's ID, because the lender controls which question is open when the answer arrives.
+An approval applies to the whole conversation, and a refusal only to the current turn.
+
+An approval must specify the question's ID. Without the ID, a lender could influence which question is open when the
+answer arrives, and the user could approve the wrong one.
 """
 
 from __future__ import annotations
@@ -44,13 +46,14 @@ class Consents:
         return dict(task.consents).get(_id_of(subject))
 
     def can_ask(self, task: Task, now: Instant) -> bool:
-        """Return True if a client is attached that can answer."""
+        """Return True if the user can be asked a question, because an interactive client is attached to the task."""
         return self._tasks.attendance.left_s(task, now) > 0
 
     def ask(self, task: Task, text: str, now: Instant, out: Outbox, subject: str = "") -> bool | None:
-        """Return the user's answer, or ask the question and return None. Raises Refused if no client is attached.
+        """Return the user's answer to a yes/no question. If there is no answer yet, ask the question and return None.
 
-        One answer applies to all questions with the same `subject`, which defaults to the text.
+        One answer applies to all questions with the same `subject`, which defaults to `text`. Raises Refused if the
+        question must be asked but no client is attached.
         """
         id_, is_open = _id_of(subject or text), self._store.live(task).question
         if (answer := self.given(task, subject or text)) is not None:

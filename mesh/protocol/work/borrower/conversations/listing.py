@@ -95,8 +95,8 @@ class ConversationList(Service):
     def _newest(self, operation: ListConversations) -> Iterator[list[Task]]:
         """Yield each conversation as a list of its turns, newest conversation first.
 
-        The search can match an archived turn whose conversation has since continued. Such matches are skipped, so
-        that each conversation appears once.
+        Conversations are found by searching for their last turns. An archived turn can still match that search after
+        a newer turn was added, so such matches are skipped to avoid listing a conversation twice.
         """
         before = operation.before
         while found := self._store.search(Search(last_turn=True, origin=operation.origin, before=before), PAGE):

@@ -96,7 +96,11 @@ class Steering(Service):
         return {Attached: self._on_attached, RunMoved: lambda notice, now, out: self._tell(notice.task, now, out)}
 
     def begin(self, now: Instant, out: Outbox) -> None:
-        """At startup, recreate any next turn that an ended task refers to but that was lost in a crash."""
+        """At startup, recreate any follow-up turns that were lost in a crash.
+
+        An ended task records the ID of the turn that was created for its undelivered steering messages. If that turn
+        is missing, it is submitted again.
+        """
         for task in self._store.unarchived():
             if task.next_turn and not task.copied:
                 self._carry_over(task, now, out)
@@ -239,10 +243,10 @@ class Steering(Service):
             self._tell(task, now, out)
 
     def _tell(self, task: Task, now: Instant, out: Outbox) -> None:
-        """Send all of the task's steering messages to the lender.
+        """Send all of the task's steering messages to the lender, and resend them until the agent has received them.
 
-        They are resent until the agent has received them, because they may reach the lender before the run or an
-        attachment does.
+        Resending is necessary because the messages may reach the lender before the run has started, or before their
+        attachments have arrived.
         """
         attached_s = self._tasks.attendance.left_s(task, now)
         if task.state is not TaskState.RUNNING or not (task.remarks or attached_s) or self._why_blocked(task):
@@ -257,7 +261,11 @@ class Steering(Service):
     # to the next turn
 
     def _carry_over(self, task: Task, now: Instant, out: Outbox) -> None:
-        """Move an ended task's undelivered steering messages to its next turn, before the end is reported."""
+        """Start a new turn with the steering messages that an ended task did not deliver to its agent.
+
+        This is called before clients are told that the task has ended. If the task did not succeed, the messages are
+        dropped with a warning.
+        """
         self._context.timers.cancel(("steer", task.id))
         late = [remark for remark in task.remarks if remark.id not in task.heard]
         why = "" if task.state is TaskState.DONE else "the task ended first"

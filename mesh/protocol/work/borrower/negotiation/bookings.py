@@ -152,7 +152,10 @@ class HeldBookings(Service):
         )
 
     def _is_queen(self) -> bool:
-        """Return True if this node knows all of its swarm's bookings. A backup's copy may be incomplete."""
+        """Return True if this node is responsible for its swarm's bookings.
+
+        This is false on a backup node, whose copy of the bookings may be incomplete.
+        """
         return self._context.queen or self._context.is_out()
 
     def _send(self, lender: PeerId, released: tuple[bytes, ...], now: Instant, out: Outbox) -> None:

@@ -45,7 +45,7 @@ class Forecast:
         self.denied: set[tuple[PeerId, str]] = set()
 
     def free_ms(self, peer: PeerId, refusal: LeaseRefusal, now: Instant) -> int | None:
-        """Return the time by which the lender expects to have a free agent, or None if its refusal does not say."""
+        """Return when the lender expects to have a free agent, or None if its refusal includes no estimate."""
         if refusal.window is not None:
             return self._context.wall_ms(now) + max(0, refusal.window.starts_in_ms)
         return self._by_own_clock(peer, refusal.resumes_ms) if refusal.resumes_ms else None

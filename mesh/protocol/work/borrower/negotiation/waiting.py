@@ -36,9 +36,10 @@ class WaitingTasks(Service):
             self._tasks.waiters.many_changed(now, out)
 
     def chain_grew(self, now: Instant, out: Outbox) -> None:
-        """Apply a lease's decided priority to the tasks that run on the lease or wait for it.
+        """Update task priorities after the queens have voted on the priority of a lease.
 
-        A task whose own priority was decided by the federation keeps that priority.
+        The lease's priority applies to the tasks that run on the lease or wait for it, except for tasks whose
+        priority was set by a separate vote.
         """
         chain, queue = self._context.chain, self._tasks.queue
         if (decided := chain.standing.priorities) is self._decided:

@@ -1,8 +1,8 @@
 """Detects tasks that wait for subtasks while holding every agent that could run those subtasks.
 
 The search starts with all tasks that are blocked in a call, and repeatedly drops each task whose wait can still end.
-Any tasks that remain are deadlocked. The node fails the queued subtasks of the newest deadlocked task, so that this
-task receives an error and the other tasks can continue.
+Any tasks that remain are deadlocked. To break the deadlock, the node fails the queued subtasks of the newest
+deadlocked task. That task then receives an error, and the others can continue.
 
 This node sees only its own tasks, so it cannot detect a deadlock among the tasks of several borrowers.
 """

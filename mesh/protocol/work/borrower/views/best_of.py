@@ -61,9 +61,9 @@ class BestOf:
         task.comparison = None
 
     def begin(self, attempts: Sequence[Record]) -> None:
-        """Record the task's attempts, and clear its own deadline.
+        """Record the attempts of this best-of task, and clear the task's own deadline.
 
-        Each attempt has the deadline instead, so that one slow attempt does not fail the whole task.
+        The deadline applies to each attempt separately, so that one slow attempt does not fail the whole task.
         """
         task = self._task
         assert task.comparison is not None, "only a --best-of task can have candidate attempts"
@@ -80,7 +80,7 @@ class BestOf:
         return self._task.reserved != before
 
     def take_usage(self) -> None:
-        """Reclassify the attempts' usage from subtask usage to the task's own usage."""
+        """Count the attempts' usage as the best-of task's own usage, rather than as subtask usage."""
         task = self._task
         if task.comparison is None or not task.subtask_tokens:
             return

@@ -174,11 +174,11 @@ class Budget:
         )
 
     def reserve(self, *, in_parts: bool = True, shared: Sequence[Limits] = ()) -> None:
-        """Reserve half of the free budget for the current run. If the run is lost, the other half pays for a retry.
+        """Reserve half of the free budget for the current run, keeping the other half for a retry if the run is lost.
 
-        `shared` is what remains of the limits that the task shares with other runs. Even if those are fully reserved,
-        the run gets enough to start one model request. Otherwise a parent that is only waiting could starve its
-        subtasks.
+        `shared` lists the remaining amounts of any limits that the task shares with other runs. Even if those limits
+        are fully reserved, the run gets enough to start one model request. Without this minimum, a parent task that
+        is only waiting could starve its subtasks.
         """
 
         def part(free: int | None, others_leave: list[int | None]) -> int:
@@ -206,7 +206,10 @@ class Budget:
         return self._task.reserved != before
 
     def hold_for(self, request: Record, *, is_open: bool) -> bool:
-        """Reserve the full amount that a change request's task may still spend. Return True if anything changed."""
+        """Reserve, in this turn's budget, the full amount that the change request `request` may still spend.
+
+        Return True if the reservation changed.
+        """
         before, left = self._task.reserved, Budget(request)
         unreported = sum(one.tokens for one in request.reserved), left.micro_usd_reserved
         amounts = (left.tokens_left or 0, left.micro_usd_left or 0) if is_open else unreported
@@ -242,9 +245,10 @@ class Budget:
         self._task.conversation_limit = replace(limit, spent=spent, reserved=_reserved_by(earlier))
 
     def count_replaced(self, last: Record) -> None:
-        """Count the cost of a replaced conversation, up to its turn `last`, against this conversation's limit.
+        """Carry over the spending of an old conversation that this conversation replaces.
 
-        Its reservations count as spent too, because their final usage will never be reported to this conversation.
+        `last` is the old conversation's last turn. Amounts that the old conversation had reserved are counted as
+        spent, because this conversation will never learn their actual usage.
         """
         if (limit := self._task.conversation_limit) is None:
             return
@@ -254,9 +258,11 @@ class Budget:
         self._task.conversation_limit = replace(limit, spent=spent)
 
     def count_removed(self, turns: Sequence[Record], removed: Container[str]) -> None:
-        """Recompute how much of the conversation's limit the other turns have spent, before some of them are removed.
+        """Update this turn's record of what the conversation's other turns have spent, before some of them are
+        removed.
 
-        The reservations of the `removed` turns count as spent, because their final usage can no longer be recorded.
+        Amounts reserved for the `removed` turns are counted as spent, because their actual usage can no longer be
+        recorded.
         """
         if (limit := self._task.conversation_limit) is None:
             return
@@ -265,7 +271,10 @@ class Budget:
 
 
 def _spent_by(turns: Sequence[Record]) -> int:
-    """Return the total cost of these turns, including the cost that they recorded for turns since removed."""
+    """Return the total cost of these turns, in millionths of a dollar.
+
+    The total includes the cost of earlier turns that have been removed, which the remaining turns keep a record of.
+    """
     spent = sum(Budget(turn).micro_usd_spent for turn in turns)
     for turn in turns:
         if turn.conversation_limit is not None:

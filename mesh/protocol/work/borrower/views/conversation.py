@@ -85,7 +85,9 @@ class Turn:
 
     @property
     def may_be_unheard(self) -> bool:
-        """True for a turn of a chat that has ended before any model answered it."""
+        """True if this chat turn failed or was cancelled before using any tokens, so no model has answered its
+        prompt.
+        """
         task = self._task
         return bool(task.checks) and task.state in (TaskState.FAILED, TaskState.CANCELLED) and not task.usage.total
 
@@ -143,9 +145,9 @@ class Turn:
             self.pin_to_lender(attempt.lender)
 
     def progress_for(self, lender: str) -> Checkpoint | None:
-        """Return the saved progress from which the next attempt should start.
+        """Return the checkpoint from which the next attempt should start at `lender`.
 
-        Its checkpoint number is reset to 0 unless `lender` also ran the previous attempt.
+        If the previous attempt ran at a different lender, the checkpoint's sequence number is reset to 0.
         """
         saved = self._task.saved_progress
         if saved is None or self._task.attempts[-1].lender == lender:
@@ -169,5 +171,5 @@ class Turn:
 
 
 def no_history(turn: str) -> str:
-    """Return the warning for a task that continues `turn`, if that turn left no history."""
+    """Return the warning shown when a task continues `turn`, but that turn's agent saved no conversation history."""
     return f"the agent of task {turn[:8]} left no history of the conversation: it will not remember that turn"

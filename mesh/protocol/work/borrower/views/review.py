@@ -98,7 +98,10 @@ class Change:
 
     @property
     def bases(self) -> tuple[str, ...]:
-        """The IDs of the earlier conversations whose accepted changes the task's agent starts from."""
+        """The IDs of the earlier conversations that this task builds on.
+
+        The task's agent starts with the accepted changes of these conversations already applied.
+        """
         task = self._task
         if not task.works_on:
             return ()
@@ -110,10 +113,10 @@ class Change:
         self._task.swarms = (owner,)
 
     def build_on(self, turns: Sequence[Record]) -> None:
-        """Record which earlier conversations this task builds on.
+        """Record which earlier conversations this task builds on, given the `turns` that precede it.
 
-        These are the conversations that proposed a change to a lender's project, either in `turns` or in the turns
-        that those build on.
+        A conversation is included if one of `turns` proposed a change to a lender's project in it. The conversations
+        that `turns` themselves build on are included too.
         """
         proposed = [one for turn in turns for one in turn.builds_on]
         proposed += [Proposed(turn.swarms[0], turn.conversation) for turn in turns if turn.review is not None]
@@ -158,8 +161,8 @@ class Change:
 def judged_turn(turns: Sequence[RecordT]) -> RecordT:
     """Return the turn that determines the overall outcome of a sequence of turns.
 
-    This is normally the last turn. However, if the last turn succeeded and has no successor, the most recent turn
-    that has a review takes precedence.
+    If the last turn succeeded and has no next turn, this is the most recent turn that has a review. In all other
+    cases, or if no turn has a review, it is the last turn.
     """
     last = turns[-1]
     if last.state is not TaskState.DONE or last.next_turn:

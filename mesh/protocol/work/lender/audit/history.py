@@ -165,9 +165,9 @@ class History(Service):
             self._add(run, COMMANDS, [command for one in services for command in (one.command, one.ready)], out)
 
     def used(self, run: Run, report: RunUsage, now: Instant, out: Outbox) -> None:
-        """Record a run's usage, and add the reported models and hosts to those already in its entry.
+        """Record a run's usage, and add the reported models and hosts to its history entry.
 
-        The lists are merged rather than replaced, because the gateway forgets them if a move fails.
+        The new lists are merged with the stored ones, because the gateway's lists start over after a failed move.
         """
         if (entry := self._entries.get(run.entry)) is not None:
             models, hosts = _joined(entry.models, report.models), _joined(entry.hosts, report.hosts)
@@ -327,7 +327,10 @@ def _joined(known: tuple[str, ...], more: tuple[str, ...]) -> tuple[str, ...]:
 
 
 def _counts(entry: Entry) -> Counts:
-    """Return an entry's activity counts, computing the host count for entries from versions that did not store it."""
+    """Return an entry's activity counts.
+
+    Older versions did not store the number of hosts, so for their entries it is computed from the list of hosts.
+    """
     return replace(entry.counts, hosts=max(entry.counts.hosts, len(entry.hosts)))
 
 

@@ -289,7 +289,11 @@ class LentBookings(Service):
         self._context.timers.set(self.name, self._next_change(now), self._look)
 
     def _look_at(self, booking: Booking, now: Instant, out: Outbox) -> None:
-        """Mark an open booking as used, end it if it expired unused, or announce that it has just opened."""
+        """Update a booking whose time window is open.
+
+        Mark it as used if its swarm has leased one of the agents. End it if it has been unused for too long.
+        Otherwise, tell the borrower if the window has just opened.
+        """
         if not booking.used and self._is_in_use(booking):
             self._save(replace(booking, used=True), out)
         elif not booking.used and self._expires_ms(booking) <= self._context.wall_ms(now):

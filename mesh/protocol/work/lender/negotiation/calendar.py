@@ -117,7 +117,7 @@ class Calendar:
         return duration_s if needed is None else max(1, min(duration_s, (needed - wall_ms) // 1000))
 
     def may_interrupt(self, lent: LentLease) -> bool:
-        """Return True if a booking of another swarm may stop a run on this lease, after its promised time."""
+        """Return True if another swarm's booking may interrupt this lease after its guaranteed time is over."""
         if lent.yields is None:
             return False
         swarm = self._entitlement.swarm_of(lent.borrower)
@@ -169,7 +169,7 @@ class Calendar:
     def _rank(self, agent: Agent, booking: Booking, now: Instant) -> tuple[int, ...]:
         """Return a sort key for choosing which agents to set aside for a booking.
 
-        Agents that are leased to another swarm come last, ordered by when their guaranteed time ends.
+        Agents whose lease is still guaranteed come last, ordered by when the guarantee ends.
         """
         if (lent := agent.lent) is None:
             return 1, bool(agent.problem)
