@@ -12,12 +12,12 @@ from __future__ import annotations
 
 import os
 import tempfile
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
-from zenmesh.common.manifest import shown
+from zenmesh.common.manifest import MIB, shown
 from zenmesh.files.borrower.admission import unsafe
 from zenmesh.files.borrower.merging import Fork, Merge, Writes
 from zenmesh.files.git.commit_writer import CommitWriter
@@ -31,6 +31,7 @@ from zenmesh.files.trees.errors import UnusableChange, as_directory_error, some
 
 _SEARCHED = 20  # maximum number of base commits tested for being the squashed change
 _PATHS = 100  # maximum number of a change's paths used to select those commits
+_LINE_BYTES = 200  # maximum length of the text searched for, if more commits touch those paths
 
 
 class AcceptedChange(NamedTuple):
@@ -59,14 +60,16 @@ def lacking(repository: OwnRepository, tip: str, changes: Sequence[AcceptedChang
 
     Raises UnusableChange if the owner has deleted a required change's branch without merging it.
     """
-    covered, found = [tip], list[AcceptedChange]()
+    landed, found = list[tuple[str, str]](), list[AcceptedChange]()
     for change in reversed(changes):  # a squash of the newest change also includes the earlier ones
         exists = repository.commit_of(change.commit)
-        if exists and any(repository.is_ancestor(change.commit, other) for other in covered):
+        if exists and repository.is_ancestor(change.commit, tip):
             continue
-        if _is_marked(repository, change, tip) or (exists and squash_of(repository, change, tip)):
-            covered += [change.commit] if exists else []
-        elif exists and _is_marked(repository, change, "--branches", "--remotes"):
+        if exists and any(_landed_with(repository, change, later, landing) for later, landing in landed):
+            continue
+        if landing := _marked(repository, change, tip) or (exists and _stack_squash_of(repository, change, tip)):
+            landed += [(change.commit, landing)] if exists else []
+        elif exists and _is_on_a_branch(repository, change):
             found.append(change)
         elif not change.optional:
             raise UnusableChange(
@@ -103,23 +106,81 @@ def has_moved(repository: OwnRepository, tip: str, start: str) -> bool:
     return repository.tree_of(tip) != repository.tree_of(start)
 
 
-def _is_marked(repository: OwnRepository, change: AcceptedChange, *revisions: str) -> bool:
-    """Return True if a commit in `revisions` has the change's review trailer.
+def _marked(repository: OwnRepository, change: AcceptedChange, *revisions: str) -> str:
+    """Return a commit in `revisions` that has the change's review trailer, or "" if there is none.
 
     A rebase preserves the trailer, and a squash usually does.
     """
     older = [f"^{change.below}"] if repository.commit_of(change.below) else []
     pattern = f"--grep=^ *{MARK}: {change.review}[[:space:]]*$"
-    return bool(repository.run("rev-list", "-1", "--basic-regexp", pattern, *revisions, *older, "--"))
+    return repository.run("rev-list", "-1", "--basic-regexp", pattern, *revisions, *older, "--").decode().strip()
+
+
+def _is_on_a_branch(repository: OwnRepository, change: AcceptedChange) -> bool:
+    """Return True if a branch has the change's trailer, or if the change's own branch still contains its edits."""
+    if _marked(repository, change, "--branches", "--remotes"):
+        return True
+    branch = repository.commit_of(f"refs/heads/{change.branch}")
+    return bool(branch and _stack_squash_of(repository, change, branch))
+
+
+def _landed_with(repository: OwnRepository, change: AcceptedChange, later: str, landing: str) -> bool:
+    """Return True if `change` reached the base together with the commit `later`, which became the commit `landing`.
+
+    This is the case if `later` builds on the change, unless the owner cherry-picked `later` without the change.
+    """
+    if not repository.is_ancestor(change.commit, later):
+        return False
+    undo = _edits_between(repository, change.commit, change.below)
+    return not _contains(repository, landing, undo) or _contains(repository, later, undo)
 
 
 def squash_of(repository: OwnRepository, change: AcceptedChange, tip: str) -> str:
     """Return the first commit on the base branch that contains all of the change's edits, or "" if there is none."""
-    edits = _edits_of(repository, change)
+    return next(_commits_containing(repository, _edits_of(repository, change), change.below, tip), "")
+
+
+def _stack_squash_of(repository: OwnRepository, change: AcceptedChange, tip: str) -> str:
+    """Like `squash_of`, for a change that may build on other changes that are not ancestors of `tip`.
+
+    If the change only undoes a part of those, a base that has none of them also appears to contain its edits. A
+    commit therefore only counts if it introduced the edits, or if it contains the whole stack as well.
+    """
+    fork = repository.merge_base(change.commit, tip)
+    if not fork or repository.is_ancestor(change.below, tip):
+        return squash_of(repository, change, tip)
+    edits, stack = _edits_of(repository, change), _edits_between(repository, fork, change.commit)
+    for commit in _commits_containing(repository, edits, change.below, tip):
+        if not (parent := repository.commit_of(f"{commit}^")) or not _contains(repository, parent, edits):
+            return commit
+    squashes = _commits_containing(repository, stack, fork, tip) if stack.edits else ()
+    return next((commit for commit in squashes if _contains(repository, commit, edits)), "")
+
+
+def _commits_containing(repository: OwnRepository, edits: Edits, below: str, tip: str) -> Iterator[str]:
+    """Yield commits in the range `below..tip` that contain all of `edits`. Only likely commits are tested."""
     paths = [f":(literal){os.fsdecode(path)}" for path in list(edits.edits)[:_PATHS]]
-    touching = repository.run("rev-list", "--reverse", tip, f"^{change.below}", "--", *paths).decode().split()
-    tried = dict.fromkeys([*touching[:_SEARCHED], *touching[-1:]])
-    return next((commit for commit in tried if Merge(edits, CommitFiles(repository, commit)).is_empty), "")
+    selection = "--reverse", tip, f"^{below}", "--", *paths
+    touching = repository.run("rev-list", *selection).decode().split()
+    tried = touching[:_SEARCHED]
+    if len(touching) > _SEARCHED and (line := _changed_line(edits)):
+        options = "--format=%H", "--no-patch", "--no-show-signature", "--no-textconv", "--no-follow"
+        tried += repository.run("log", *options, f"-S{line}", *selection).decode().split()[:_SEARCHED]
+    return (commit for commit in dict.fromkeys(tried + touching[-1:]) if _contains(repository, commit, edits))
+
+
+def _changed_line(edits: Edits) -> str:
+    """Return the start of the longest line that `edits` add to or remove from a text file, or "" if there is none."""
+    longest = b""
+    for edit in list(edits.edits.values())[:_PATHS]:
+        old, new = (blob.read() if blob and blob.size <= MIB else b"" for blob in (edit.base, edit.result))
+        if 0 not in old and 0 not in new:
+            longest = max([longest, *sorted(set(old.splitlines()) ^ set(new.splitlines()))], key=len)
+    return os.fsdecode(longest[:_LINE_BYTES])
+
+
+def _contains(repository: OwnRepository, commit: str, edits: Edits) -> bool:
+    return Merge(edits, CommitFiles(repository, commit)).is_empty
 
 
 def _merge(repository: OwnRepository, tip: str, ours: str, change: AcceptedChange) -> str:
@@ -155,7 +216,11 @@ def _refusals(writes: Writes) -> dict[bytes, str]:
 
 
 def _edits_of(repository: OwnRepository, change: AcceptedChange) -> Edits:
-    edits = CommitFiles(repository, change.below).edits_to(CommitFiles(repository, change.commit))
+    return _edits_between(repository, change.below, change.commit)
+
+
+def _edits_between(repository: OwnRepository, old: str, new: str) -> Edits:
+    edits = CommitFiles(repository, old).edits_to(CommitFiles(repository, new))
     return Edits(edits, renames_in(edits))
 
 
