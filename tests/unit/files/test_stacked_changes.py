@@ -7,7 +7,7 @@ from tests.unit.files.test_starting import MOVE, SQUASH, accepted, repo, start_o
 
 __all__ = ["repo"]
 
-pytestmark = pytest.mark.matrix
+pytestmark = pytest.mark.long
 
 EDIT_LONG = "sed -i s/^18$/owner/ long; git commit -qam owner"
 DELETE = "git branch -qD one two"
