@@ -92,7 +92,7 @@ class SentRequests(Service):
 
     def notices(self) -> Mapping[type[Struct], OnNotice]:
         return {
-            ChangeRequested: lambda notice, now, out: self._renew(notice.task, out),
+            ChangeRequested: self._on_requested,
             TaskEnded: self._on_ended,
             StepsDropped: self._on_dropped,
             TaskReviewed: self._on_reviewed,
@@ -183,6 +183,18 @@ class SentRequests(Service):
             self._context.timers.set(("cancel requests", owner), now + pause, again)
 
     # the inbox
+
+    def _on_requested(self, notice: ChangeRequested, now: Instant, out: Outbox) -> None:
+        """List a request. If it retries a request that failed or expired, remove that one from the inbox."""
+        task = notice.task
+        self._renew(task, out)
+        key = self._record(task).key
+        with suppress(StoreError):
+            for other in [one for one in self._requests.values() if key and one.key == key and not one.used]:
+                turns = self._turns(other.id) if other.id != task.conversation else []
+                is_same = turns and turns[0].turn.whole_prompt == task.turn.whole_prompt
+                if is_same and self._state(turns)[0] in ("failed", "expired"):
+                    self._save(replace(other, used=True), out)
 
     def _on_ended(self, notice: TaskEnded, now: Instant, out: Outbox) -> None:
         task = notice.task

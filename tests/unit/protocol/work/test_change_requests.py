@@ -198,6 +198,21 @@ def test_decision_stays_in_the_inbox_until_it_is_dismissed(tmp_path):
         assert alpha("status", "--json").json["waiting_for_you"] == []
 
 
+@pytest.mark.long
+def test_retry_removes_only_its_own_failure_from_the_inbox():
+    scene = Scene()
+    scene.decide(RejectReview)
+    scene.agents.fails = lambda run: "the check failed"
+    for text in "Add VAT.", "Add tax.":
+        scene.request(text)
+        scene.wait(60)
+    scene.agents.fails = lambda run: ""
+    scene.request("Add tax.")
+    rows = ask(scene.sim, "alpha", ListSentRequests())["requests"]
+    expected = [(TEXT, "rejected"), ("Add VAT.", "failed"), ("Add tax.", "waiting")]
+    assert [(row["text"], row["state"]) for row in rows] == expected
+
+
 def test_follow_ups_start_from_the_accepted_changes_of_their_own_conversation():
     scene = Scene()
     ask(scene.sim, "alpha", AskProject(project="api", text="Which fields?"))  # its answer is outdated below
