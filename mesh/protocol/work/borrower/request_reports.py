@@ -1,7 +1,8 @@
-"""Applies an owner's REQUEST_REPORT: the revisions that the owner's node ran by itself, and what they cost.
+"""Handles REQUEST_REPORT, in which a project owner's node reports its revisions of a change and their cost.
 
-A revision updates the task whose change it revises, so a request keeps its task ID. Reports contain totals, and the
-task stores the totals that it has been charged. A repeated or delayed report is therefore never paid for twice.
+A revision updates the original task instead of creating a new one, so a change request keeps its task ID. Reports
+contain cumulative costs, and the task stores how much it has already been charged. A repeated or delayed report
+therefore never causes a double charge.
 """
 
 from __future__ import annotations
@@ -71,7 +72,11 @@ class RequestReports(Service):
         return False
 
     def _turn_away(self, peer: PeerId, report: RequestReport, now: Instant, out: Outbox) -> None:
-        """Acknowledge and drop a report about an unknown request, unless a replaced queen may still transfer it."""
+        """Acknowledge and drop a report about an unknown change request.
+
+        After a failover, the report is left unacknowledged for as long as the previous queen may still transfer the
+        request to this node.
+        """
         self._requests.confirm(peer, report, out)
         with suppress(StoreError):
             if self._store.active(report.request) is None and not self._reviews.expects_handover(now):
@@ -154,5 +159,5 @@ class RequestReports(Service):
 
 
 def _belongs(task: Task, peer: PeerId, report: RequestReport) -> bool:
-    """Return True if `task` is a turn of the reported request, and was given to the node `peer`."""
+    """Return True if `task` is a turn of the change request in `report`, and `peer` is the task's lender."""
     return task.change.is_request and (task.conversation, task.lender) == (report.request, peer)

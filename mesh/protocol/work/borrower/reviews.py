@@ -2,9 +2,10 @@
 
     TASK_RESULT with a proposal ──► DONE, awaiting review ──REVIEW_DECISION──► on disk ──► REVIEW_ACK
 
-The owner's node normally revises a change that was sent back by itself (`request_reports.py`). It sends the decision
-`sent_back` only if it runs an older version, or if the task allowed no revisions. This node then submits the comment
-as the next turn, which may spend only what remains of the task's limits (`Submission.next_turn`).
+When the owner sends a change back, the owner's node normally runs the revision itself (`request_reports.py`). It
+sends the decision `sent_back` only if it runs an older version, or if the task allowed no revisions. This node then
+submits the owner's comment as the next turn, which may spend only what remains of the task's limits
+(`Submission.next_turn`).
 """
 
 from __future__ import annotations

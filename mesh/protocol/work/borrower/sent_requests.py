@@ -1,7 +1,11 @@
-"""The requester's record of each change request: whether its outcome is still in the inbox, and its cancellation.
+"""The requester's record of each change request.
 
-A request's text, review and cost are stored in its task, so that one write records a revision and its cost together.
-A request has further tasks only if the requester adds to it, or if an older owner's node sends its change back.
+The record tracks whether the request's outcome is still in the user's inbox, and whether the request is being
+cancelled. The request's text, review and cost are stored in its task instead, so that a revision and its cost are
+saved in one write.
+
+A request normally has one task. It has more if the user amends it, or if the project's owner sends the change back
+from a node that runs an older version.
 """
 
 from __future__ import annotations
@@ -74,7 +78,7 @@ class SentRequest(Struct, frozen=True, array_like=True, kw_only=True):
 
 
 class SentRequests(Service):
-    """Stores this node's change requests, cancels them at their owners, and handles the `request/sent` operation."""
+    """Stores the change requests that this node has sent, sends their cancellations, and handles `request/sent`."""
 
     name = "sent-requests"
 
@@ -115,9 +119,10 @@ class SentRequests(Service):
         self._send_cancellations(link.peer, CANCEL_AGAIN, now, out)
 
     def followed_by(self, key: str, out: Outbox) -> tuple[Proposed, ...]:
-        """Return the requests with this key whose changes are accepted, or may be. Raises StoreError.
+        """Return the change requests with this key that are accepted or awaiting review. Raises StoreError.
 
-        An open request is included because its owner may already have accepted it.
+        Requests awaiting review are included because the project's owner may have accepted one without this node
+        knowing yet.
         """
         self._adopt(out)
         turns = (turn for one in self._requests.values() if one.key == key for turn in self._turns(one.id))
@@ -128,7 +133,10 @@ class SentRequests(Service):
     # cancellation
 
     def cancel(self, task: Task, now: Instant, out: Outbox) -> bool:
-        """Cancel the request of an ended task. Return False if the task has no open request. Raises Refused."""
+        """Cancel the change request that `task` belongs to, which can still be open after the task has ended.
+
+        Return False if the task has no open request. Raises Refused.
+        """
         turns = [turn for turn in self._turns(task.conversation) if turn.is_open] if task.change.is_request else []
         for turn in turns:
             owner = PeerId(turn.lender)
@@ -155,7 +163,9 @@ class SentRequests(Service):
                 self._tell_owner(replace(self._record(turn), owner=turn.lender), now, out, revoked=True)
 
     def _tell_owner(self, request: SentRequest, now: Instant, out: Outbox, **fields: Any) -> None:
-        """Add these fields to the request's REQUEST_CANCEL, and send it until the owner's node confirms it."""
+        """Update the request's REQUEST_CANCEL message with `fields`, and resend it until the owner's node confirms
+        it.
+        """
         cancel = replace(request.cancel or RequestCancel(request.id, ()), **fields)
         self._store.commit(now, out)
         self._save(replace(request, cancel=cancel, confirmed=False), out)
@@ -210,7 +220,10 @@ class SentRequests(Service):
                 self._renew(task, out)
 
     def _renew(self, turn: Task, out: Outbox) -> None:
-        """Create a turn's request, or list it again because the turn will bring a new outcome."""
+        """Create or update the record of the change request that `turn` belongs to.
+
+        The request is marked as unread again, because the turn will produce a new outcome.
+        """
         request = self._record(turn)
         if (request := replace(request, used=False, owner=turn.lender or request.owner)) != self._requests.get(
             request.id
@@ -218,9 +231,10 @@ class SentRequests(Service):
             self._save(request, out)
 
     def _use(self, tasks: Iterable[str], out: Outbox, told: Container[str] | None = None) -> None:
-        """Remove the requests of these tasks from the inbox. Requests that are still open stay listed.
+        """Remove the change requests of these tasks from the inbox, except for requests that are still open.
 
-        If an agent has used them, `told` lists the outcomes that it received. A later outcome stays listed too.
+        If the outcomes were delivered to an agent, `told` contains their IDs. A request then also stays in the inbox
+        if it has a newer outcome that the agent has not received.
         """
 
         def is_needed(turn: Task) -> bool:
@@ -325,7 +339,10 @@ class SentRequests(Service):
             self._has_adopted = True
 
     def _record(self, turn: Task) -> SentRequest:
-        """Return the record of a turn's request, or a new one that is not stored yet."""
+        """Return the record of the change request that `turn` belongs to.
+
+        If there is none, return a new, unsaved record.
+        """
         if (known := self._requests.get(turn.conversation)) is not None:
             return known
         with suppress(StoreError):

@@ -152,9 +152,10 @@ class Submission(Service):
         out: Outbox,
         request_key: str = "",
     ) -> Task:
-        """Queue a question to a project, as a turn of `conversation`. Raises Refused.
+        """Queue a task that asks a project a question, as a turn of `conversation`. Raises Refused.
 
-        The project's agent sees the accepted changes of the requests whose task key is `request_key`.
+        `request_key` identifies the caller's change requests to that project. The answering agent sees the project
+        with the accepted ones applied.
         """
         task = self._task(self._draft(options, None, now), TaskItem(data=options.data), None)
         task.asked, task.conversation = project, conversation

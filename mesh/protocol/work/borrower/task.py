@@ -313,9 +313,11 @@ class Task(Struct, array_like=True, kw_only=True):
 
     @property
     def may_spend(self) -> bool:
-        """True while a change request's task is open, or its owner's node may not know that it was given up.
+        """True if this change request's task may still incur costs.
 
-        Until the last run has reported, that node may have a change in review, and may revise it.
+        That is the case while the task is open. It is also the case after the task has failed or was cancelled, until
+        its last run reports its final usage. Until then, the project owner's node may not know that the task has
+        ended, and may still revise its change.
         """
         is_unreported = self.state is not TaskState.DONE and any(one.run == self.run for one in self.reserved)
         return self.is_open or (is_unreported and self._revisions > 0)

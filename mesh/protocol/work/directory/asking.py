@@ -168,7 +168,8 @@ class Asking(Service):
         self._answers.reply(request_id, results.AskableProjects(projects=rows), now, out)
 
     def _may_ask(self, words: ResolvedProjectCall, only: Sequence[str] | None, now: Instant, out: Outbox) -> bool:
-        """Return True if the caller may ask the project, or False while the user's approval is pending.
+        """Return True if the caller may send a question to the project, or False while the user's approval is
+        pending.
 
         Raises Refused if the question is not allowed.
         """
@@ -247,7 +248,11 @@ class Asking(Service):
         self._answers.reply(request_id, self._status(self._answers.whole(question)), now, out)
 
     def _find(self, id_: str, requester: Task | None) -> Task:
-        """Return the question with this ID. Raises Refused, also for a question of another task's conversation."""
+        """Return the question with this ID.
+
+        Raises Refused if there is no such question, or if it belongs to a different conversation than the task
+        `requester`.
+        """
         question = self._store.get(id_)
         if question is not None and question.asked:
             turn = self._store.get(question.parent)

@@ -67,7 +67,7 @@ class ResolvedProjectCall:
 
     @property
     def key(self) -> str:
-        """A key that is the same for all calls from one conversation to one project."""
+        """A key that identifies the pair of calling conversation and project."""
         return self._key_for(self.call.conversation)
 
     @property

@@ -1,13 +1,14 @@
 """Decides whether a `project/ask` call is a retry of an earlier question, or a new question.
 
-A retry must not be paid for twice. However, the same text means something else in a new context. For example, "Why?"
-refers to the previous answer, and "Is there a currency field?" has a new answer once the project has changed.
+A retry must not be paid for twice. However, the same text can mean something else in a new context. For example,
+"Why?" refers to the previous answer, and "Is there a currency field?" has a new answer once the project has changed.
 
-A call from a task is a retry if its turn has already asked the same text, and the current attempt has asked no new
-question since. The turns that a rewind has discarded count as earlier attempts of the turn that replaces them.
+A call from a task is a retry if the same turn has already asked the same text, and the current attempt has not asked
+anything else since. After a rewind, the discarded turns count as earlier attempts of the turn that replaces them.
 
-A call from the user's client is a retry if it repeats the latest question, and that question is still running, has an
-unread outcome, or was answered within the last few minutes.
+A call from the user's client is a retry if an earlier question with the same text is still running or has an unread
+outcome. It is also a retry if it repeats the latest question within a few minutes of the answer. An answer is never
+reused for a client if the project has changed since.
 """
 
 from __future__ import annotations
@@ -55,7 +56,7 @@ class Repeats:
         return question if (is_recent or not question.read) and self._is_current(question, call) else None
 
     def remember(self, question: Task, turn: Task | None) -> None:
-        """Record that the latest call of `turn` referred to this question."""
+        """Record that the latest `project/ask` call from `turn` created or reused this question."""
         if turn is not None:
             self._positions.setdefault(turn.id, {})[question.asked] = turn.run, question.number
 
@@ -86,9 +87,10 @@ class Repeats:
         return was_rewound and is_exact and self._is_current(question, call)
 
     def _is_current(self, question: Task, call: ResolvedProjectCall) -> bool:
-        """Return True if the question has an answer that is about the project's current code.
+        """Return True if the question was answered, and the project's code has not changed since.
 
-        That code includes the caller's accepted changes, which do not change the project's commit.
+        Accepting one of the caller's change requests counts as a change, even though it does not move the project's
+        commit.
         """
         newest = self._store.with_key(call.request_key)
         for id_ in (newest.id, *(one.conversation for one in newest.builds_on)) if newest else ():

@@ -156,7 +156,10 @@ class Requesting(Service):
         return bool(allowed)
 
     def _on_consent(self, notice: Consented, now: Instant, out: Outbox) -> None:
-        """Send a request as soon as the user approves it, because the agent may no longer be waiting."""
+        """Send a change request as soon as the user approves it.
+
+        This does not wait for the agent to call again, because the agent may have stopped waiting for the approval.
+        """
         words = self._shown.pop(notice.task.id, None)
         if words is None or not notice.yes or notice.text != _question(words):
             return

@@ -57,7 +57,10 @@ class Questions:
     def ask_effect(
         self, run: Run, key: str, now: Instant, out: Outbox, *, polls: bool = False, timeout_ms: int = 0
     ) -> None:
-        """Ask whether the agent may perform an effect. Raises Unsendable if the answer could not be sent."""
+        """Ask the borrower whether the agent may perform a once-only effect.
+
+        Raises Unsendable if the borrower's reply could not be encoded as a valid message.
+        """
         name, number = run.order.run, self._number()
         sendable(MessageType.EFFECT_ANSWER, EffectAnswer(name, key, number, False, Before.UNCONFIRMED.value, number))
         request = EffectRequest(name, key, number, polls=polls, timeout_ms=timeout_ms)
@@ -73,10 +76,10 @@ class Questions:
             self._ask(run, _Question(MessageType.TASK_CALL, call, notice.call), now, out)
 
     def on_effect_answer(self, peer: PeerId, answer: EffectAnswer, now: Instant, out: Outbox) -> None:
-        """Pass the borrower's answer to an effect request on to the agent, ignoring duplicates.
+        """Forward the borrower's answer to an effect request to the agent, ignoring duplicates.
 
-        An answer with the wrong effect key is ignored too, because it would close the request while the agent kept
-        waiting.
+        An answer with the wrong effect key is ignored too. Accepting it would close the request and leave the agent
+        waiting forever.
         """
         name = run_name(peer, answer.run)
         question = self._open.get(name, {}).get(answer.number)

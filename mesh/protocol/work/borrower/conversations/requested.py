@@ -40,8 +40,8 @@ def turns_of(store: TaskStore, request_id: str) -> list[Task]:
 def last_turn(store: TaskStore, request: Task) -> Task:
     """Return the turn that determines a change request's state.
 
-    A change request can have several turns: one is added when the user amends the request, or when an older
-    owner's node sends the change back.
+    A change request can have several turns. A turn is added when the user amends the request, or when the project's
+    owner sends the change back from a node that runs an older version.
     """
     return judged_turn(store.with_next_turns(request))
 
@@ -65,10 +65,10 @@ def outcome_of(request: Task, turn: Task) -> dict[str, str]:
 
 
 def add_request_outcomes(task: Task, earlier: Sequence[Task], store: TaskStore) -> None:
-    """Add to a new turn the change request outcomes that the agent has not yet been told about. Raises StoreError.
+    """Add the outcomes of the conversation's change requests to a new turn, unless the agent already knows them.
 
-    `earlier` contains the conversation's previous turns, newest first. An outcome counts as reported only if the turn
-    that carried it completed. After a rewind, all outcomes are reported again.
+    `earlier` contains the conversation's previous turns, newest first. The agent is assumed to know an outcome only
+    if the turn that reported it succeeded. After a rewind, all outcomes are reported again. Raises StoreError.
     """
     task.told = next((turn.told for turn in earlier if turn.state is TaskState.DONE), ())
     if not task.raw or task.input.startswith(b"/") or len(task.input) > MAX_VALUE // 4:
@@ -89,12 +89,19 @@ def add_request_outcomes(task: Task, earlier: Sequence[Task], store: TaskStore) 
 
 
 def is_untold(turn: Task, told: Container[str]) -> bool:
-    """Return True if a change request's turn has an outcome whose ID is not in `told`."""
+    """Return True if a change request's turn has an outcome that has not been reported to the agent.
+
+    `told` contains the IDs of the outcomes that have been reported.
+    """
     return _has_outcome(turn) and _outcome_id(turn) not in told
 
 
 def _outcome_id(turn: Task) -> str:
-    """Identify a turn's outcome. A cancelled turn gets a second outcome if the owner had already decided."""
+    """Return an ID for the turn's outcome, used to report each outcome to the agent only once.
+
+    A cancelled turn can have two outcomes, with different IDs: the cancellation, and a decision that the project's
+    owner made before the cancellation arrived.
+    """
     is_late = turn.state is not TaskState.DONE and turn.review is not None and not turn.review.withdrawn
     return f"{turn.id}.decided" if is_late else turn.id
 

@@ -137,7 +137,7 @@ class Drafts(Service):
         return self.get(run.borrower, run.order.conversation) if run.order.works_on else None
 
     def of_turn(self, turn: Conversation) -> Draft | None:
-        """Return the project draft that a turn was working on. This is used for a run that has lost its lease."""
+        """Return the project draft that a turn was working on, or None. Use this once the run has lost its lease."""
         draft = self.get(turn.borrower, turn.id)
         return draft if draft is not None and (draft.type, draft.run) == (turn.type, turn.run) else None
 
@@ -177,7 +177,7 @@ class Drafts(Service):
         )
 
     def told(self, run: Run, remarks: Iterable[Remark], out: Outbox) -> None:
-        """Add the steering messages that the borrower sent during a run to its draft's requests."""
+        """Add the steering messages that the borrower sent during a run to the prompts stored in the run's draft."""
         if (before := self.of_run(run)) is None:
             return
         draft = before

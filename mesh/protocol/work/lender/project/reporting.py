@@ -1,4 +1,4 @@
-"""Reports change requests to their requesters and to the owner, and handles the requesters' cancellations."""
+"""Reports the status of change requests to their requesters and to the project's owner, and handles cancellations."""
 
 from __future__ import annotations
 
@@ -73,7 +73,7 @@ class RequestReporting(Service):
     # the requester
 
     def _report(self, borrower: PeerId, pause: Instant, now: Instant, out: Outbox) -> None:
-        """Send the reports that a requester has not acknowledged, and repeat them with a growing pause."""
+        """Send the reports that a requester has not acknowledged, and resend them with exponential backoff."""
         if not (self._direct.reaches(borrower) and self._direct.knows(borrower, Feature.REQUESTS)):
             return
         owed = [one for one in self._requests.all() if one.borrower == borrower and one.acknowledged < one.version]

@@ -1,7 +1,8 @@
-"""The owner's record of each change request: its budget, its cost, and what the requester has acknowledged.
+"""The project owner's record of each change request: its budget, its cost, and what the requester has acknowledged.
 
-The record is written before each usage report leaves this node, so the requester never knows of a higher cost than
-the owner does. It contains no text from the requester: that is in the request's draft and reviews.
+The record is persisted before each usage report is sent, so even after a crash it includes all costs that were
+reported to the requester. It contains none of the requester's text, which is stored in the request's draft and
+reviews.
 """
 
 from __future__ import annotations
@@ -31,7 +32,7 @@ Key = tuple[PeerId, str]  # the requester's node, and the request ID
 
 
 class Terms(Struct, frozen=True, array_like=True):
-    """What a task allows the owner's node to spend and do on its own when the task's change is sent back."""
+    """The limits within which the project owner's node may revise a task's change without involving the requester."""
 
     revisions: Natural = 0  # 0: the requester's node starts each revision itself
     limits: Limits = NO_LIMITS
@@ -76,7 +77,7 @@ class ReceivedRequest(Struct, frozen=True, array_like=True, kw_only=True):
 
     @property
     def is_requester_behind(self) -> bool:
-        """True if the requester may not know the request's newest review, or the cost of a revision."""
+        """True if the requester has not yet acknowledged the report that a revision began or ended."""
         return self.acknowledged < self.revised_at
 
     def is_revision(self, run: str) -> bool:
@@ -114,14 +115,14 @@ class ReceivedRequests(Service):
         return self._requests.get((self._context.successor_of(borrower), id_))
 
     def is_revision(self, borrower: PeerId, id_: str, run: str) -> bool:
-        """Return True if this node started the run itself, in which case the requester does not know the run."""
+        """Return True if the run is a revision, which this node started itself and the requester does not track."""
         request = self.get(borrower, id_)
         return request is not None and request.is_revision(run)
 
     def ordered(
         self, borrower: PeerId, order: TaskOrder, terms: Terms, type_: str, now: Instant, out: Outbox
     ) -> None:
-        """Record a run that the requester has ordered. The first such run creates the request."""
+        """Record a run that the requester has submitted. The first such run creates the request's record."""
         request = self.get(borrower, order.conversation)
         request = request or ReceivedRequest(borrower=borrower, id=order.conversation, type=type_, task=order.task)
         runs = (*request.runs, RunCost(order.run))[-MAX_RUNS:]
@@ -145,7 +146,7 @@ class ReceivedRequests(Service):
         self.save(replace(counted, version=request.version + 1), now, out)
 
     def turn_ended(self, key: Key, result: TaskResult, now: Instant, out: Outbox) -> None:
-        """Record the result of a run that the requester ordered."""
+        """Record the result of a run that the requester submitted."""
         if (request := self.get(*key)) is not None:
             outcome = "queued" if result.lost else "failed" if result.error else "unchanged"
             self.change(request, now, out, outcome=request.outcome if request.task in request.cancelled else outcome)
@@ -165,7 +166,7 @@ class ReceivedRequests(Service):
         self.write(replace(request, updated_ms=self._context.wall_ms(now)), out)
 
     def write(self, request: ReceivedRequest, out: Outbox) -> None:
-        """Like `save`, but without updating the request's time."""
+        """Persist a request. Unlike `save`, this does not change its `updated_ms` timestamp."""
         self._put(request)
         out.persist(RecordKind.RECEIVED_REQUEST, cbor.encode_struct(request))
 
@@ -185,9 +186,10 @@ def limits_after(limits: Limits, usage: Usage) -> Limits:
 
 
 def limits_for_revision(request: ReceivedRequest, task: str, terms: Terms) -> Limits:
-    """Return what a revision of the change of `task` may spend. `terms` are those with which the task's run ended.
+    """Return the spending limits for revising the change made by `task`.
 
-    If a later turn of the requester has left that change in review, the limits of the later turn apply too.
+    `terms` holds the limits that remained when the task's run ended. If the requester has since sent another turn,
+    that turn's limits apply too, and the lower value wins.
     """
     own = limits_after(terms.limits, request.revised.usage if request.revised.task == task else NO_USAGE)
     pairs = (own.tokens, request.terms.limits.tokens), (own.micro_usd, request.terms.limits.micro_usd)

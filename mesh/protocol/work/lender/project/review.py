@@ -92,7 +92,7 @@ class Review(Struct, frozen=True, array_like=True, kw_only=True):
 
     @property
     def is_pending(self) -> bool:
-        """True while the review is open, or would be open again if its revision failed."""
+        """True while the review is open or its change is being revised. If the revision fails, the review reopens."""
         return self.is_open or self.revising
 
     @property
@@ -124,11 +124,15 @@ class Review(Struct, frozen=True, array_like=True, kw_only=True):
         return replace(self, draft=draft, change=counts, answer="", earlier_answers=(), check=None, result=owed)
 
     def revised(self) -> Review:
-        """Return this review as it is kept once its revision has a review, which takes its place for the borrower."""
+        """Return a trimmed copy of this review, to store once the review of the revised change has superseded it."""
         return replace(self, revising=False, result=None, inherited=False, change=replace(self.change, diff=""))
 
     def report(self, revised: Revised) -> ReportedReview:
-        """Describe the review to the borrower. The diff and the answer are omitted if TASK_RESULT carries them."""
+        """Build the description of this review for a REQUEST_REPORT.
+
+        The diff and the agent's answer are included only for a revised change. For the original change, the borrower
+        receives them in TASK_RESULT.
+        """
         decision = self.decision
         if self.is_pending:
             decision = ReviewDecision(self.id, self.draft.task, ReviewState.WAITING.value)

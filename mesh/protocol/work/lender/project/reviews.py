@@ -137,7 +137,10 @@ class Reviews(Service):
     # for runs
 
     def refusal_or_stored_result(self, borrower: PeerId, order: TaskOrder, pool: Pool) -> TaskResult | None:
-        """Return a refusal if the order must not run, or its task's stored result if there is one; else None."""
+        """Return a result to send instead of running the order, or None if the order should run.
+
+        The result is either a refusal, or the stored result of an earlier run of the same task.
+        """
         me, later = self._context.me.name, partial(TaskResult, order.run, None, lost=True, trouble=True)
         if order.works_on != bool(pool.works_on):
             return later(
@@ -244,7 +247,11 @@ class Reviews(Service):
     def _revision_ended(
         self, request: ReceivedRequest, new: Review | None, result: TaskResult, now: Instant, out: Outbox
     ) -> None:
-        """Open the review `new` for a revised change. If there is none, reopen the review that was sent back."""
+        """Handle the end of a revision by opening `new`, the review of the revised change.
+
+        If the revision produced no change (`new` is None), reopen the previous review instead. If the run was lost,
+        only record the error, because the revision will be retried.
+        """
         old = self.newest(request.key)
         if old is None or not old.revising:
             return
@@ -284,9 +291,10 @@ class Reviews(Service):
         return review
 
     def withdraw_cancelled(self, key: Key, now: Instant, out: Outbox) -> None:
-        """Withdraw a request's open review if the requester has given up the task that it belongs to.
+        """Withdraw a change request's open review if the requester has cancelled the corresponding task.
 
-        An acceptance that is already in progress takes precedence. A revision must stop first.
+        Does nothing if the change is already being accepted. If the change is being revised, the review is withdrawn
+        only after the revision has stopped.
         """
         request, review = self.requests.get(*key), self.newest(key)
         if request and review and review.state is ReviewState.WAITING and review.draft.task in request.cancelled:
@@ -350,9 +358,9 @@ class Reviews(Service):
         return [review.draft.changes for review in found if review.draft.changes]
 
     def close_all(self, covers: Covers, now: Instant, out: Outbox) -> list[bytes]:
-        """Close the reviews from a former member, and return the root hashes of their changes.
+        """Close the reviews of changes requested by a former member, and return the root hashes of those changes.
 
-        The content of each review is deleted, and only its outcome is kept. If it was this node's own swarm that left
+        Each review's content is deleted, and only its outcome is kept. If this node's own swarm is the one that left
         the federation, open reviews are kept, because the project's owner can still decide on them.
         """
         for review in [one for one in self._covered(covers) if one.revising]:
@@ -551,7 +559,9 @@ class Reviews(Service):
         return Failure(kind=FailureKind.USAGE, message=message)
 
     def _find_to_decide(self, beginning: str, now: Instant, out: Outbox) -> Review | Failure:
-        """Like `_find`, but reopen a review whose revision is still waiting for an agent."""
+        """Like `_find`, but if the review's revision has not started yet, cancel the revision and reopen the
+        review.
+        """
         review = self._find(beginning)
         if isinstance(review, Review) and review.revising and not self._roster.has_turn(*review.draft.key):
             return self.reopen(review, "the owner did not wait for the revision", now, out)
@@ -572,11 +582,17 @@ class Reviews(Service):
         return request is not None and self._awaits_ack(request) and request.revised.task == review.draft.task
 
     def _awaits_ack(self, request: ReceivedRequest) -> bool:
-        """Return True if the borrower has yet to acknowledge a revision, and is able to."""
+        """Return True if this node is waiting for the borrower to acknowledge a revision.
+
+        Borrowers that run an older version cannot send the acknowledgement, so this node does not wait for them.
+        """
         return request.is_requester_behind and not self._is_older(request.borrower)
 
     def _is_older(self, borrower: PeerId) -> bool:
-        """Return True if the borrower cannot read reports, for example because an older backup has taken over."""
+        """Return True if the borrower is connected but runs a version too old to support REQUEST_REPORT.
+
+        This can change during a request, for example after a failover to a backup that runs an older version.
+        """
         return self._direct.reaches(borrower) and not self._direct.knows(borrower, Feature.REQUESTS)
 
     def _has_asked(self, peer: PeerId, ack: ReviewAck) -> bool:
@@ -656,7 +672,7 @@ def _too_late(review: Review) -> Failure:
 
 
 def waiting_for_requester(swarm: str) -> str:
-    """Explain why the revision of a change that was sent back has not started."""
+    """Return the message that explains that a revision cannot start until the requester's node is online."""
     return (
         f"the revision starts when the node of {swarm} is online. Your node cannot start it, because the request"
         " reserves no budget for revisions. This usually means that the requester runs a version before"

@@ -1,11 +1,11 @@
-"""Runs the revisions that a project's owner asks for, without the requester's node.
+"""Runs the revisions that a project's owner asks for, without involving the requester's node.
 
     review/send-back ──an agent is free──► a run on a lease that this node grants itself ──► a new review
                                                 └──it fails, or is lost too often──► the old review is open again
 
-A revision runs on the requester's behalf: it counts against the requester's quota, and against the limits of the task
-whose change it revises. The review that was sent back is the only record that a revision is due, so the revision
-starts again after a crash.
+A revision runs on the requester's behalf: it counts against the requester's quota, and against the limits of the
+original task. A pending revision is stored only as a flag on the review that was sent back. After a crash, the
+revision restarts from that review.
 """
 
 from __future__ import annotations
@@ -116,7 +116,10 @@ class Revisions(Service):
         return ""
 
     def _order(self, request: ReceivedRequest, review: Review) -> TaskOrder:
-        """Build the order of a revision. Unlike the task that it revises, it may not call the requester's node."""
+        """Build the task order for a revision.
+
+        Unlike the original task, a revision cannot call the requester's node.
+        """
         task, terms = review.draft.task, review.terms
         limits = limits_for_revision(request, task, terms)
         return TaskOrder(
