@@ -1,16 +1,16 @@
 """Accusations: a queen's signed statement that another swarm's node does not respond.
 
-    accusation = [fed, epoch, accuser, accused, term, incarnation, seq, head, made_ms]   sealed by the accuser's queen
-    certificate = accusations of one (accused, term, incarnation) by more than half of the weight, the accused aside
+    accusation = [fed, epoch, accuser, accused, term, incarnation, seq, head, made_ms]   signed by the accuser's queen
+    certificate = accusations with the same (accused, term, incarnation), by over half of the other voters' weight
 
-One accusation proves little: the link between two nodes may be down, or one of them may lie. A certificate confirms
-that a swarm has failed, and liars with less than a third of the weight cannot make one. It is valid only in its
-epoch, so old accusations do not count against a swarm that has returned. It also expires, since the accused may have
-recovered.
+A single accusation proves little, because the link between two nodes may be down, or the accuser may be lying. A
+certificate confirms that a swarm has failed, and Byzantine voters with less than a third of the weight cannot create
+one. A certificate is valid only in its epoch, so old accusations do not count against a swarm that has returned. It
+also expires, because the accused may have recovered.
 
 `incarnation` counts how often the accused has refuted accusations in this term. A new incarnation voids all earlier
-accusations (SWIM, Das et al. 2002, §4.2). `seq` and `head` say how much of the accused's log the accuser holds. A
-backup that takes over starts there.
+accusations (SWIM, Das et al. 2002, §4.2). `seq` and `head` identify the end of the accuser's copy of the accused's
+log. A backup that takes over continues the log from that point.
 """
 
 from __future__ import annotations

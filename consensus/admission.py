@@ -1,7 +1,8 @@
 """The messages between a joining node and a member: JOIN_REQUEST and JOIN_RESPONSE.
 
-A joiner without a ticket does not know which federation it has reached. Its first request is empty, and the response
-carries the genesis. Its next request carries a certificate made for that federation.
+A joining node without a ticket does not know which federation it has reached. It therefore starts with an empty
+request, and the member responds with the genesis. The node then sends a second request with a member certificate for
+that federation.
 """
 
 from __future__ import annotations

@@ -114,7 +114,10 @@ class PromoteStatement(Struct, frozen=True, array_like=True, forbid_unknown_fiel
 
 
 class TermBumpTx(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """Start a swarm's next term. The new queen signs its own certificate and the position where the old log ends."""
+    """Start a swarm's next term.
+
+    The new queen signs a statement that contains its certificate and the position at which the old term's log ends.
+    """
 
     statement: Sealed
 

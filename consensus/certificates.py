@@ -3,8 +3,11 @@
     [fed, swarm, name, project, root_pk, term, queen_pk, queen_peer_id, addresses,
      [[backup_pk, peer_id, rank, not_after]…], weight, not_after]            signed by the root key
 
-`swarm` is derived from the root key, so nobody can claim another's ID. In the genesis itself `fed` is 32 zero bytes,
-and the signature is made for the genesis. The link proves the peer ID; the certificate maps it to (swarm, term).
+`swarm` is derived from the root key, so nobody can claim another swarm's ID. The transport authenticates a node's
+peer ID, and the certificate maps that peer ID to a swarm and term.
+
+A certificate inside the genesis cannot contain the federation ID, which is the hash of the genesis. Its `fed` is 32
+zero bytes, and its signature is valid only in a genesis.
 """
 
 from __future__ import annotations
@@ -55,9 +58,9 @@ class CertBody(Struct, frozen=True, array_like=True, forbid_unknown_fields=True)
 def year_from(wall_ms: int, known_ms: int = 0) -> int:
     """Return the expiry time of a new certificate, normally one year from now.
 
-    `known_ms` is a timestamp from other nodes. If it is about a year or more ahead of the local clock, one of the
-    clocks is or was wrong. Expiry is checked against chain time, which follows `known_ms`, so in that case the year
-    is counted from `known_ms`.
+    `known_ms` is a timestamp from the federation. If it is about a year or more ahead of the local clock, the year is
+    counted from `known_ms` instead. Expiry is checked against the federation's time, so a certificate based on the
+    local clock would already be expired, or nearly so.
     """
     return (known_ms if known_ms > wall_ms + YEAR_MS - 30 * DAY_MS else wall_ms) + YEAR_MS
 

@@ -115,14 +115,21 @@ class Chain(Reader):
         self._judged.clear()
 
     def satisfies(self, anchor: Anchor) -> bool:
-        """Whether a chain with `anchor` may adopt this one, which ends before the anchor or is known to match it."""
+        """Whether this chain is compatible with `anchor`, the block that a ticket tells the joining node to trust.
+
+        It is compatible if it is known to include that block, or if it has not reached the block's height yet.
+        """
         is_checked = anchor == self._anchor or self._hash_at(anchor.height) == anchor.block_hash
         return is_checked or self.height < anchor.height
 
     # on disk
 
     def saved(self, height: int) -> SavedCheckpoint:
-        """Return the checkpoint at `height` in its stored form, with the indexes derived from earlier blocks."""
+        """Return the checkpoint at `height` in its on-disk form.
+
+        The result includes the indexes built from earlier blocks, so that those blocks need not be replayed at
+        startup.
+        """
         state, position = self.checkpoints.checkpoint(height)
         return SavedCheckpoint(
             position=position,
@@ -175,15 +182,15 @@ class Chain(Reader):
 
     @property
     def first(self) -> int:
-        """The lowest height from which this node has every block up to the head."""
+        """The height at which this node's gap-free run of blocks starts. The run extends to the chain head."""
         return self._history.first
 
     @property
     def whole(self) -> bool:
         """Whether this copy of the chain is complete enough to run a node.
 
-        The state must include its proposal outcomes. Also, enough blocks must follow the last state sync, because new
-        transactions refer to recent blocks.
+        A copy may be incomplete after state sync. It needs the proposal outcomes, which a light snapshot omits. It
+        also needs enough consecutive recent blocks, because new transactions refer to them.
         """
         return self._has_outcomes and (self.first == 1 or self.height - self.first + 1 >= PROMOTE_HEIGHTS)
 
@@ -269,13 +276,14 @@ class Chain(Reader):
     # appending
 
     def append(self, raw: bytes, certificate: bytes, state: bytes | None = None) -> bool:
-        """Append the next block, or any later block of this epoch if `state` is the snapshot from just before it.
+        """Verify and append a block. Return False if the chain already has that height.
 
-        Return False if the chain already has that height.
+        Normally the block must directly follow the head. If `state` is given, it is a snapshot of the state before
+        the block, and the chain can skip ahead to any block in the current epoch.
 
         Raises:
-            Equivocation: another certified block is at its height, so the chain itself has forked.
-            RemoteError: it does not follow the head, is not certified, or breaks a rule.
+            Equivocation: a different block is certified at the same height, so the chain has forked.
+            RemoteError: the block does not follow the head, is not certified, or breaks a rule.
         """
         block = cbor.decode_as(raw, Block, MAX_BLOCK)
         if block.height <= self.height:
@@ -301,7 +309,10 @@ class Chain(Reader):
         self._judged.clear()
 
     def _sync_state(self, block: Block, record: HistoryRecord) -> None:
-        """Adopt the snapshot from just before `block`, then append `block`. This epoch's quorum must certify it."""
+        """Skip ahead to `block` by loading the snapshot of the state before it, then append the block.
+
+        The block must be certified by a quorum of the current epoch.
+        """
         assert record.state is not None, "state sync requires a snapshot"
         if block.epoch != self.epoch:
             raise ProtocolViolation("snapshot is from another epoch, whose voters are unknown", Offence.CHAIN)
@@ -375,7 +386,7 @@ class Chain(Reader):
         return block
 
     def core(self, digest: Digest, view: int) -> Core:
-        """Return the core that validators sign to vote for `digest` as the next block in `view`."""
+        """Build the data that validators sign to vote for the next block, whose hash is `digest`, in `view`."""
         return Core(self.federation_id, self.epoch, view, self.height + 1, digest)
 
     def check_transaction(self, tx: bytes, time_ms: int) -> None:
@@ -418,10 +429,10 @@ class Chain(Reader):
             raise ProtocolViolation("block's previous state hash does not match this node's state", Offence.CHAIN)
 
     def _known(self, block: Block, raw: bytes, certificate: bytes) -> bool:
-        """Handle a block at a decided height: return False, or raise Equivocation if the block proves a fork.
+        """Check whether a block received for an already decided height proves a fork.
 
-        Anyone can send such a block, so the check must be cheap. The validators at that height are therefore looked
-        up in an index.
+        Raises Equivocation if it does, and returns False otherwise. Any peer can send such a block, so the check must
+        be cheap: the validators for that height come from an index.
         """
         known = self._history.at(block.height)
         if known is None or known.block == raw:  # a fork is proven only if we hold a different block there
@@ -455,7 +466,10 @@ class Chain(Reader):
         return digest is not None and self._hash_at(height) not in (None, digest)
 
     def _hash_at(self, height: int) -> bytes | None:
-        """Return the hash of the block at `height`; None unless `height` is between `first` - 1 and the head."""
+        """Return the hash of the block at `height`, or None if this node does not know it.
+
+        The known hashes range from the parent of the block at height `first` to the chain head.
+        """
         if height == self.height:
             return self.head_hash  # the most common case
         if height == self.first - 1:

@@ -78,5 +78,5 @@ class EpochEnds:
 
 
 def _dictionary(snapshot: bytes) -> zstandard.ZstdCompressionDict | None:
-    """Return a snapshot as the compression dictionary for the next one."""
+    """Build a zstd dictionary from `snapshot`, for compressing the next snapshot. Return None if it is empty."""
     return zstandard.ZstdCompressionDict(snapshot, dict_type=zstandard.DICT_TYPE_RAWCONTENT) if snapshot else None

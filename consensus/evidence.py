@@ -60,9 +60,10 @@ def _two_votes(one: Core, two: Core) -> bool:
 
 
 def _denied(commit: Core, change: ViewChangeHeader) -> bool:
-    """Whether a VIEW_CHANGE hides a lock.
+    """Whether a VIEW_CHANGE contradicts an earlier COMMIT by omitting the block that its signer locked on.
 
-    A replica that sent a COMMIT must report a lock from the same view or a later one in its view changes.
+    Sending a COMMIT locks a replica on that block. Its later view changes at the same height must report a lock from
+    the COMMIT's view or a later one.
     """
     later = change.epoch == commit.epoch and change.new_view > commit.view
     at_height = change.committed_height == commit.height - 1

@@ -3,13 +3,14 @@
     [1]…[a]   [t]ˢ [t+1]   [c+1]ʷ[c+2]…[height]
     └──────────path──────┘ └──consecutive──────┘
 
-A record is a block with its certificate. After a gap it also has a snapshot of the state before it
-(`consensus.snapshot`): s marks a light one, w a whole one. In order, the records lead from the genesis to the head,
-and they are what is stored on disk. Requests by height are served only from the consecutive part.
+A record is a block with its certificate. State sync leaves gaps, and the record after a gap also contains a snapshot
+of the preceding state (`consensus.snapshot`). In the diagram, s marks a light snapshot and w a whole one. The records
+are stored on disk in order, from the genesis to the head. Requests for blocks by height are served only from the
+consecutive part, which follows the last gap.
 
-A *course* is the list of records for state sync from some height. It has the last block of each epoch that the node
-lacks: the validators that the node knows certify it, and it defines the next ones. It ends at the last checkpoint,
-from which the node continues block by block.
+A *course* is the list of records that another node needs for state sync. It contains the last block of each epoch
+that the node is missing. Each such block is certified by validators that the node already knows, and defines the next
+epoch's validators. The course ends at the latest checkpoint, after which the node fetches ordinary blocks.
 """
 
 from __future__ import annotations
@@ -33,7 +34,7 @@ _CACHED = _KEPT + 1  # snapshots
 class HistoryRecord(NamedTuple):
     """A block and its certificate.
 
-    If the preceding block is missing, `state` is the snapshot from before this one.
+    If state sync skipped the preceding block, `state` is a snapshot of the chain state before this block.
     """
 
     block: bytes
@@ -42,7 +43,7 @@ class HistoryRecord(NamedTuple):
 
 
 class History:
-    """An append-only list of records. `first` is the height at which the consecutive part starts."""
+    """An append-only list of block records. It may have gaps, but has none from the height `first` onwards."""
 
     def __init__(self) -> None:
         self._path: list[HistoryRecord] = []
@@ -72,7 +73,7 @@ class History:
         self._blocks.append(record)
 
     def skip_to(self, height: int) -> None:
-        """Start a new consecutive part at `height`, after a gap."""
+        """Record a gap in the history: the next block to be appended is at `height`."""
         self._path += self._blocks
         self._blocks, self.first = [], height
 
@@ -80,7 +81,7 @@ class History:
         return self._path + self._blocks
 
     def tail(self, from_height: int) -> list[HistoryRecord]:
-        """Return the records of the consecutive part whose height is `from_height` or more."""
+        """Return the records from `from_height` to the head. Records before the last gap are never included."""
         return self._blocks[max(from_height - self.first, 0) :]
 
     @property
@@ -93,11 +94,11 @@ class History:
         return HistoryRecord(*(self._blocks[behind] if behind >= 0 else self._path[position])[:2])
 
     def at(self, height: int) -> HistoryRecord | None:
-        """Return the record at `height`; None if it is outside the consecutive part."""
+        """Return the record at `height`, or None if `height` is before the last gap or beyond the head."""
         return self._blocks[height - self.first] if self.first <= height <= self.height else None
 
     def up_to(self, height: int) -> list[HistoryRecord]:
-        """Return the records from the genesis to `height`, which must be in the consecutive part."""
+        """Return the records from the genesis to `height`, which must be between the last gap and the head."""
         return self._path + self._blocks[: height - self.first + 1]
 
 
@@ -109,7 +110,10 @@ class Checkpoint(NamedTuple):
 
 
 class CheckpointIndex:
-    """Indexes the states for state sync: the latest checkpoints, and the state before each epoch's last block."""
+    """An index of the past states that state sync needs.
+
+    It holds the latest checkpoints, and the state before the last block of each epoch.
+    """
 
     def __init__(self, spacing: int = SPACING) -> None:
         self.spacing = spacing
@@ -124,9 +128,10 @@ class CheckpointIndex:
         return twin
 
     def note(self, height: int, before: State, after: State, position: int, *, landed: bool) -> None:
-        """Index the block at `height`, whose record is at `position`.
+        """Add the block at `height` to the index. `position` is the index of its record in the history.
 
-        Pass `landed=True` if the chain has just jumped to this block by state sync, using a whole snapshot.
+        Pass `landed=True` if state sync has just skipped ahead to this block using a whole snapshot. The state before
+        the block then becomes a checkpoint.
         """
         if after.epoch != before.epoch:
             self.turns.note(height, before.epoch, position, snapshot.encode(before, whole=False))
@@ -145,7 +150,10 @@ class CheckpointIndex:
         return None if turn is None else snapshot.decode(self.turns.snapshot(turn), genesis, turn.epoch)[0]
 
     def newest(self, height: int) -> int | None:
-        """Return the height of the last settled checkpoint (see `_KEPT`) in a chain whose head is at `height`."""
+        """Return the height of the latest checkpoint that is followed by more than `_LEAST` blocks, or None.
+
+        `height` is the height of the chain head.
+        """
         return max(self._settled(height), default=None)
 
     def checkpoint(self, height: int) -> Checkpoint:
@@ -163,11 +171,14 @@ class CheckpointIndex:
         return raw
 
     def course(self, history: History, height: int, pass_not: int) -> list[HistoryRecord]:
-        """Return the state sync records from `height` to the last settled checkpoint at or below `pass_not`.
+        """Return the records that let a node at `height` skip ahead to a checkpoint by state sync.
 
-        If there is no such checkpoint, the result is empty, because the requester can fetch ordinary blocks. The
-        exception is when this node lacks the blocks after `height`: it then returns the last block of each epoch up
-        to `pass_not`. The result is also empty if a required snapshot is too large.
+        The target is the latest checkpoint at or below the height `pass_not` that is followed by more than `_LEAST`
+        blocks.
+
+        If there is no such checkpoint, the result is normally empty, and the requester fetches ordinary blocks. If
+        this node cannot serve those blocks either, it returns the last block of each epoch up to `pass_not`. The
+        result is also empty if a required snapshot is too large.
         """
         found = [at for at in self._settled(history.height) if height <= at <= pass_not]
         if not found:  # no checkpoint: if we lack the next blocks, send the epoch ends up to `pass_not`
@@ -182,8 +193,9 @@ class CheckpointIndex:
     def proof(self, history: History, height: int) -> list[HistoryRecord]:
         """Return the records that prove the block at `height` to a node that has only the genesis.
 
-        The proof normally skips ahead by way of the epoch ends and the nearest checkpoint. If this history has a gap
-        or a snapshot is too large, the proof consists of every record up to `height`.
+        To keep the proof short, snapshots normally replace the blocks within each epoch and those before the nearest
+        checkpoint. If this history has a gap or a snapshot is too large, the proof contains every record up to
+        `height`.
         """
         if history.first > 1:
             return history.up_to(height)
@@ -201,7 +213,10 @@ class CheckpointIndex:
         return sorted(at for at in self._checkpoints if at + _LEAST < height)
 
     def _via_epoch_ends(self, history: History, height: int, end: int) -> list[HistoryRecord]:
-        """Return the records from `height` to the last block up to `end` that ended an epoch."""
+        """Return the records that advance a chain from `height` past every epoch change up to the height `end`.
+
+        Within an epoch, a long run of blocks is replaced by a snapshot.
+        """
         steps: list[HistoryRecord] = []
         reached = height
         for turn in self.turns.between(height, end):

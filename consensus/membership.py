@@ -345,10 +345,13 @@ class Membership:
         return self._with(replace(past, state=MemberState.LEARNER))
 
     def reweigh(self, swarm: SwarmId, weight: int) -> Membership:
-        """Set a member's uncapped weight. With 0, the member becomes a permanent learner, unless it is quarantined.
+        """Set a member's voting weight, before any cap is applied.
 
-        Removing a vote also marks all current members without a vote as `no_vote`. Without this, the freed slot would
-        pass automatically to a waiting invitee, such as a second node run by the same owner.
+        Weight 0 makes the member a learner that is never promoted automatically. A quarantined member stays
+        quarantined.
+
+        When a member loses its vote, all other non-voting members are marked `no_vote` too. Otherwise a waiting
+        invitee, such as a second node run by the same owner, would automatically get a vote in its place.
         """
         member = self._require(swarm)
         state = member.state if weight or member.state is MemberState.QUARANTINED else MemberState.LEARNER
@@ -359,7 +362,7 @@ class Membership:
         return changed
 
     def reset_quorum(self, setting: QuorumSetting) -> Membership:
-        """Set the quorum setting, and base the rule on the current number of members."""
+        """Set the quorum setting, and base the quorum rule on the current number of voters instead of `peak`."""
         return replace(self, setting=setting, peak=0)
 
     def _require(self, swarm: SwarmId) -> Member:
@@ -387,7 +390,11 @@ class Membership:
         return replace(self, everyone=everyone, consumed=self.consumed if consumed is None else consumed)
 
     def weighed(self) -> Membership:
-        """Return a copy with updated weights: the capped certified weights, or 1 each in a small federation."""
+        """Return a copy with recomputed voting weights.
+
+        In a small federation, each voter has weight 1. Otherwise each voter has the weight from its certificate,
+        capped so that no single voter can block decisions.
+        """
         members = self.members()
         counted = [*VOTING, MemberState.EXPIRED]
         if self.electorate <= SUSPENDED_COUNTS:
@@ -402,15 +409,15 @@ class Membership:
         return replace(self, everyone={**self.everyone, **changed}, peak=max(self.peak, self.electorate))
 
     def peaked(self) -> Membership:
-        """Return a copy with `peak` raised to `electorate`, if it is lower.
+        """Return a copy in which `peak`, the highest number of voters so far, is at least the current number.
 
-        `peak` is part of the state hash only if it exceeds `electorate`.
+        `peak` is part of the state hash only if it exceeds the current number (`electorate`).
         """
         return replace(self, peak=max(self.peak, self.electorate))
 
 
 def _certified(member: Member, cert: MemberCert) -> Member:
-    """Return `member` with a new, valid certificate. An EXPIRED member gets its vote back."""
+    """Return `member` with the expiry and backups from `cert`. An EXPIRED member becomes ACTIVE again."""
     state = MemberState.ACTIVE if member.state is MemberState.EXPIRED else member.state
     return replace(member, state=state, not_after_ms=cert.body.not_after_ms, backups=cert.body.backups)
 

@@ -70,7 +70,11 @@ class QuorumRule:
 
 
 def clamped(weights: dict[SwarmId, int]) -> dict[SwarmId, int]:
-    """Cap all `weights` at the highest level that is at most ⌊(W-1)/3⌋, where W is the total after capping."""
+    """Cap `weights` so that no single member can block decisions.
+
+    The cap is the highest value that does not exceed ⌊(W-1)/3⌋, where W is the total after capping. With up to three
+    members, every weight becomes 1.
+    """
     if len(weights) <= SMALL_FEDERATION:
         return dict.fromkeys(weights, 1)
 

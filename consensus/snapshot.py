@@ -204,9 +204,9 @@ def _member_row(member: Member) -> Sequence[object]:
 
 
 def _without_unset(row: Sequence[object]) -> Sequence[object]:
-    """Omit the last field of a row if it is unset.
+    """Drop the last field of a snapshot row if it is unset, to keep the encoding compatible with older nodes.
 
-    Older rules versions lack the last two fields of a member and the last field of a policy.
+    The last two fields of a member and the last field of a policy were added in later rules versions.
     """
     return row if row[-1] else row[:-1]
 

@@ -150,7 +150,7 @@ class BlockApplication:
     def expire(self) -> None:
         """Expire the proposals whose deadline has passed.
 
-        This runs first, so ballots in this block arrive too late.
+        This runs before the block's transactions, so ballots in this block do not count for those proposals.
         """
         for entry in self.standing.in_order():
             if entry.proposal.body.deadline_ms <= self.time_ms:

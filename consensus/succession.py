@@ -47,8 +47,8 @@ def suspend(view: View, tx: SuspendTx) -> Membership:
 def suspends(tx: bytes, swarm: SwarmId) -> bool:
     """Whether `tx` asks to suspend `swarm`. Signatures are not verified. Raises RemoteError if `tx` is malformed.
 
-    A replica never votes for its own suspension. If the other voters cannot form a quorum to suspend it, they could
-    not form one to reactivate it either.
+    A replica uses this to avoid voting for its own suspension. If the suspension needed its vote, the other voters
+    would have no quorum without it, and could never reactivate it.
     """
     body = decode_tx(tx)
     if not isinstance(body, SuspendTx):

@@ -47,7 +47,10 @@ from wire.types import ContentType
 
 
 def certifiers(chain: Reader, block: Block, verify: keys.Verify) -> tuple[ValidatorSet, ContentType]:
-    """Return the validators of the next `block`, and the content type that they sign. Raises RemoteError."""
+    """Return the validators that must certify `block`, and the content type of their signatures.
+
+    `block` must be the next block of `chain`. Raises RemoteError if it is invalid.
+    """
     if chain.governed:
         return _of_queens(chain, block, verify)
     txs = [decode_tx(tx) for tx in block.txs]
@@ -64,7 +67,10 @@ def certifiers(chain: Reader, block: Block, verify: keys.Verify) -> tuple[Valida
 
 
 def _of_queens(chain: Reader, block: Block, verify: keys.Verify) -> tuple[ValidatorSet, ContentType]:
-    """Return who certifies `block` after the governance transfer: the queens, or a single key for a RESTORE."""
+    """Return the validators and signature type for `block` in a federation that the queens govern.
+
+    The validators are normally the queens, but a block with a RESTORE transaction is certified by a single key.
+    """
     restored = [tx for raw in block.txs if isinstance(tx := decode_tx(raw), RestoreTx)]
     if not restored:
         return chain.validators(), ContentType.COMMIT

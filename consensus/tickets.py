@@ -148,7 +148,10 @@ def parse_ticket(text: str) -> Ticket:
 
 
 def fleet_ticket_id(ticket_key: bytes) -> bytes:
-    """Return the ID that marks a ticket as issued to a machine with the fleet secret. Other IDs are random."""
+    """Derive a ticket's ID from its key, which marks it as issued to a machine that knows the fleet secret.
+
+    All other tickets have random IDs.
+    """
     return tagged_hash("zenmesh/fleet-ticket", ticket_key)[:16]
 
 

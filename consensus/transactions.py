@@ -235,7 +235,10 @@ def _bump(view: View, tx: TermBumpTx) -> Membership:
 
 
 def _restore(view: View, tx: RestoreTx) -> tuple[Membership, GovernanceState]:
-    """Start a member's new term without a quorum. Bump the rules version, so that older nodes stop at this block."""
+    """Apply a RESTORE transaction, which starts a member's new term without a quorum.
+
+    This also raises the rules version if necessary, so that nodes too old to support RESTORE stop at this block.
+    """
     standing = view.governed()
     restorer(view.voters, tx, view.federation, view.verify)
     version = RESTORED_ALONE if len(view.voters) == 1 else RESTORED_MEMBERS
@@ -245,8 +248,10 @@ def _restore(view: View, tx: RestoreTx) -> tuple[Membership, GovernanceState]:
 def restorer(voters: ValidatorSet, tx: RestoreTx, federation: bytes, verify: keys.Verify) -> Validator:
     """Return the validator whose signature alone certifies a RESTORE transaction.
 
-    If there are two voters, this is the queen of the voter that is not being restored, provided that it is not a
-    quorum by itself. If there is one voter, this is that member's root key. Raises RemoteError in all other cases.
+    - With one voter, this is the root key of that voter.
+    - With two voters that are both needed for a quorum, this is the queen of the voter that is not being restored.
+
+    Raises RemoteError in all other cases.
     """
     cert, _ = _open_bump(TermBumpTx(tx.statement), federation, verify)
     others = [voter for voter in voters.validators if voter.swarm != cert.swarm]
@@ -270,7 +275,7 @@ def _open_bump(tx: TermBumpTx, federation: bytes, verify: keys.Verify) -> tuple[
 def _check_fenced(member: Member | None, signer: bytes, what: str) -> None:
     """Raise Stale if `signer` was the member's queen in an earlier term.
 
-    This is not penalized, because the old queen may not know that it has been replaced.
+    Stale does not penalize the sender, because the old queen may not know that it has been replaced.
     """
     earlier = () if member is None else (known for term, known in member.terms.items() if term < member.term)
     if any(known.queen_key == signer for known in earlier):
@@ -278,9 +283,9 @@ def _check_fenced(member: Member | None, signer: bytes, what: str) -> None:
 
 
 def _check_known(member: Member | None, term: int, what: str) -> None:
-    """Raise Stale if this chain has not reached the member's `term` yet.
+    """Raise Stale if `term` is newer than the member's term on this node's chain.
 
-    The term may exist on a node that is ahead.
+    Such a term is not necessarily invalid, because the sender may have blocks that this node lacks.
     """
     if member is not None and term > member.term:
         raise Stale(f"{what} is from term {term} of {member.name}, which this node's chain has not reached yet")

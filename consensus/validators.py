@@ -49,7 +49,7 @@ class ValidatorSet:
 
     @cached_property
     def total(self) -> int:
-        """The total voting weight, including non-voting members that still count towards the total (`silent`)."""
+        """The total voting weight, including that of suspended or expired members who still count (`silent`)."""
         return self.silent + sum(validator.weight for validator in self.validators)
 
     @cached_property

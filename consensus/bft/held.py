@@ -1,4 +1,7 @@
-"""A bounded buffer for messages that arrive before their view has started or before the blocks they depend on."""
+"""A bounded buffer for consensus messages that arrive too early.
+
+A message is too early if its view has not started yet, or if it depends on blocks that this replica lacks.
+"""
 
 from __future__ import annotations
 

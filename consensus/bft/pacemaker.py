@@ -2,11 +2,12 @@
 
     T = min(cap, T0 · 2^k)         k = views that failed since the last decision
 
-T0 is four times the slowest recent round, at most `slow` and at least `floor`. The upper bound stops a faulty leader
-from answering just in time to inflate the timeout, and then stalling the others for a minute.
+T0 is four times the duration of the slowest recent round, clamped between `floor` and `slow`. Without the upper
+bound, a faulty leader could inflate the timeout by always responding just in time, and then stall consensus for a
+minute.
 
-Both bounds grow with the number of validators (`scale`). A round takes longer among many, and a needless view change
-costs each of them a message to every other, which would make the next round slower still.
+Both bounds grow with the number of validators (`scale`), because rounds take longer with more validators. In an
+unnecessary view change, every validator sends a message to every other, which would slow the next round even more.
 """
 
 from __future__ import annotations
@@ -62,7 +63,7 @@ class Pacemaker:
         return min(self._pace.cap, self.base << min(self.failed, _MOST_DOUBLINGS))
 
     def work(self, pending: bool, now: Instant) -> None:
-        """Start the timer, if it is not already running, when work is pending. Stop the timer when none is."""
+        """Run the view timer only while work is `pending`. A timer that is already running is not restarted."""
         if not pending:
             self.deadline = None
         elif self.deadline is None:

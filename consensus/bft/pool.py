@@ -116,7 +116,11 @@ class Pool:
         return next((waiting.since for waiting in self._waiting.values()), None)
 
     def _validate(self, tx: bytes, body: TxBody, wall_ms: int) -> ProposalId | None:
-        """Validate `tx`, or raise RemoteError. For a ballot on an unknown proposal, return the proposal ID."""
+        """Validate `tx` for the next block. Raises RemoteError if it is invalid.
+
+        If `tx` is a ballot whose proposal has not arrived yet, return the missing proposal's ID. Otherwise return
+        None.
+        """
         self._next.time_ms = max(self._next.time_ms, wall_ms)
         if self._chain.replays.within([tx]):
             raise Stale("this proposal has already been decided")

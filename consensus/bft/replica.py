@@ -185,7 +185,7 @@ class Replica:
         return state.take()
 
     def chain_grew(self, now: Instant, wall_ms: int) -> list[Effect]:
-        """Catch up with blocks that were appended from outside this replica."""
+        """Update the replica after another component, such as chain sync, has appended blocks to the chain."""
         return self._finish_event(now, wall_ms)
 
     def tick(self, now: Instant, wall_ms: int) -> list[Effect]:
@@ -216,7 +216,10 @@ class Replica:
 
     @property
     def _position(self) -> tuple[int, int, bool]:
-        """The triple (decided height, view, view has started). Buffered messages are retried when it changes."""
+        """The replica's progress, as (last decided height, current view, whether that view has started).
+
+        Buffered messages are retried whenever this value changes.
+        """
         return self._state.chain.height, self._state.view, self._state.entered
 
     def _dispatch(self, sender: SwarmId, kind: MessageType, body: bytes, now: Instant, wall_ms: int) -> None:
@@ -270,9 +273,10 @@ class Replica:
         state.pool.renew(state.chain.clock(now, wall_ms))
 
     def _process_held(self, now: Instant, wall_ms: int) -> None:
-        """Process the buffered messages again if the position has changed.
+        """Retry the buffered messages if the replica's height or view has changed, or its view has started.
 
-        An invalid message is dropped without penalty, because it was not sent for the current position.
+        A buffered message that turns out to be invalid is dropped without a penalty, because it was sent when the
+        replica was in a different state.
         """
         if self._judged_at == self._position:
             return
@@ -286,8 +290,8 @@ class Replica:
     def _said(self) -> list[Signed]:
         """Return this replica's signed messages that other replicas may still need.
 
-        Once a view has started, its VIEW_CHANGE and NEW_VIEW are omitted. Resending the VIEW_CHANGE would make every
-        receiver reply with the NEW_VIEW, and `Views.send_new_view` already sends the NEW_VIEW separately.
+        Once the view has started, the result omits VIEW_CHANGE and NEW_VIEW. A resent VIEW_CHANGE would make every
+        receiver reply with the NEW_VIEW, and the NEW_VIEW is resent separately by `Views.send_new_view`.
         """
         state = self._state
         over = (MessageType.VIEW_CHANGE, MessageType.NEW_VIEW) if state.entered else ()
@@ -322,7 +326,7 @@ class Replica:
             state.add(Submit(tx, leader))
 
     def _resume(self) -> None:
-        """After a restart, recount this replica's journaled votes at the open height."""
+        """After a restart, reload this replica's own votes for the undecided block from the journal."""
         state = self._state
         for signed in state.rules.said(state.height):
             if signed.message in (MessageType.PREPARE, MessageType.COMMIT):

@@ -148,10 +148,10 @@ class ReplicaState:
         return True
 
     def check_vote_height(self, sender: SwarmId, phase: Phase, core: Core) -> None:
-        """Run the catch-up check (`check_height`) for a vote, except for a sender's first vote at an adjacent height.
+        """Start a catch-up (`check_height`) if a vote shows that its sender or this replica is behind.
 
-        Rounds overlap: late votes on a block arrive after it is decided, and early votes on the next block arrive
-        before then. So at an adjacent height, only a retransmitted vote shows that one side is behind.
+        A vote that is off by exactly one height is ignored the first time, because consecutive rounds overlap and
+        such votes are normal. It indicates that one side is behind only if it is retransmitted.
         """
         said = (sender, phase, core.height)
         if abs(core.height - self.height) == 1 and said not in self.round.neighbours:
@@ -191,7 +191,7 @@ class ReplicaState:
             self._out.append(Say(message, body, to))
 
     def broadcast_certificate(self, phase: Phase, certificate: bytes) -> None:
-        """Broadcast a certificate if only the leader collects votes."""
+        """Broadcast a quorum certificate. Does nothing in all-to-all mode, where every validator sees the votes."""
         if not self.all_to_all:
             self.send(MessageType.CERTIFICATE, cbor.encode_struct(CertificateNews(phase, certificate)))
 

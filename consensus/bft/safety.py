@@ -139,7 +139,7 @@ class SafetyRules:
         return found
 
     def allows(self, phase: Phase, core: Core) -> bool:
-        """Whether the safety rules allow a vote on `core`."""
+        """Whether this replica can safely sign the vote `core` in `phase`, without contradicting itself."""
         known = self.voted(phase, core.view, core.height)
         here = core.epoch == self.epoch and core.view >= self.view and core.height > self._decided
         return here and known in (None, core.block_hash)
@@ -201,7 +201,10 @@ class SafetyRules:
         return signed
 
     def entered(self, view: int) -> None:
-        """Move to `view` after a valid NEW_VIEW, and stop voting in lower views. The next vote persists the view."""
+        """Move to `view` after a valid NEW_VIEW, and stop voting in lower views.
+
+        The view number is not written to disk here. It is persisted as part of the next vote.
+        """
         self.view = max(self.view, view)
 
     # the journal
@@ -310,7 +313,10 @@ class SafetyRules:
         self._records.clear()
 
     def _obsolete(self, slot: tuple[object, ...], height: int) -> bool:
-        """Whether a record is obsolete: a decided vote, an older VIEW_CHANGE, or the NEW_VIEW of a past view."""
+        """Whether a journal record is no longer needed.
+
+        This applies to a vote at a decided height, a superseded VIEW_CHANGE, and the NEW_VIEW of a past view.
+        """
         if isinstance(slot[0], Phase):
             return isinstance(slot[2], int) and slot[2] <= height
         return slot[1] not in self._changes if slot[0] == "change" else slot[1] != self.view

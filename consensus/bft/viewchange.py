@@ -77,9 +77,9 @@ class ViewChangeRules:
         self._verify = verify
 
     def claim(self, message: ViewChange) -> ViewChangeHeader:
-        """Decode the header without verifying it, since its signer may belong to another epoch.
+        """Decode the header of a VIEW_CHANGE without verifying it. Raises DecodeError.
 
-        Raises DecodeError.
+        Verification is a separate step, because the message may be from another epoch with different validators.
         """
         return cbor.decode_as(cose.parse(message.header, MAX_HEADER).payload, ViewChangeHeader)
 

@@ -63,9 +63,9 @@ class Views:
     def _voted_here(self) -> bool:
         """Whether this replica is in the current view without having sent a VIEW_CHANGE for it.
 
-        This happens if the replica joined the view through a NEW_VIEW, voted, and then restarted. The view has
-        already started, but its NEW_VIEW may no longer be available from any replica. So this replica must not wait:
-        the other replicas need its VIEW_CHANGE for a higher view.
+        This happens if the replica joined the view through a NEW_VIEW, voted, and then restarted. On a timeout, such
+        a replica must move to the next view instead of waiting for the NEW_VIEW, which no replica may have any more.
+        The other replicas need its VIEW_CHANGE to start a higher view.
         """
         return self._state.me not in self._changes
 
@@ -110,7 +110,10 @@ class Views:
             self.leave_for(joined, now)
 
     def _check_lock_and_height(self, sender: SwarmId, change: Change) -> None:
-        """Verify the lock of a view change at any height. Then serve or fetch blocks if the heights differ."""
+        """Verify the lock in a view change, and compare the sender's chain height with this replica's.
+
+        If the sender is behind, send it the missing blocks. If the sender is ahead, fetch blocks from it.
+        """
         state, header = self._state, change.header
         self._change_rules.check_lock(change)
         if header.committed_height < state.chain.height:
@@ -140,7 +143,10 @@ class Views:
         self._enter(self._change_rules.open(cbor.decode_as(signed.body, NewView)), signed.body, now)
 
     def _usable(self, change: Change) -> bool:
-        """Whether a view change is for the current view, and this replica has every block that it reports."""
+        """Whether a view change can go into a NEW_VIEW for the current view.
+
+        It must request that view, and this replica must have every block that it reports as decided.
+        """
         height = change.header.committed_height
         return change.header.new_view == self._state.view and height <= self._state.chain.height
 

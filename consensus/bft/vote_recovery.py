@@ -21,9 +21,10 @@ _PHASES = {content.value: phase for phase, content in CONTENT.items()}
 
 
 def remembered(raw: bytes, rules: SafetyRules, chain: Chain, verify: keys.Verify) -> bool:
-    """Whether the vote or view change `raw` is in this replica's journal, or no longer binds the replica.
+    """Whether the signed vote or view change `raw` is either in this replica's journal or obsolete.
 
-    A statement signed by another key, such as that of an earlier term, does not bind it.
+    False means that the journal has lost data. A statement is obsolete if its epoch has ended, if it is a vote at a
+    decided height, or if it was signed by another key, such as an earlier term's key.
 
     Raises:
         RemoteError: malformed, forged, or neither a vote nor a VIEW_CHANGE.

@@ -1,7 +1,8 @@
 """The actions with which a fleet maintains its membership: replacing voters, and expiring and readmitting workers.
 
-They are ordinary proposals. The chain cannot tell which machines are running, so it only enforces what must hold
-whatever the voters have observed. For example, only a non-voting member that joined with the fleet secret can expire.
+These actions are ordinary proposals. The chain cannot tell which machines are running, so it leaves that judgement to
+the voters, and enforces only the rules that it can verify itself. For example, only a non-voting member that joined
+with the fleet secret can expire.
 """
 
 from __future__ import annotations
@@ -57,10 +58,11 @@ class ReadmitWorkers:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RestoreMajority:
-    """Base the quorum rule on the current number of voters. `voters` is their `voters_digest`.
+    """Recompute the quorum rule from the current number of voters, instead of the highest number so far.
 
-    Unlike setting the `quorum` parameter to `auto`, this cannot undo a decision for `byzantine` that is made while
-    the proposal is open.
+    `voters` is the `voters_digest` of the current voters. The action has no effect if the `quorum` parameter is
+    `byzantine` by the time the proposal is approved. In contrast, a proposal that sets `quorum` to `auto` would
+    overwrite that setting.
     """
 
     voters: _Digest

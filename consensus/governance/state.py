@@ -144,7 +144,10 @@ class GovernanceState:
 
     @property
     def bounds_invitations(self) -> bool:
-        """Whether invitation limits apply: a new member starts with weight 0, regardless of its certificate."""
+        """Whether the federation's rules version enforces invitation limits.
+
+        If it does, a new member starts with voting weight 0, regardless of the weight in its certificate.
+        """
         return self.protocol_version >= BOUND_INVITATIONS
 
     def open_of(self, proposer: SwarmId) -> int:
@@ -159,10 +162,11 @@ class GovernanceState:
         return self.policies.get(swarm) or self.policies.get(None) or _NO_LIMITS
 
     def write_limit(self, swarm: SwarmId) -> tuple[int, int] | None:
-        """Return the last (term, batch) in a swarm's log whose shared writes are accepted, or None for no limit.
+        """Return the position in a swarm's log after which its shared writes are ignored, or None if unlimited.
 
-        A policy without `positions` predates write limits and restricts nobody. A swarm that is missing from
-        `positions` joined after the policy was set, so none of its writes are accepted.
+        The position is a (term, sequence number) pair. It comes from the `positions` of the policy that revoked the
+        swarm's write permission. A policy without `positions` predates write limits and restricts nobody. A swarm
+        that is not listed joined after the policy was set, so all of its writes are ignored.
         """
         policy = self.policy_of(swarm)
         if policy.write or not policy.positions:
@@ -253,7 +257,7 @@ def check_version(what: str, since: int, version: int) -> None:
 
 
 def _after(history: Digest, outcome: Outcome) -> Digest:
-    """Return the digest of the outcome hash chain `history` after appending `outcome`."""
+    """Extend the hash chain of proposal outcomes with `outcome`. `history` is the chain's previous digest."""
     tally = outcome.tally
     row = [
         outcome.proposal.hash, outcome.status.value, tally.approve, tally.reject, tally.abstain, tally.total,

@@ -1,10 +1,11 @@
-"""A mapping within the hashed state. A changed copy encodes only the changed rows again.
+"""A copy-on-write mapping for the chain state, which caches the encoding of each row.
 
     table = Table(row_of)                 # `row_of(key, value)` gives an entry's hashed form
     later = table.put(key, value)         # returns a copy: never change a table in place
     later.encoded()                       # CBOR of the list of all rows, ascending by key
 
-A state is hashed for each block, and a block changes few of thousands of entries.
+The state is hashed for every block, but a block changes only a few of its thousands of entries. With the cache, only
+the changed rows are re-encoded.
 """
 
 from __future__ import annotations
