@@ -134,7 +134,7 @@ class Pool:
 
     @property
     def confined(self) -> bool:
-        """Whether the pool's agents must run in the closed sandbox."""
+        """Whether the pool's agents must run in a closed sandbox, without the lender's files or network."""
         return self.closed or self.runs_code or self.mode is Mode.ACP
 
     @property
@@ -157,7 +157,8 @@ class Pool:
     def start_ref(self, branch: str) -> str:
         """Return the git ref from which agents start, given the base `branch`.
 
-        If the pool has `follow` enabled, this is a private ref for the fetched commit, rather than the local branch.
+        Normally this is the branch itself. If the pool has `follow` enabled, it is zenmesh's own ref to the commit
+        that was last fetched for that branch.
         """
         return f"refs/zenmesh/follow/{branch}" if self.follow and branch else branch
 
@@ -516,7 +517,8 @@ class DeleteKept(msgspec.Struct, frozen=True, kw_only=True):
     def covers(self, owner: str) -> bool:
         """Whether this order deletes the data labelled `owner` (see `RunTask.owner`).
 
-        If the label specifies only a borrower, any order for that borrower deletes the data.
+        A label contains a borrower and, optionally, a conversation. Data without a conversation is deleted by every
+        order for its borrower.
         """
         borrower, _, conversation = owner.partition("/")
         named = self.conversations is None or not conversation or conversation in self.conversations
@@ -526,7 +528,7 @@ class DeleteKept(msgspec.Struct, frozen=True, kw_only=True):
 class TellRun(msgspec.Struct, frozen=True, kw_only=True):
     """Send a steering message, reply or new settings to a running coding agent.
 
-    Messages that arrive too late are omitted from `RunEnded.heard`.
+    `RunEnded.heard` later lists the messages that arrived in time to be delivered.
     """
 
     run: str
@@ -583,7 +585,7 @@ class DropRun(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Before(StrEnum):
-    """The state of a once-only effect that was already granted to an earlier run.
+    """The state of an at-most-once side effect that an earlier run was already permitted to perform.
 
     RUNNING and UNCONFIRMED are reported only to agents that poll (`EffectAsked.polls`).
     """
@@ -595,7 +597,10 @@ class Before(StrEnum):
 
 
 class AnswerEffect(msgspec.Struct, frozen=True, kw_only=True):
-    """Grant or refuse the once-only effect `key`. `before` is the state of any earlier grant (see `Before`)."""
+    """The response to `EffectAsked`: whether the run may perform the at-most-once side effect `key`.
+
+    If an earlier run was already permitted to perform it, `before` is the state of that attempt (see `Before`).
+    """
 
     run: str
     key: str
@@ -701,7 +706,7 @@ class RunOutput(msgspec.Struct, frozen=True, kw_only=True):
 class BasePacked(msgspec.Struct, frozen=True, kw_only=True):
     """Reports the snapshot of the lender's repository that a run starts from.
 
-    It is sent for runs that have `works_on` set and no `files`.
+    It is sent when a run works on the lender's repository (`RunTask.works_on`) and has no base snapshot yet.
     """
 
     run: str

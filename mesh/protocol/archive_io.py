@@ -115,9 +115,9 @@ class TaskArchive(Protocol):
     def effects(self, task_key: str) -> list[bytes]: ...
 
     def roots(self, since_ms: int, last_since_ms: int | None = None) -> list[bytes]:
-        """Return the root hashes of the directories of tasks that ended since `since_ms`.
+        """Return the root hashes of the file trees used by tasks that ended at or after `since_ms`.
 
-        For a turn with no later completed turn in its conversation, the cutoff is `last_since_ms` instead.
+        `last_since_ms` is a separate cutoff for a conversation's latest turns: those that no completed turn follows.
         """
         ...
 

@@ -14,7 +14,10 @@ from wire.ids import PeerId
 
 
 class ExecuteCall(Struct, frozen=True, kw_only=True):
-    """Parse an API request and execute it inside a `ForTask`. The response is `CallExecuted`."""
+    """Execute an API request that a running task made, with that task's permissions (see `ForTask`).
+
+    The response is `CallExecuted`.
+    """
 
     peer: PeerId
     run: str
@@ -25,7 +28,10 @@ class ExecuteCall(Struct, frozen=True, kw_only=True):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ForTask(ServiceOperation):
-    """Execute `operation` if the task of `run` is allowed to. This wrapper has no path in the control API."""
+    """Execute `operation` on behalf of the task in `run`, if that task is permitted to.
+
+    This wrapper is internal, and is not exposed by the control API.
+    """
 
     run: str
     operation: Operation

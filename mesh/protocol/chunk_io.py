@@ -45,7 +45,10 @@ class StoreChunk(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class StoreDelta(msgspec.Struct, frozen=True, kw_only=True):
-    """Store the chunks of `delta` that depend only on `bases`. The response is `ChunkStored` for the delta's root."""
+    """Unpack `delta` into the chunk store. The response is a `ChunkStored` for the delta's root.
+
+    Parts of the delta that refer to data outside the `bases` directories are skipped.
+    """
 
     peer: PeerId
     delta: Delta
@@ -91,7 +94,10 @@ class DropChunks(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class DeleteChunks(msgspec.Struct, frozen=True, kw_only=True):
-    """Delete the `roots` directories and all unowned chunks, except chunks used by the `keep` directories."""
+    """Delete the chunks of the `roots` directories, and all chunks that have no recorded owner.
+
+    Chunks that the `keep` directories use are never deleted.
+    """
 
     roots: tuple[bytes, ...]
     keep: tuple[bytes, ...]
@@ -114,9 +120,9 @@ class EarlierFiles(msgspec.Struct, frozen=True):
 
 
 class CombineResults(msgspec.Struct, frozen=True, kw_only=True):
-    """Compute a diff for each entry in `results`, and merge the results that change the repository snapshot `files`.
+    """Compute a diff for each earlier task in `results`, and merge the tasks' changes.
 
-    The response is `ResultsCombined`.
+    Only changes to the repository snapshot `files` are merged. The response is `ResultsCombined`.
     """
 
     task: str

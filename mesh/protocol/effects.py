@@ -210,7 +210,7 @@ class Instruct(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Settle(msgspec.Struct, frozen=True, kw_only=True):
-    """Mark the store as trusted again, once other members confirm that it lacks nothing that this node signed."""
+    """Mark the store as trusted again, after other members have confirmed that it has everything this node signed."""
 
 
 class Halt(msgspec.Struct, frozen=True, kw_only=True):

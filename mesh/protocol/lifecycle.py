@@ -53,7 +53,7 @@ class LifecycleInputs(NamedTuple):
 
     @property
     def attendance(self) -> tuple[int, int]:
-        """The number of voters that are linked or are this node, and the number of all voters."""
+        """The voter counts as (reachable, total). A voter is reachable if it is connected or is this node."""
         present = self.linked + 1 if self.voters_linked is None else self.voters_linked
         return present, self.members if self.voters is None else self.voters
 

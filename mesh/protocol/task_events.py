@@ -120,7 +120,10 @@ class Restart:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Partial:
-    """An incomplete line of the agent's text or `thought`. The next `partial`, `text` or `thought` replaces it."""
+    """An incomplete line of the agent's reply or, if `thought` is true, of its reasoning.
+
+    The next `partial`, `text` or `thought` event replaces it.
+    """
 
     text: str
     thought: bool = False
@@ -284,9 +287,9 @@ def as_line(kind: str, text: str) -> Pair | None:
 
 
 def subject(kind: str, text: str) -> str:
-    """Return a key for the state that an event updates, or "".
+    """Return a key that identifies what an event updates, such as a tool call or the cost, or "" if there is none.
 
-    A newer event with the same key supersedes this one.
+    A newer event supersedes an older event with the same key.
     """
     match decode(kind, text):
         case ToolOutput(call=call) | ToolEnd(call=call):

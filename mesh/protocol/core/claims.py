@@ -42,9 +42,10 @@ def height_of_many(context: Context) -> int:
 
 
 def ahead(context: Context, now: Instant) -> list[Link]:
-    """Return the links to members that credibly claim a longer chain.
+    """Return the links to members that credibly claim to have a longer chain than this node.
 
-    A claim is credible if an honest member must have reached that height, or if `claim_patience` has not yet run out.
+    A claim is credible if enough members make it that at least one of them must be honest. Any other claim is
+    believed only for `claim_patience`, which gives the member time to send the blocks.
     """
     certain, patience = height_of_many(context), context.config.claim_patience
     longer = [link for link in context.links.members() if link.height > context.chain.height]

@@ -52,7 +52,10 @@ class Identity:
         return Author(self.swarm, self.term)
 
     def on(self, chain: Chain) -> Identity:
-        """Return this identity, updated to the chain's term if the chain lists this node as queen in a later term."""
+        """Return this identity with its term updated from `chain`.
+
+        The term changes only if the chain lists this node as its swarm's queen in a later term.
+        """
         member = chain.member(self.swarm)
         if member is None or (member.queen_key, member.peer) != (self.queen_key.public, self.peer):
             return self
@@ -130,19 +133,19 @@ class Context:
         return self.chain.clock(now, self.wall_ms(now))
 
     def latest_stamp(self, now: Instant) -> int:
-        """Return the largest HLC timestamp that this node currently accepts.
+        """Return the latest hybrid logical clock (HLC) timestamp that this node currently accepts.
 
-        The limit is based on the local clock, or on the median clock of this node and its connected members if that
-        is later. Using the median means that a node with a slow clock misses no writes, and that a single fast clock
-        cannot raise the limit.
+        The limit is based on the later of two clocks: the local clock, and the median clock of this node and its
+        connected members. With the median, a node whose clock is slow still accepts every write, and a single fast
+        clock cannot raise the limit.
         """
         offsets = sorted([0, *self._offsets()])
         return _until(self.wall_ms(now) + max(0, offsets[(len(offsets) - 1) // 2]))
 
     def ahead_ms(self, author: Author, now: Instant) -> int:
-        """Return how many milliseconds a log's head is ahead of `latest_stamp`, or 0.
+        """Return how far in the future the latest batch of `author`'s log is dated, in milliseconds, or 0.
 
-        The log's clock corrections are applied first.
+        The batch's timestamp is adjusted by any clock corrections in the log, then compared with `latest_stamp`.
         """
         head = self.replica.head(author)
         if head is None or hlc_wall_ms(head.hlc) <= self.wall.now(now) + FUTURE_MS:  # the common case

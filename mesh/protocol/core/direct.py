@@ -52,9 +52,9 @@ class Direct:
         self.unaware: dict[PeerId, int] = {}  # peers that may be unaware of a takeover until they report this height
 
     def table(self, heard: Mapping[MessageType, Heard]) -> dict[MessageType, Inbound]:
-        """Convert a service's `heard` handlers to its table of inbound messages.
+        """Build a service's table of inbound message handlers from `heard`.
 
-        The handlers are also registered for the messages that this node sends to itself.
+        The same handlers are also registered for messages that this node sends to itself.
         """
         self._local |= {kind: row.handle for kind, row in heard.items()}
         return {kind: Inbound(row.body, _by_peer(row.handle, kind)) for kind, row in heard.items()}

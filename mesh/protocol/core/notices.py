@@ -55,7 +55,7 @@ class NeighboursChanged(Struct, frozen=True):
 
 
 class Probed(Struct, frozen=True):
-    """A PING or PONG reported a member's state root."""
+    """A member has reported the hash of its replicated state (its state root) in a PING or PONG."""
 
     link: Link
     state_root: bytes

@@ -36,10 +36,10 @@ def sendable(kind: MessageType, body: Body) -> tuple[Body, bytes]:
 
 
 def for_earlier_versions(body: msgspec.Struct) -> bytes:
-    """Encode a body for an old node, without the fields that were added with or after `Feature.CHECKPOINTS`.
+    """Encode a message body for an old node, omitting the fields added in `Feature.CHECKPOINTS` or later.
 
-    Old nodes ignore unknown fields, but still count them, and ban the sender of a message with too many items. A
-    struct that has gained fields since that feature records its old field count in `EARLIER_FIELDS`.
+    Old nodes ignore unknown fields, but still count them towards their limit on items per message, and ban a sender
+    that exceeds the limit. Each struct with newer fields specifies its original field count in `EARLIER_FIELDS`.
     """
 
     def fields_of(value: object) -> object:

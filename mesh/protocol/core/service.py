@@ -44,8 +44,8 @@ class Inbound(NamedTuple):
 class Gossip(NamedTuple):
     """The handlers for a signed message that any peer may forward, by gossip or on a link.
 
-    `verify` decides whether gossip relays the message, and returns False if this node cannot verify it yet. Both
-    handlers raise RemoteError for a forged message.
+    `verify` returns whether the message may be relayed, which is False if this node cannot verify it yet. `handle`
+    processes the message. Both raise RemoteError if the message is forged.
     """
 
     verify: Callable[[bytes], bool]

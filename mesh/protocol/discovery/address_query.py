@@ -118,10 +118,11 @@ class AddressQuery(Service):
             self._set_timer(now)
 
     def on_seek(self, link: Link, seek: Seek, now: Instant, out: Outbox) -> None:
-        """Reply with the announcements that are newer than the requester's. Each link is rate-limited.
+        """Answer a SEEK with any announcements newer than the requester's, subject to a per-link rate limit.
 
-        If this node has more unreachable neighbours than a full mesh has members, most of them are permanently gone.
-        It then reports only the members that it is connected to, so that the requester does not dial all the others.
+        If more than `full_mesh` of this node's neighbours are unreachable, most of them are probably gone
+        permanently. The reply then covers only connected members, so that the requester does not waste dials on the
+        rest.
         """
         if link.sought is not None and now < link.sought + self._context.config.seek_pause // 2:
             self._context.counters["seeks_too_often"] += 1

@@ -213,11 +213,11 @@ class Announcing(Service):
         return self._context.config.profile.announce * (self._context.population() if is_large(self._context) else 1)
 
     def _head_announced(self, body: Heartbeat, now: Instant) -> bool:
-        """Whether this node can skip announcing the latest block, because a HEARTBEAT has already announced it.
+        """Whether this node can skip sending a HEARTBEAT to announce the latest block.
 
-        In a large federation, only a few randomly selected nodes may announce the block in each period, and all other
-        nodes skip it. Otherwise, on a slow network, every node would announce the block before receiving another
-        node's announcement.
+        It can if another HEARTBEAT has already announced the block. In a large federation, it also skips the block
+        unless it is one of a few randomly selected nodes. Otherwise, on a slow network, every node would announce the
+        block before receiving another node's announcement.
         """
         if not is_randomly_selected(self._context):
             return True

@@ -118,10 +118,10 @@ class StateSync:
         return False, grew and message.height > ahead.chain.height
 
     def _evict_copy(self) -> None:
-        """Discard the copy that has waited longest, but never the most advanced copy of a connected peer.
+        """Discard the partially synced chain copy that has been idle longest, to make room for another.
 
-        Each new block starts a sync with every peer that has no copy. Without the exception, those syncs could evict
-        each other forever.
+        The most advanced copy from a connected peer is never discarded. Each new block starts a sync with every peer,
+        so without this rule the syncs could keep evicting each other and none would finish.
         """
         links, copies = self._context.links, self._ahead
         best = max(copies, key=lambda peer: (links.get(peer) is not None, copies[peer].chain.height))

@@ -112,9 +112,9 @@ class Detector(Service):
         self._wake(now)
 
     def _wake(self, now: Instant) -> None:
-        """Run the next check of the voters immediately, unless it is due soon anyway.
+        """Check the voters' health immediately, unless the next check is due soon anyway.
 
-        This is needed because a large federation checks its voters only rarely while all of them are responding.
+        In a large federation, routine checks are rare while all voters are responding.
         """
         if self._epoch is not None and self._probes.next_look > now + self._context.config.profile.probe // LOOKS:
             self._context.timers.set(TIMER, now, self.look)
@@ -221,26 +221,26 @@ class Detector(Service):
             self._confirm(swarm, case, voters, now, out)
 
     def _deferred(self, voters: Iterable[SwarmId]) -> frozenset[SwarmId]:
-        """Return the silent `voters` that are not accused, because they exceed the limit of `MOST_ACCUSED`.
+        """Return the silent `voters` that this node does not accuse, because it accuses at most `MOST_ACCUSED`.
 
-        Voters with a backup are exempt from the limit. The rest are sorted by swarm ID, so all nodes choose the same
-        ones.
+        Voters with a backup do not count towards the limit, and are never in the result. The remaining voters are
+        sorted by swarm ID, so that all nodes choose the same ones.
         """
         members = map(self._context.chain.member, sorted(voters))
         return frozenset([member.swarm for member in members if member and not member.backups][MOST_ACCUSED:])
 
     def _in_touch(self, swarm: SwarmId, now: Instant) -> bool:
-        """Return True if this node is connected well enough to accuse `swarm`.
+        """Return True if this node is connected well enough to accuse `swarm` of having failed.
 
-        The peers that it can reach must have had enough weight to confirm the failure for a full timeout period.
+        For a full timeout period, this node must have been able to reach enough voting weight to confirm the failure.
         """
         return now >= self._cut_off.get(swarm, self._context.started) + self._probes.patience
 
     def _enter_epoch(self, epoch: int, others: list[SwarmId]) -> bool:
         """If a new epoch has begun, clear the recorded accusations and return True.
 
-        The `Case` of a swarm that no longer votes is deleted entirely, as is the case against a queen that this node
-        has just replaced.
+        `others` lists the voters that this node monitors in the new epoch. The records of all other swarms are
+        deleted, including the record of a queen that this node has just replaced.
         """
         if self._epoch == epoch:
             return False

@@ -84,5 +84,8 @@ def proof(accused: SwarmId, against: Words, voters: ValidatorSet, wall_ms: int) 
 
 
 def _doubtful(made_ms: int, wall_ms: int) -> tuple[bool, int]:
-    """Return a sort key for the risk that an accusation is invalid by the time it is ordered."""
+    """Return a sort key that ranks an accusation dated `made_ms` by its risk of being rejected by the chain.
+
+    Fresh accusations sort first, then older ones, then those dated in the future.
+    """
     return made_ms > wall_ms, abs(made_ms - wall_ms)

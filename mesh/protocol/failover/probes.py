@@ -189,9 +189,9 @@ class Probes(Service):
         return max(self._asked.get(swarm, {}).values(), default=None)
 
     def _ration(self) -> int:
-        """Return how long one rate-limited round of indirect probes of all silent members takes.
+        """Return how long it takes to probe every silent member indirectly once, at the rate limit.
 
-        Return 0 if so few members are silent that no rate limit applies.
+        Return 0 if so few members are silent that the rate limit does not apply.
         """
         silent, config = len(self._silent_since), self._context.config
         return silent * config.profile.probe // ASKS_PER_PERIOD if silent > config.probed_links else 0
@@ -221,11 +221,12 @@ class Probes(Service):
                 out.send(other.peer, Channel.PRIORITY, MessageType.PROBE_REPORT, report)
 
     def on_report(self, report: ProbeReport, sender: Link | None = None) -> None:
-        """Handle a report that an indirect probe succeeded.
+        """Handle a peer's report that it reached a member that this node could not reach.
 
-        The member's silence is then counted from the time of our request or, if probes are rate-limited, from when
-        its next probe is due. The report is ignored unless we sent `sender` a request, because a single Byzantine
-        peer could otherwise hide every failure.
+        The member's silence timer restarts from the time of this node's request. If probes are rate-limited, it
+        restarts from the time at which the member's next probe is due.
+
+        An unsolicited report is ignored, because a single Byzantine peer could otherwise hide every failure.
         """
         swarm = SwarmId(report.swarm)
         since = self._silent_since.get(swarm)

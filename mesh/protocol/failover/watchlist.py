@@ -168,7 +168,7 @@ class Watchlist(Service):
 
 
 def _up_to_an_answer(links: Iterable[Link]) -> Iterator[PeerId]:
-    """Yield the peer of each link in order, stopping after the first peer that has not missed a ping."""
+    """Yield the peers of `links` in order, up to and including the first one that is answering pings."""
     for link in links:
         yield link.peer
         if not link.missed:

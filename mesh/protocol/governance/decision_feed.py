@@ -63,7 +63,10 @@ class DecisionFeed(Service):
         return "its swarm is no longer a member" if self._context.is_out() else outdated(self._context)
 
     def _page(self, since: int) -> Outcome:
-        """Return a page of decisions from height `since`, in whole blocks, and the next height to request."""
+        """Return a page of decisions starting at the block height `since`, and the height to request next.
+
+        The decisions of one block are never split across pages.
+        """
         standing = self._context.chain.standing
         outcomes = list(standing.outcomes.values())
         if standing.forgotten != ZERO_DIGEST and since <= outcomes[0].height:  # a part of that block may be gone

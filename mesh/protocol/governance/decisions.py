@@ -46,8 +46,8 @@ def outcome_of(context: Context, proposal: ProposalId) -> Success:
 def outcomes_by_prefix(context: Context, prefix: str) -> list[Decision]:
     """Return the decisions whose proposal ID starts with `prefix`.
 
-    If a rules upgrade (an *adoption*) failed, its decision also matches the ID of the deferred proposal that needed
-    the upgrade.
+    A proposal that needs a rules upgrade is deferred, and never reaches the chain if the upgrade fails. In that case,
+    its ID matches the decision on the upgrade instead.
     """
 
     def matches(outcome: Decision) -> bool:
@@ -59,13 +59,19 @@ def outcomes_by_prefix(context: Context, prefix: str) -> list[Decision]:
 
 
 def adopted_rules(context: Context, proposal: Proposal) -> int | None:
-    """If `proposal` is an adoption (see `deferred.py`), return the newer rules version that it would enable."""
+    """Return the rules version that `proposal` would upgrade to on behalf of a deferred proposal (`deferred.py`).
+
+    Return None if it is not such an upgrade, or if the federation already uses that version.
+    """
     is_newer = context.chain.standing.protocol_version < CUSTOM_ACTIONS
     return CUSTOM_ACTIONS if is_newer and deferred.is_adoption(proposal) else None
 
 
 def rules_needed_by(context: Context, proposal: ProposalId) -> int | None:
-    """Return the rules version that the open proposal with this public ID needs, or None if it needs no upgrade."""
+    """Return the rules version that an open proposal needs, or None if it needs no upgrade.
+
+    `proposal` is the ID that users see.
+    """
     standing = context.chain.standing
     entry = standing.open.get(deferred.id_on_chain(standing, proposal))
     return None if entry is None else adopted_rules(context, entry.proposal)

@@ -33,7 +33,7 @@ def id_for(body: ProposalBody) -> ProposalId:
 
 
 def paired_id(proposal: ProposalId) -> ProposalId:
-    """Convert a deferred proposal's ID to its adoption's ID, or the reverse."""
+    """Convert between the ID of a deferred proposal and the ID of the rules upgrade that it is waiting for."""
     return bytes(byte ^ 0xFF for byte in proposal)
 
 
@@ -89,8 +89,8 @@ def deferred_by(context: Context, adoption: Proposal) -> Proposal | None:
 def id_on_chain(state: GovernanceState, proposal: ProposalId) -> ProposalId:
     """Return the ID under which the chain tracks `proposal`.
 
-    For a deferred proposal whose adoption is open or has failed, this is the adoption's ID. In all other cases it is
-    `proposal` itself.
+    Normally this is `proposal` itself. A deferred proposal is not on the chain until its rules upgrade is approved.
+    While that upgrade is open, or if it has failed, the upgrade's ID is returned.
     """
     if not proposal.endswith(ID_SUFFIX) or proposal in state.open or proposal in state.outcomes:
         return proposal
@@ -101,7 +101,7 @@ def id_on_chain(state: GovernanceState, proposal: ProposalId) -> ProposalId:
 
 
 def undecided_ids(state: GovernanceState, time_ms: int) -> set[ProposalId]:
-    """Return the public IDs of the open proposals, and of deferred ones that are about to be submitted."""
+    """Return the user-visible IDs of the open proposals, and of deferred proposals that are about to be submitted."""
     found = {public_id(entry.proposal) for entry in state.open.values()}
     return found | {public_id(adoption) for adoption in awaiting_submission(state, time_ms)}
 

@@ -76,9 +76,9 @@ class Expiry(Service):
         self._set_timer(now)
 
     def _dispensable(self, now: Instant) -> list[SwarmId]:
-        """Return the voters with expired certificates whose votes can all be removed without losing the quorum.
+        """Return the voters with expired certificates that can lose their votes while a quorum remains.
 
-        The voters are considered in the order in which their certificates expired.
+        The voters are selected one at a time, earliest expiry first, so all of them can be removed together.
         """
         context = self._context
         ended = [m for m in context.chain.members() if m.state in VOTING and m.not_after_ms <= context.chain_ms(now)]

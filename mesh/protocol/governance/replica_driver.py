@@ -130,9 +130,10 @@ class ReplicaDriver(Service):
         return epoch is None or self._context.chain.epoch <= epoch
 
     def _forgotten_epoch(self) -> int | None:
-        """Return the epoch of the first block that was certainly decided without this node's vote.
+        """Return the last epoch in which this node may have cast votes that its disk has lost.
 
-        Return None if there is no such block yet. The result is cached.
+        This is the epoch of the first block decided while the node was abstaining. Return None if no such block
+        exists yet. The result is cached.
         """
         until, chain = self._abstains_until, self._context.chain
         if self._abstained is None and until is not None and chain.height >= until:
@@ -154,9 +155,9 @@ class ReplicaDriver(Service):
     def allow(self, signing: bool, now: Instant, out: Outbox) -> None:
         """Record whether this node may sign, and update whether the replica abstains from voting.
 
-        If the disk may have lost votes, this also sets the height that must be decided before the replica votes
-        again. The height is derived from the peers' chain heights, which are known by the time this node is allowed
-        to sign.
+        If the disk may have lost votes, the replica must not vote again until the next block has been decided without
+        it. That block's height is computed here, from the chain heights that the peers reported during the startup
+        check.
         """
         self._signing = signing
         if signing and self._own_log.forgetful and self._abstains_until is None and self._caught_up(now):
@@ -227,10 +228,10 @@ class ReplicaDriver(Service):
         return True
 
     def _restored(self, tx: bytes, now: Instant, out: Outbox) -> bool:
-        """In a federation with two voters, confirm the other voter's new term. Return True if a block was appended.
+        """In a federation with two voters, approve the other voter's new term by certifying a RESTORE block alone.
 
-        The other voter has lost its queen, so no quorum is possible, and this queen certifies a RESTORE block alone.
-        No block is created while a peer has a longer chain.
+        This is needed when the other voter has lost its queen, so that no quorum is possible. Nothing is done while a
+        peer has a longer chain. Return True if a block was appended.
         """
         context, body = self._context, decode_tx(tx)
         if not isinstance(body, TermBumpTx) or not self._signing or ahead(context, now):
@@ -323,7 +324,10 @@ class ReplicaDriver(Service):
                 self._drop(submitted.tx)
 
     def _drop(self, tx: bytes) -> None:
-        """Stop submitting `tx`, which is ordered or cannot be ordered now. Evidence is kept for later."""
+        """Stop submitting `tx`, because it has been ordered or cannot be ordered now.
+
+        If `tx` is evidence of equivocation by a former queen, it is stored in case that node becomes queen again.
+        """
         self.withdraw(tx)
         self.evidence.keep(tx)
 

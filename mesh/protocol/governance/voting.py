@@ -221,7 +221,10 @@ class Voting(Service):
             self._waiters.promise(request_id, opened, command, now)
 
     def _defer(self, request_id: int, command: Propose, now: Instant, out: Outbox) -> None:
-        """Publish a custom action in this swarm's log, then propose the rules upgrade that it requires."""
+        """Defer a custom action that the federation's current rules version does not allow.
+
+        The action is published in this swarm's log, and the rules upgrade that it requires is proposed in its place.
+        """
         context = self._context
         body = self._draft(Subject.CUSTOM, command.action, command.details, command.deadline_s, now)
         body = replace(body, proposal=deferred.id_for(body))
@@ -519,10 +522,10 @@ class Voting(Service):
         self._untold.discard(proposal)
 
     def _find_open(self, beginning: str) -> tuple[Proposal, Proposal]:
-        """Find an open proposal by ID prefix, and return (proposal to vote on, proposal shown to the user).
+        """Find an open proposal by ID prefix. Raises UsageError unless exactly one matches.
 
-        The two differ only for a deferred proposal: that vote is cast on the proposal to adopt the rules that it
-        requires. Raises UsageError.
+        Return (proposal to vote on, proposal to show to the user). Normally these are the same. If the match is a
+        deferred proposal, the user sees that proposal, but the vote is cast on the rules upgrade that it requires.
         """
         if beginning and not self._is_readable(beginning):  # another proposal must not receive the vote instead
             raise UsageError(f"proposal {beginning!r} is missing from its proposer's log, or was altered there")
@@ -546,10 +549,10 @@ class Voting(Service):
         return found[0].proposal.id if len(found) == 1 and found[0].status is wanted else None
 
     def _why_not_approvable(self, proposal: Proposal, shown: Proposal) -> str:
-        """Return an error message if approving `proposal` would halt a node that is too old for its rules, or "".
+        """Return an error message if `proposal` would enable rules that a node is too old to support, otherwise "".
 
-        This node is always checked. For a deferred proposal, the other nodes are checked too, because an old node
-        may have joined since the proposal was deferred.
+        Such a node would halt. This node is always checked. For a deferred proposal, the other nodes are checked too,
+        because an old node may have joined since the proposal was created.
         """
         context = self._context
         reason = unsupported_version_reason(context, proposal.body)
@@ -735,9 +738,9 @@ class Voting(Service):
     def _store_deferred_ballot(
         self, proposal: Proposal, shown: Proposal, choice: Choice, reason: str, out: Outbox
     ) -> None:
-        """If `shown` is a deferred proposal, sign and persist a ballot on it for later.
+        """If `shown` is a proposal that is waiting for a rules upgrade, sign and persist a ballot on it in advance.
 
-        `_repeat` submits the ballot once the rules upgrade has been approved.
+        `_repeat` submits the ballot once the upgrade has been approved.
         """
         if shown is not proposal and shown.id not in self._ballots:
             self._ballots[shown.id] = self._sign_ballot(shown, choice, reason)

@@ -11,10 +11,10 @@ from wire.errors import UsageError
 
 
 def with_positions(context: Context, details: Details) -> Details:
-    """Fill in `details.positions` for a policy that revokes `write`, unless they are already set.
+    """For a policy that revokes `write`, record the log position after which each swarm's writes are ignored.
 
-    Each swarm's position is its current write limit if it has one, and otherwise the end of this node's copy of its
-    log.
+    The positions go into `details.positions`, unless that is already set. A swarm that already has a write limit
+    keeps it. For any other swarm, the position is the end of this node's copy of that swarm's log.
 
     Raises:
         UsageError: the policy applies to all swarms, and there are too many to list.

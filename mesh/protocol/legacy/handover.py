@@ -97,7 +97,10 @@ class Handover(Service):
             out.send(link.peer, Channel.MESH, MessageType.SUPPORT, self._own())
 
     def chain_grew(self, now: Instant, out: Outbox) -> None:
-        """Retry the transfer, since this swarm may have become a voter, or the last unready member may have left."""
+        """Retry the governance transfer after new blocks.
+
+        The blocks may have made this swarm a voter, or removed the last member that was holding up the transfer.
+        """
         if not self._context.chain.governed:
             for link in self._context.links.members():
                 self.linked(link, now, out)

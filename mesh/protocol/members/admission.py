@@ -247,7 +247,7 @@ class Admission(Service):
                 del returning[swarm]
 
     def _outdated(self, request: JoinRequest) -> bool:
-        """Whether the joiner is too old for the federation's rules version.
+        """Whether the joining node's software is too old for the federation's rules version.
 
         A backup is exempt, because its queen already supports that version.
         """

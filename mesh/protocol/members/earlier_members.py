@@ -29,7 +29,10 @@ class EarlierMember(Struct, frozen=True, array_like=True):
 
 
 class EarlierMembers(Service):
-    """Maintains `Chain.earlier_names` and `Context.may_follow`. It must be listed before the work services."""
+    """Tracks the members of this home's earlier federations, and which of them have not joined this one yet.
+
+    It maintains `Chain.earlier_names` and `Context.may_follow`, and must be listed before the work services.
+    """
 
     name = "earlier-members"
 

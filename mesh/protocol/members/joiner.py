@@ -363,7 +363,10 @@ class Joiner:
             self._ask_chain(peer, target.chain, now, out)
 
     def _start_chain(self, genesis: bytes) -> Chain:
-        """Return a chain with the ticket's anchor, and with an earlier joiner's blocks if they are consistent."""
+        """Create the chain for this join from `genesis` and the ticket's anchor block.
+
+        Blocks fetched by an earlier join attempt are reused if they are consistent with the anchor.
+        """
         anchor, earlier = self._anchor(), self._earlier
         chain, self._earlier = Chain.from_genesis(genesis, anchor=anchor), None
         if anchor and earlier and earlier.federation_id == chain.federation_id and earlier.satisfies(anchor):
@@ -372,7 +375,10 @@ class Joiner:
         return chain
 
     def _on_blocks(self, peer: PeerId, message: bytes, now: Instant, out: Outbox) -> None:
-        """Append blocks that may prove our admission. Other message types are meant for members, and are ignored."""
+        """Append the blocks in a CHAIN_BLOCKS message, and finish the join if they include this swarm's admission.
+
+        All other message types are ignored.
+        """
         code, payload = unpack_message(message)
         target = self._targets.get(peer)
         if code != MessageType.CHAIN_BLOCKS or target is None or target.chain is None:
@@ -408,8 +414,9 @@ class Joiner:
     def _joined(self, chain: Chain) -> Joined:
         """Build the `Joined` effect.
 
-        If an existing member is returning in a new term, the current chain head becomes its trust anchor. The node
-        must not accept a shorter chain, because in the early blocks its swarm may appear to be the only member.
+        If an existing member is rejoining in a new term, the current chain head becomes its trust anchor, so the node
+        does not act until it has fetched the chain up to that block. With only the early blocks, it could wrongly
+        conclude that its swarm is the only member.
         """
         member, genesis = chain.member(self._applicant.swarm), chain.genesis.raw
         if self._applicant.backup or member is None:
@@ -436,9 +443,9 @@ class Joiner:
         return parse_genesis(response.genesis).params.admission == "ticket"
 
     def _pair(self, peer: PeerId, target: Target, out: Outbox) -> None:
-        """Start a pairing unless one is running.
+        """Close the link to `peer`, and start pairing with it to get a ticket, unless a pairing is already running.
 
-        The link to `peer` is closed in either case, because members accept only a limited number of non-member links.
+        The link is closed because members accept only a limited number of links from non-members.
         """
         target.linked = False
         out.disconnect(peer, "this node needs a ticket first")

@@ -12,9 +12,9 @@ _RECOVER = f"stop this node and run `{RECOVER_COMMAND}` with its old root key"
 
 
 def for_home(refusal: str, home_option: str) -> str:
-    """Add this node's home option to the command that a member's rejection suggests.
+    """Insert `home_option` into the recovery command that a member's rejection message suggests.
 
-    The member does not know which home directory this node uses.
+    The member cannot include the option itself, because it does not know which home directory this node uses.
     """
     return refusal.replace(RECOVER_COMMAND, RECOVER_COMMAND + home_option)
 

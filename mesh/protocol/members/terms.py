@@ -190,9 +190,9 @@ class Terms(Service):
         return None
 
     def _renewed(self, out: Outbox) -> None:
-        """Reply to the pending `renew` commands whose certificate is now on the chain.
+        """Reply to the pending `renew` commands that have taken effect.
 
-        A certificate with a later expiry also satisfies a command.
+        A command has taken effect once the chain has a certificate that expires no earlier than the requested one.
         """
         member = self._context.chain.member(self._context.me.swarm)
         for request_id, certificate in list(self._requests.items()):

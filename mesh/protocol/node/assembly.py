@@ -172,7 +172,10 @@ def _restore_services(node: Node, recovered: Recovered) -> int:
 
 
 def _load_known(chain: Chain, config: NodeConfig, recovered: Recovered) -> int:
-    """Call `load_chain`. Raise ConfigError, before anything is written, if the chain needs unsupported rules."""
+    """Load the stored blocks into `chain`, and return how many were invalid.
+
+    Raises ConfigError, before anything is written, if this release does not support the chain's rules version.
+    """
     chain.checkpoints.spacing = config.checkpoint_every
     skipped, decided = load_chain(chain, recovered), chain.standing.protocol_version
     if rule := unknown_rules(decided, config.rules):

@@ -36,7 +36,10 @@ class Directory:
     def row(
         self, member: Member, answer: results.ReportAnswer, report: ReportedAgents | None
     ) -> results.MemberAgents:
-        """Describe one member. `answer` is the outcome of the request for its `report`."""
+        """Build one member's row in the directory.
+
+        `report` is the member's report on its agents, if available, and `answer` says how the request for it ended.
+        """
         link = self._context.links.of_swarm(member.swarm)
         linked = link is not None or member.peer == self._context.me.peer
         capabilities = self._announcing.capabilities_of(member.swarm) if linked else None

@@ -106,7 +106,10 @@ class Node:
         return out.effects
 
     def _deliver(self, now: Instant, out: Outbox) -> None:
-        """Deliver new blocks and then notices, so that no service handles a notice with an outdated chain."""
+        """Tell the services about new blocks, then deliver the pending notices.
+
+        Blocks come first, so that no service handles a notice while its view of the chain is outdated.
+        """
         while out.grew or out.notices:
             if out.grew:
                 out.grew = False

@@ -117,7 +117,11 @@ def members(
 
 
 def _capabilities(capabilities: Capabilities, lent: Sequence[str]) -> results.Capabilities:
-    """Describe announced capabilities, adding the unannounced types that are `lent` specifically to this swarm."""
+    """Format a member's announced capabilities for `status`.
+
+    `lent` lists the agent types that the member lends to this swarm. They are included even if they were not
+    announced.
+    """
     announced = capabilities.worker_types
     return {
         "worker_types": list(announced) if set(lent) <= set(announced) else sorted({*announced, *lent}),

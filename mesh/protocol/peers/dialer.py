@@ -141,16 +141,19 @@ class Dialer:
         return any(self.addresses(member.peer) for member in members)
 
     def unlinked(self) -> list[PeerId]:
-        """Return the wanted peers that are not connected."""
+        """Return the peers that this node should be connected to, but is not."""
         return list(self._missing)
 
     @property
     def missing(self) -> bool:
-        """True if a wanted peer has no link."""
+        """True if any peer that this node should be connected to has no link."""
         return bool(self._missing)
 
     def lost_track(self) -> list[PeerId]:
-        """Return the wanted, unconnected peers that have no known address, or whose last dial failed."""
+        """Return the peers that this node needs a link to, but has no working address for.
+
+        A peer qualifies if it is not connected, and either has no known address or its last dial failed.
+        """
         contacts = ((peer, self._book.get(peer)) for peer in self._missing)
         return [peer for peer, contact in contacts if contact is None or contact.failures or not contact.addresses]
 
@@ -309,10 +312,10 @@ class Dialer:
         self._reindex(peer)
 
     def _relay_routes(self, peer: PeerId, contact: Contact) -> tuple[str, ...]:
-        """Return relayed addresses for `peer`: through every relay, and through a few connected members.
+        """Return the relayed addresses at which to dial `peer`: through every relay, and a few connected members.
 
-        Different members are chosen for each attempt. The route that was used last time comes last. Each pair of
-        nodes has its own order, which spreads the relaying load.
+        Each attempt uses different members, and the previously used route is tried last. The order depends on a hash
+        of the peer IDs, which spreads the relaying load.
         """
         direct = [one for one, carrier in self._linked.items() if carrier is None]
         near = [one for one in direct if one in self._wanted or one in self._backups]

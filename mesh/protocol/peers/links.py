@@ -318,7 +318,7 @@ class Links:
         return due, lost
 
     def _was_away(self, link: Link, now: Instant) -> bool:
-        """Whether the peer has sent messages since our last ping, but the ping or its response appears to be lost."""
+        """Whether our last ping or its response appears to be lost: the peer has since sent other messages."""
         return link.last_heard > link.last_ping and now - link.last_ping > _LONGEST_TURN * self.ping_period()
 
     def _patience(self, link: Link) -> int:
@@ -341,7 +341,7 @@ class Links:
     def _usual_period(self) -> int:
         """Return the ping interval without any adjustment for slow responses.
 
-        The fence timeout and the contact window are sized for this interval.
+        The timeouts for losing contact with a member or a quorum are based on this interval.
         """
         return self._config.profile.period_of(len(self._established) - len(self._resting))
 

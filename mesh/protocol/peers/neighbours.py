@@ -33,7 +33,11 @@ def neighbours(me: SwarmId, others: Sequence[SwarmId], config: NodeConfig, offli
 
 
 def estimate_offline(me: SwarmId, others: Sequence[SwarmId], linked: Container[object], config: NodeConfig) -> int:
-    """Estimate how many of `others` are offline, from the neighbours that `me` has when all members are online."""
+    """Estimate how many of `others` are offline.
+
+    The sample is the set of neighbours that `me` would have if all members were online. The share of that sample that
+    is not in `linked` is extrapolated to all of `others`.
+    """
     sample = neighbours(me, others, config)
     return len(others) * sum(swarm not in linked for swarm in sample) // max(1, len(sample))
 

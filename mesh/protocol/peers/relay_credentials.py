@@ -72,9 +72,10 @@ class Credentials:
         return cls(federation=chain.federation_id, chain=chain.copy(), certificate=unnamed)
 
     def updated(self, later: Credentials) -> Credentials:
-        """Return the new credentials `later`, unless their chain is at an earlier epoch than the current one.
+        """Return whichever credentials should be presented from now on: normally the newer ones, `later`.
 
-        The chain can be at an earlier epoch just after a join, because the new node fetches it again from the start.
+        The current credentials are kept if `later` has a chain at an earlier epoch. That happens just after a join,
+        while the new node fetches the chain again from the start.
         """
         return self if self.chain and later.chain and later.chain.epoch < self.chain.epoch else later
 

@@ -42,9 +42,9 @@ class RelayState(msgspec.Struct, frozen=True):
 
     @property
     def code(self) -> str:
-        """The error code if the relay refused this node, or "".
+        """The error code if the relay refused this node, otherwise "".
 
-        A refused connection is retried only rarely, because a relay allows few failed attempts from one address.
+        After a refusal the node retries only rarely, because a relay limits the failed attempts from each address.
         """
         return recognise("relay", self.error)
 

@@ -162,13 +162,13 @@ class AntiEntropy(Service):
             self._acknowledge(source, receipt.author, out)
 
     def _check_sender(self, source: Link, receipt: Receipt, now: Instant, out: Outbox) -> None:
-        """Penalize the sender of a batch if the batch is a replay or has a future timestamp.
+        """Penalize the sender of a batch if the batch is a replay or is dated in the future.
 
-        Outside sync sessions, a member sends only its own batches, once each and in order. A duplicate that breaks
-        this pattern is a replay.
+        Outside sync sessions, an honest member sends only its own batches, once each and in order. A duplicate batch
+        that breaks this pattern counts as a replay.
 
-        A clock that is ahead is penalized only once per link. The peer may be honest, and its writes have no effect
-        until their timestamps are reached.
+        A future timestamp is penalized only once per link, because the peer may be honest but have a fast clock. Such
+        writes have no effect until their timestamps are reached.
         """
         author, place = receipt.author, (receipt.author.term, receipt.seq)
         own = source.swarm == author.swarm
@@ -222,7 +222,8 @@ class AntiEntropy(Service):
     def linked(self, link: Link, now: Instant, out: Outbox) -> None:
         """Schedule a sync session on a new link if the peer's state root differs from ours.
 
-        A session is also needed if the peer makes a claim about our own log that it must prove.
+        A session is also scheduled if the peer's HELLO contradicts this node's own log, so that the peer can prove
+        its claim.
         """
         assert link.hello is not None, "a link must have received HELLO before it is established"
         assert link.swarm is not None, "an established link must belong to a member"
@@ -269,7 +270,11 @@ class AntiEntropy(Service):
         self._set_timer()
 
     def on_message(self, code: int, link: Link, payload: bytes, now: Instant, out: Outbox) -> None:
-        """Handle a sync session message. If the session ends, drop the peer's unproven claims about our log."""
+        """Handle a sync session message.
+
+        If the peer claimed to have conflicting data from this node's own log, and the session ends without proving
+        that, the claim is dropped.
+        """
         try:
             if self._receive(code, link, payload, now, out) and link.swarm is not None:
                 self._own_log.void(link.swarm)
@@ -317,9 +322,10 @@ class AntiEntropy(Service):
         return active.session.finished
 
     def _charge(self, link: Link, active: _Active, written: int, now: Instant) -> None:
-        """Count the snapshot writes that a peer's sync session caused against that peer's rate limit.
+        """Charge the disk writes caused by a peer's sync session to that peer's rate limit.
 
-        Raises ProtocolViolation if the peer's small messages keep causing large writes.
+        Only bytes written in excess of the bytes received are counted. Raises ProtocolViolation if the peer keeps
+        causing large writes with small messages.
         """
         link.writes.spend(max(0, written - active.received), now)
         active.received = 0
@@ -412,13 +418,16 @@ class AntiEntropy(Service):
         return min(soonest, max(self._next_opening(soonest), self._slot_free_at()))
 
     def _slot_free_at(self) -> Instant:
-        """Return when the limit on concurrent sessions next allows a new one. Stalled sessions do not count."""
+        """Return the earliest time at which the limit on concurrent sync sessions allows another one.
+
+        Stalled sessions do not count towards the limit.
+        """
         config = self._context.config
         ends = sorted(active.gained_at + config.sync_stall for active in self._active.values() if active.gained_at)
         return ends[-config.sync_sessions] if len(ends) >= config.sync_sessions else 0
 
     def _next_opening(self, soonest: Instant) -> Instant:
-        """Return the earliest time at which a pending sync session may start, but no later than `soonest`."""
+        """Return the earliest time at which a pending sync session may start, or `soonest` if that is earlier."""
         scheduler = self.scheduler
         earliest, ripe = scheduler.earliest(), scheduler.ripen()
         if ripe is not None:

@@ -76,9 +76,10 @@ _WAITING = (ReceiptStatus.GAP, ReceiptStatus.HELD)
 
 
 class UnprovenClaim(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """A saved, unproven claim that peers have more of our log than we do. If it is true, votes may be missing too.
+    """A record that peers claimed to have more of this node's log than the node itself, but had not proven it yet.
 
-    `ends` lists the (term, last sequence number) pairs that this node had at the time.
+    If the claim is true, the disk lost data and may have lost votes too. `ends` lists the last sequence number that
+    this node had in each term at the time, as (term, sequence number) pairs.
     """
 
     ends: tuple[tuple[int, int], ...]
@@ -92,7 +93,10 @@ def save_doubt(doubt: Doubt) -> bytes:
 
 
 def load_doubt(saved: bytes | None) -> Doubt:
-    """Decode the `Doubt` that an earlier start saved. If the file is unreadable, assume that votes may be missing."""
+    """Decode the record of whether this disk may have lost votes, as saved by an earlier start.
+
+    If the record is unreadable, assume that votes may be missing.
+    """
     if saved is None or saved in (save_doubt(False), save_doubt(True)):
         return saved == save_doubt(True)
     try:
@@ -184,7 +188,7 @@ class OwnLogCheck(Service):
             out.add(Settle())
 
     def _check(self, now: Instant, out: Outbox) -> None:
-        """Confirm the log, if the answers so far allow it."""
+        """Mark this node's own log as confirmed if the peers' responses so far allow it to sign."""
         self._forget_claims(now)
         if self.verdict is Verdict.ASKING:
             self._confirmed = self._may_sign(now)
@@ -217,13 +221,13 @@ class OwnLogCheck(Service):
 
     @property
     def doubt(self) -> Doubt:
-        """The `Doubt` saved by an earlier start, which says whether this disk may have lost votes."""
+        """Whether this disk may have lost votes, as recorded by an earlier start."""
         return self._disk.doubt
 
     def doubt_after(self, saved: Doubt) -> Doubt:
-        """Return the `Doubt` (whether votes may be missing) to save for the next start.
+        """Return whether this disk may have lost votes, in the form to save for the next start.
 
-        `saved` is the value now on disk.
+        `saved` is the value that is currently on disk.
         """
         if self.forgetful or self._beyond or self._shorter_than_mark():
             return True
@@ -232,10 +236,10 @@ class OwnLogCheck(Service):
         return saved or UnprovenClaim(tuple(sorted(self._found.items())))
 
     def _proven(self, doubt: Doubt) -> bool:
-        """Whether the saved `doubt` shows that this disk lost data.
+        """Whether `doubt`, which an earlier start saved, shows that this disk lost data.
 
-        A saved claim that peers have more of our log is proven if the log has grown since. This node signs nothing
-        until the claim is settled, so any growth must have been fetched from peers.
+        If `doubt` records a claim that peers had more of this node's log, the claim was true if the log has grown
+        since then. The node signs nothing while such a claim is open, so any new batches must have come from peers.
         """
         if isinstance(doubt, bool):
             return doubt
@@ -255,7 +259,11 @@ class OwnLogCheck(Service):
         return max(self._beyond, default=0)
 
     def answer(self, swarm: SwarmId, row: HeldRow | None) -> bool:
-        """Record how much of our log `swarm` has. Return True if it makes a claim that a sync session must prove."""
+        """Record how much of this node's log `swarm` says it has.
+
+        Return True if the report conflicts with the local log or term, so that `swarm` must prove it in a sync
+        session.
+        """
         self._answers[swarm], self._ends = row, None
         self._claims.pop(swarm, None)
         if row is None or row.swarm != self._context.me.swarm:
@@ -305,7 +313,11 @@ class OwnLogCheck(Service):
         return Verdict.CATCHING_UP if self._behind() else Verdict.ASKING
 
     def _forget_claims(self, now: Instant) -> None:
-        """Drop claims about our log that are not proven in time, if less than a third of the weight makes them."""
+        """Drop peers' claims about this node's own log if they are not proven in time.
+
+        Claims never expire if the peers that make them have at least a third of the voting weight, because one of
+        those peers must be honest.
+        """
         ends = {swarm: row for swarm, row in self._answers.items() if row is not None and self._lacks(row)}
         claiming = {*self._claims, *ends}
         if not claiming or includes_honest_member(self._context, claiming):
@@ -321,7 +333,7 @@ class OwnLogCheck(Service):
             self._ends = None
 
     def _lacks(self, row: HeldRow) -> bool:
-        """Return True if our log is shorter than `row` says."""
+        """Return True if a peer's report `row` shows more of this node's own log than this node has."""
         ours = self._mine(row.swarm) and not self._later(row.term)
         return ours and self._held(row.term) < self._up_to_close(row.term, row.seq)
 
@@ -365,7 +377,11 @@ class OwnLogCheck(Service):
         return 2 * (answered + 1) > population
 
     def _patience_ends(self) -> Instant | None:
-        """Return the check's next timeout, or None if it must wait for answers or for its own log."""
+        """Return when the startup check next times out.
+
+        Return None if no timeout applies, for example because the node must wait for peers' responses or for the
+        missing part of its own log.
+        """
         if self._lapses is not None and not self._confirmed:
             return self._lapses
         if self._confirmed or self._contested() or self._doubtful() or self._behind():

@@ -78,10 +78,10 @@ class QuorumContact(Service):
         return until is not None and now > until
 
     def may_be_replaced(self, since: Instant, now: Instant) -> bool:
-        """Whether the unresponsive voters form a quorum, and so could have ordered a takeover of this queen.
+        """Whether enough voters are unresponsive that they could have replaced this queen without its knowledge.
 
-        A voter is unresponsive if it has not answered since the time `since`, or within the fence timeout, whichever
-        period is shorter.
+        That is possible if they form a quorum. A voter counts as unresponsive if its last response was before the
+        time `since`, or is older than the fence timeout.
         """
         if self.until(now) is None:
             return False
@@ -99,7 +99,10 @@ class QuorumContact(Service):
         return f"read-only: this queen has not reached a quorum for {silent_s:g} s, so a backup may have taken over"
 
     def _quorum_at(self, now: Instant) -> Instant:
-        """Return the most recent time T such that the voters that have answered since T form a quorum."""
+        """Return the last time at which this queen is known to have been in contact with a quorum, or 0.
+
+        This is the latest time T such that the voters that have responded since T form a quorum.
+        """
         voters = self._context.chain.validators()
         heard: list[SwarmId] = []
         for at, voter in sorted(((self._contact(v, now), v) for v in voters.validators), key=lambda one: -one[0]):

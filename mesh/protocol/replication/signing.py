@@ -172,9 +172,10 @@ class Signing(Service):
         return ""
 
     def _unconfirmable(self) -> str:
-        """Return an explanation if our new term can never be confirmed, or "" if it can.
+        """Return an explanation if this swarm's new term can never be confirmed, otherwise "".
 
-        It cannot be confirmed if so many other voters are also waiting for new terms that the rest have no quorum.
+        This happens if other voters are also waiting for new terms, and the remaining voters are too few for a
+        quorum.
         """
         context, voters = self._context, self._context.chain.validators()
         links = ((voter, context.links.of_swarm(voter.swarm)) for voter in voters.validators)

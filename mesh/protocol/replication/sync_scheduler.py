@@ -114,7 +114,7 @@ class SyncScheduler:
             self.differs(peer, root, now)
 
     def _hold(self, own: bytes, now: Instant) -> None:
-        """Record our current root, and forget the roots that were replaced more than a probe period ago."""
+        """Record this node's current state root. Its earlier roots are remembered for one probe period."""
         if own == self._own:
             return
         self._left.pop(self._own, None)
@@ -139,9 +139,10 @@ class SyncScheduler:
         self._asked.pop(peer, None)
 
     def settled(self, own: bytes, now: Instant) -> list[PeerId]:
-        """Remove and return the queued peers whose root we have reached in the meantime.
+        """Remove and return the queued peers that no longer need a sync session.
 
-        Also queue the peers that were expected to start a session themselves, but have not done so in time.
+        A peer no longer needs one if this node has since reached the state root that the peer reported. This method
+        also queues the peers that were expected to start a session themselves, but have not done so in time.
         """
         self._hold(own, now)
         doubts = self._doubted | self._patient
@@ -172,7 +173,7 @@ class SyncScheduler:
         return None if first is None else max(first.old_at, self._next_turn())
 
     def _next_turn(self) -> Instant:
-        """Return when the next session for a doubt may start."""
+        """Return when the rate limit next allows a sync session for a state root mismatch that may be temporary."""
         return max(self._turn, self._slots[0][0] if len(self._slots) >= self._config.sync_sessions else 0)
 
     def begun(self, peer: PeerId, now: Instant) -> None:

@@ -49,9 +49,11 @@ Result = Mapping[str, object]
 class Write:
     """A pending write, and the request that is waiting for it.
 
-    If the op depends on the state at flush time, `finish` builds it then. `finish` receives the batch's earlier op
-    for the same key, which its result replaces, and the batch's timestamp. It may raise UsageError. `on_written`
-    returns extra fields for the reply.
+    `finish` is an optional callback for an op that depends on the state at flush time. It receives any earlier op for
+    the same key in this batch, and the batch's timestamp. It returns the op that replaces the earlier one, or raises
+    UsageError.
+
+    `on_written` is a callback that returns extra fields for the reply.
     """
 
     op: Op
@@ -196,7 +198,7 @@ class Writer(Service):
         self._disseminate(batch, now, out)
 
     def _stamp(self, newest: int, now: Instant) -> int:
-        """Return the next batch's timestamp, which is later than our log's head and than `newest`."""
+        """Return the next batch's timestamp. It is later than both the previous batch's timestamp and `newest`."""
         context = self._context
         author, wall_ms = context.me.author, context.wall_ms(now)
         head = context.replica.head(author)

@@ -110,7 +110,10 @@ class FleetAdmission(Service):
         out.send(link.peer, Channel.PRIORITY, MessageType.FLEET_ANSWER, answer)
 
     def _expired_swarm(self, link: Link) -> SwarmId | None:
-        """Return the swarm of a machine that was admitted, but expired before it learned of its admission."""
+        """Return the peer's swarm ID if the peer is an expired worker that can be readmitted, otherwise None.
+
+        This covers a machine that was admitted, but expired before it learned of its admission.
+        """
         if link.swarm is not None:
             return None
         membership = self._context.chain.state.membership

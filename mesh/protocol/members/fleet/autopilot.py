@@ -152,7 +152,10 @@ class Autopilot(Service):
         self._vote(now, out)
 
     def _check_distant_workers(self, now: Instant, out: Outbox) -> None:
-        """Dial the workers that would expire only because they are not this node's neighbours."""
+        """Dial seemingly absent workers that are not this node's neighbours, to see whether they are running.
+
+        This node keeps no link to such workers, so without this check it would expire them even if they were healthy.
+        """
         context, limit = self._context, self._context.config.expire_worker_after
         near = set(context.neighbours())
         overdue = [swarm for swarm in self._absent_workers(limit // 2) if swarm not in near]
@@ -163,7 +166,7 @@ class Autopilot(Service):
             context.dialer.visit([context.chain.state.membership.everyone[swarm].peer], out)
 
     def _propose(self, action: str, details: Details, now: Instant, out: Outbox) -> None:
-        """Propose a change if it is this voter's turn. The pause doubles after each proposal that fails."""
+        """Propose a membership change if it is this voter's turn. The retry delay doubles after each failure."""
         context, secret = self._context, self._holder.secret
         assert secret is not None, "autopilot requires a fleet secret"
         attempt = self._attempts.get(action)
@@ -189,7 +192,11 @@ class Autopilot(Service):
             attempt.failures += 1
 
     def _varied(self, details: Details, failures: int) -> Details:
-        """Return a random variant of a change that failed, because other voters may disagree about one member."""
+        """Vary a failed membership change at random before it is proposed again.
+
+        The change may have failed because other voters disagree about one of the members in it. The variant expires a
+        smaller subset of the workers, or picks the old and new voter at random.
+        """
         rng = self._context.rng
         match details:
             case ExpireWorkers(swarms=swarms):
@@ -264,9 +271,10 @@ class Autopilot(Service):
         return sorted((swarm for swarm in stable if stable[swarm] >= needed), key=lambda swarm: -stable[swarm])
 
     def _has_vacancy(self) -> bool:
-        """Whether a voter should be added. While the fleet is still being founded, `FleetVotes` adds the voters.
+        """Whether an established fleet has fewer voters than `--expect`, and can add one now.
 
-        No voter is added while another is absent, because a larger quorum would then depend on the new one.
+        This is False while any voter is absent, because the larger quorum would then depend on the new voter. It is
+        also False while the fleet is being founded, when `FleetVotes` adds the voters.
         """
         membership = self._context.chain.state.membership
         is_complete = not any(m.certified_weight and m.swarm in self.observed.absent for m in membership.members())
@@ -278,9 +286,10 @@ class Autopilot(Service):
         return [swarm for swarm in workers if absent.get(swarm, -1) >= duration]
 
     def _needs_majority_rule(self) -> bool:
-        """Whether three expected voters still use the two-thirds rule from a time when there were more.
+        """Whether the fleet should switch from the two-thirds quorum rule to a simple majority.
 
-        The rule is never relaxed if the federation's `quorum` parameter is `byzantine`.
+        This is the case if it once had more than three voters, but now has and expects exactly three. The rule is
+        never relaxed if the federation's `quorum` parameter is `byzantine`.
         """
         membership = self._context.chain.state.membership
         is_small = membership.electorate == self._context.config.expect == SMALL_FEDERATION

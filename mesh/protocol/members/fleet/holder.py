@@ -39,7 +39,7 @@ class Holder:
 
     @property
     def has_autopilot(self) -> bool:
-        """Whether this node runs with `--autopilot`, and has the secret and the rules that the option requires."""
+        """Whether autopilot is active: it needs `--autopilot`, a fleet secret, and a recent enough rules version."""
         is_possible = self.secret is not None and self._context.chain.standing.protocol_version >= AUTOPILOT
         return is_possible and self._context.config.autopilot
 

@@ -168,9 +168,10 @@ class FleetMeetings(Service):
         self._met[link.peer] = _Met(said, address, now, self._context.live_population())
 
     def _help_to_return(self, peer: PeerId, out: Outbox) -> None:
-        """If `peer` is an expired worker, start its readmission, or send it the addresses of those who can.
+        """If `peer` is an expired worker, start its readmission or refer it to the voters.
 
-        The voters may all be new to the worker, and only a member can ask for addresses with SEEK.
+        A node that cannot readmit the worker sends it the voters' addresses. The worker may not know any current
+        voter, and as a non-member it cannot look up addresses itself.
         """
         membership = self._context.chain.state.membership
         for member in membership.everyone.values():

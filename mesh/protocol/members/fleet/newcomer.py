@@ -293,7 +293,10 @@ class FleetNewcomer:
         out.send(peer, Channel.PRIORITY, MessageType.FLEET_REQUEST, request)
 
     def _ask_a_voter(self, now: Instant, out: Outbox) -> None:
-        """End a failed attempt. If none is in progress, ask the least recently asked voter for a ticket."""
+        """Ask the least recently asked voter for a ticket, unless a join attempt is still in progress.
+
+        An attempt that has failed or timed out is ended first.
+        """
         heard = self._contacts.heard()
         if (attempt := self._attempt) is not None:
             state, reason = attempt.joiner.progress if attempt.joiner else ("asking", "")
@@ -346,9 +349,9 @@ class FleetNewcomer:
                 out.add(effect)
 
     def _finish(self, joined: Joined, out: Outbox) -> None:
-        """Emit `Joined`, and close all links except the one to the voter.
+        """Emit `Joined`, and close all links except the link to the voter that issued the ticket.
 
-        The full node that replaces this machine has not vetted the other peers.
+        A full node now replaces this state machine, and it has not vetted the peers on the other links.
         """
         self._is_done = True
         voter = self._attempt.voter if self._attempt else None
@@ -393,9 +396,10 @@ class FleetNewcomer:
         return Wait("; ".join(filter(None, (wait.reason, setback, self._describe_copies(now)))), wait.whom)
 
     def _describe_copies(self, now: Instant) -> str:
-        """Describe the other addresses at which a node has this node's keys, or return "" if there are none.
+        """Return a warning if another address appears to host a node with this node's keys, otherwise "".
 
-        Such an address may also lead to this node through NAT or a load balancer, so it does not prove a copy.
+        This suggests a copied home but does not prove it, because the address may lead back to this node through NAT
+        or a load balancer.
         """
         places = [one for one, at in self._own_keys_at.items() if now < at + LASTS and one not in self._addresses]
         if not places:

@@ -21,7 +21,10 @@ class SecretChanged(Struct, frozen=True):
 
 
 class HostsTried(Struct, frozen=True):
-    """Reports an attempt to contact the bootstrap hosts. `silent` maps each host without a peer to the cause."""
+    """Reports an attempt to contact the bootstrap hosts.
+
+    `silent` maps each host at which no node was found to the reason.
+    """
 
     silent: Mapping[str, str]
 

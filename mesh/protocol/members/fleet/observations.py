@@ -31,7 +31,10 @@ class Observations:
         self.stable: dict[SwarmId, int] = {}  # standby machines that have been healthy without interruption
 
     def offered(self, swarm: SwarmId, now: Instant) -> None:
-        """Record an offer to vote, and probe its sender, because a resting link does not report its chain height."""
+        """Record that `swarm` has offered to become a voter.
+
+        If its link is not being pinged, ping it now to learn its current chain height.
+        """
         self._offers[swarm] = now
         if (link := self._context.links.of_swarm(swarm)) is not None and link.resting:
             self._context.links.ask(link.peer, now)
@@ -44,7 +47,10 @@ class Observations:
         self.absent, self.stable = {}, {}
 
     def update(self, now: Instant) -> None:
-        """Add the time since the last call to each duration, and drop the durations that have ended."""
+        """Update how long each member has been absent or ready to vote.
+
+        A member's duration is discarded as soon as it is no longer absent, or no longer ready.
+        """
         context = self._context
         elapsed, self._last = min(now - self._last, 2 * PERIOD), now
         if not self.is_trustworthy(now):
@@ -54,7 +60,7 @@ class Observations:
         self.stable = {m.swarm: self.stable.get(m.swarm, 0) + elapsed for m in members if self._is_standby(m, now)}
 
     def is_trustworthy(self, now: Instant) -> bool:
-        """Whether this node can reach a quorum, which shows that an unreachable member is not its own fault."""
+        """Whether this node can reach a quorum. If it cannot, it may be the one that is offline, not the others."""
         return quorate(self._context, now)
 
     def _is_absent(self, member: Member, now: Instant) -> bool:

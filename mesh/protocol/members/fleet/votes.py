@@ -51,7 +51,7 @@ class _MostVoters(Struct, frozen=True, array_like=True):
 
 
 class FleetVotes(Service):
-    """Proposes voting rights for a new fleet's members, and votes on marked proposals."""
+    """Proposes voting rights for a new fleet's members, and votes on the fleet's automatic proposals."""
 
     name = "fleet"
 
@@ -106,9 +106,9 @@ class FleetVotes(Service):
         self._context.timers.set("fleet votes", now, self._act)
 
     def _act(self, now: Instant, out: Outbox) -> None:
-        """Vote on marked proposals, and propose the next voter if one is needed.
+        """Vote on the fleet's automatic proposals, and propose the next voter if one is needed.
 
-        Either step may be rejected for now, so another check is scheduled shortly afterwards.
+        Either step can fail temporarily, so another check is scheduled shortly afterwards.
         """
         context, secret = self._context, self._holder.secret
         if secret is None or not self._holder.votes:
@@ -138,9 +138,9 @@ class FleetVotes(Service):
             context.timers.set("fleet votes", now + _CLOCKS_AGAIN, self._act)
 
     def _choice_on(self, proposal: Proposal, weights: list[Proposal]) -> str:
-        """Return this queen's vote on a marked proposal, or "" to cast none for now.
+        """Return this queen's vote on one of the fleet's automatic proposals, or "" to cast none for now.
 
-        `weights` lists the open, marked `set_weight` proposals, oldest first.
+        `weights` lists the fleet's open `set_weight` proposals, oldest first.
         """
         body = proposal.body
         details = read_details(body.subject, body.action, body.details)
@@ -164,7 +164,11 @@ class FleetVotes(Service):
         return link is not None and link.clock_offset_ms is not None and abs(link.clock_offset_ms) <= WINDOW_MS
 
     def _has_room(self) -> bool:
-        """Whether the fleet is still being founded. With autopilot, all voters must agree, so the chain decides."""
+        """Whether the fleet is still being founded, which means that it has never had `--expect` voters.
+
+        With autopilot, the highest voter count so far is read from the chain, so that all voters get the same answer.
+        Otherwise it comes from this node's own record.
+        """
         most = self._context.chain.state.membership.peak if self._holder.has_autopilot else self._most_voters
         return most < self._context.config.expect
 

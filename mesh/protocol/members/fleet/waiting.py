@@ -45,9 +45,10 @@ def wait_of(contacts: Contacts, election: Election | None, silent: Mapping[str, 
 
 
 def expect_mismatch(own: int, others: Mapping[str, int]) -> str:
-    """Describe the machines whose `--expect` differs from `own`, or return "". `others` maps their names to it.
+    """Return a warning about machines whose `--expect` differs from this node's value `own`, or "" if none does.
 
-    Machines without `--expect` have the value 0, and are not compared.
+    `others` maps machine names to their `--expect` values. A value of 0 means that the option is not set, and is
+    ignored.
     """
     differing = [f"{name} has {expect}" for name, expect in sorted(others.items()) if expect not in (0, own)]
     if not own or not differing:
