@@ -22,7 +22,7 @@ def changes_rules(paths: Iterable[bytes]) -> bool:
 
 
 def exposed(place: Path, known: set[bytes]) -> list[bytes]:
-    """Return the files that git lists in the directory `place` but that are not in the set `known`.
+    """Return the files in the directory `place` that git does not ignore and that are not in the set `known`.
 
     A directory that contains no known files is returned as a single path.
     """
@@ -30,7 +30,7 @@ def exposed(place: Path, known: set[bytes]) -> list[bytes]:
 
 
 def exposed_by(patch: Patch, place: Path) -> list[bytes]:
-    """Return the paths in the directory `place` that git lists but that the conversation's ignore rules exclude."""
+    """Return the paths in the directory `place` that are excluded from the conversation but not ignored by git."""
     paths = set() if patch.conversation.sent.checkout is None else set(git.repository_paths(place, lambda _: None))
     refused = patch.conversation.rules.refused(paths)
     return outermost(refused, paths - refused.keys())

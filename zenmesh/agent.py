@@ -101,7 +101,8 @@ class Task:
     def after(self) -> list[dict[str, Any]]:
         """The tasks that this task depends on.
 
-        Each is a dictionary with the keys `task`, `name`, `swarm`, `answer`, `diff` and `cut`.
+        Each is a dictionary with the keys `task`, `name`, `swarm`, `answer`, `diff` and `cut`. `cut` is true if the
+        content was truncated.
         """
         try:
             return list(json.loads(Path(os.environ["ZENMESH_AFTER"]).read_bytes()))
@@ -349,10 +350,10 @@ class Task:
                 cancel()
 
     def _end(self) -> None:
-        """Mark the task as ended, so that no new once-only action starts.
+        """Mark the task as ended, so that no new once-only action can start.
 
-        The caller must wait until `_granted` is empty before reporting the task's outcome, because that report
-        releases all grants.
+        Before reporting the task's outcome, the caller must wait for the actions in progress (`_granted`) to finish.
+        Reporting the outcome releases the task's permission to run those actions.
         """
         with self._changes:
             self._ended = True
@@ -492,7 +493,10 @@ class _Changes:
 
 
 def _encode(op: str, members: dict[str, object]) -> bytes:
-    """Encode a message to the node. Invalid Unicode is an error in a result, and is replaced elsewhere."""
+    """Encode a message to the node as JSON.
+
+    Invalid Unicode raises an error in a "result" message. In all other messages, the invalid characters are replaced.
+    """
     text = json.dumps({"op": op, **members}, allow_nan=False, ensure_ascii=False)
     return text.encode(errors="strict" if op == "result" else "replace")
 
@@ -522,7 +526,7 @@ class _Node:
             self._output.flush()
 
     def listen(self) -> None:
-        """Read the node's messages until `drain` arrives or the input closes."""
+        """Read and handle the node's messages, until the node sends `drain` or closes standard input."""
         task, resumed = None, False
         try:
             for message in map(json.loads, self._input):

@@ -218,8 +218,8 @@ class Canary:
     def scenario(self, seed: int) -> Scenario | None:
         """Return the scenario that tests this bug with the given seed.
 
-        Returns None if the seed is unusable because it makes a host hostile that the scenario requires to converge
-        (see `core`).
+        The `core` attribute lists the hosts that must converge at the end of the run. If the seed makes one of those
+        hosts hostile, the seed is unusable and the result is None.
         """
         if self.autopilot:
             return replace(rollout.rollout(seed, self.swarms), canary=self.name)

@@ -20,7 +20,7 @@ def _trusts_proposer(autopilot: Autopilot, proposal: Proposal, now: Instant) -> 
 
 
 class ReplacesOnHearsay(Rules):
-    """Injected bug: a voter approves the replacement of any voter that another voter reports as lost."""
+    """Injected bug: a voter approves every proposal to replace a voter, without checking that the voter is lost."""
 
     def booted(self, process: Running) -> None:
         if isinstance(process.node, Node):

@@ -13,7 +13,7 @@ from wire.ids import PeerId
 
 
 def _is_silent(election: Election, heard: Mapping[PeerId, Heard]) -> bool:
-    """Treat an unreachable candidate as if it had withdrawn."""
+    """Injected bug: a machine stops supporting a candidate founder once it no longer hears from that candidate."""
     pledge = election.chosen.pledge
     is_silent = pledge is not None and not election.stands and pledge.peer not in heard
     return is_silent or Election.is_released(election, heard)

@@ -52,14 +52,14 @@ class ProbesBehindData(Rules):
 def _add_to_one_area(
     staging: Staging, author: Author, entries: Mapping[bytes, bytes], limits: Limits, stream: object = None
 ) -> None:
-    """Stage a log's entries in a single area that all sync sessions share."""
+    """Injected bug: collect the log entries received from different sync sessions in a single staging area."""
     if stream is not None and min(entries, default=b"\xff") <= (staging.last_path(author) or b""):
         raise ProtocolViolation("streamed entries are not in ascending order")
     Staging.add(staging, author, entries, limits, stream)
 
 
 def _unshared(shares: Shares, author: Author, session: object = None) -> bool:
-    """Allow every sync session to fetch every log, even one that another session is already fetching."""
+    """Injected bug: let a sync session fetch a log even if another session is already fetching that log."""
     return True
 
 

@@ -53,7 +53,7 @@ class NoPermit(Rules):
 
 
 class OpenPermit(Rules):
-    """Injected bug: a task's permit omits the `--to` restriction, so the task can be moved to any swarm."""
+    """Injected bug: a borrower ignores `--to` when it authorizes moves, so the task can be moved to any swarm."""
 
     def booted(self, process: Running) -> None:
         tasks: Any = process.node.services.find(Tasks)

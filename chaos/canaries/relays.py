@@ -1,4 +1,4 @@
-"""Injected bugs in the relay: a former member keeps its relay slot, or obtains a new slot."""
+"""Injected bugs that let a former member of the federation keep or obtain a connection slot on the relay."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from wire.ids import PeerId
 
 
 def _nobody(places: Places, now_ms: int) -> list[PeerId]:
-    """Skip rechecking the connected nodes when the membership changes."""
+    """Injected bug: the relay disconnects no nodes when the membership changes."""
     return []
 
 
@@ -21,7 +21,10 @@ class PlaceOutlivesMembership(Rules):
 
 
 class RelayForgetsMembers(Rules):
-    """Injected bug: a restarted relay forgets the membership, and accepts a former member's outdated list."""
+    """Injected bug: a restarted relay forgets who the members are.
+
+    A former member can then gain access by presenting an outdated membership list.
+    """
 
     def relay_started(self, places: Places) -> None:
         places.federations.clear()

@@ -18,11 +18,14 @@ from wire.time import Instant
 
 
 def _never_forget(check: OwnLogCheck, now: Instant) -> None:
-    """Never expire a peer's unproven claim about the length of this queen's log."""
+    """Injected bug: a peer's claim about the length of this queen's log never expires, even if it is not proven."""
 
 
 class ClaimsBindForever(Rules):
-    """Injected bug: a peer's unproven claim about a queen's log blocks the queen from signing until a restart."""
+    """Injected bug: a peer can stop a queen from signing by falsely claiming to have more of the queen's log.
+
+    The unproven claim should expire. With this bug, it stays in effect until the queen restarts.
+    """
 
     def booted(self, process: Running) -> None:
         plant(process.node.services.find(OwnLogCheck)._forget_claims, _never_forget)

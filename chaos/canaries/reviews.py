@@ -35,7 +35,11 @@ class SentBackCounts(Rules):
 
 
 class RevisionPaidTwice(Rules):
-    """Injected bug: with each report, a requester pays the total cost of all revisions instead of its increase."""
+    """Injected bug: a requester is charged more than once for the same revisions of a change.
+
+    Each usage report contains a running total. The requester adds the whole total to its cost, instead of only the
+    increase since the previous report.
+    """
 
     def booted(self, process: Running) -> None:
         def apply(reports: RequestReports, task: Task, *arguments: Any) -> None:
@@ -46,7 +50,10 @@ class RevisionPaidTwice(Rules):
 
 
 class CancellationWins(Rules):
-    """Injected bug: a requester takes its own cancellation for final, and ignores a decision that crossed it."""
+    """Injected bug: a requester treats its cancellation of a change request as final.
+
+    It therefore ignores a decision that the project's owner made before the cancellation arrived.
+    """
 
     def booted(self, process: Running) -> None:
         requests = process.node.services.find(SentRequests)

@@ -15,7 +15,7 @@ from crdt.scan import effect_of
 
 
 def _skip_removals(log: OwnerLog, ops: Sequence[bytes], seq: int, hlc: int) -> Undo:
-    """Apply a batch without its removals."""
+    """Injected bug: apply a batch of operations to a log, but skip the operations that remove data."""
     return OwnerLog._change(log, [op for op in ops if effect_of(op)[1]], seq, hlc)
 
 

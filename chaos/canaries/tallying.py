@@ -63,7 +63,7 @@ class BallotAfterDeadline(Rules):
 
 
 class _ClaimedWeightStep(BlockApplication):
-    """Counts each ballot with the weight that it claims."""
+    """A faulty `BlockApplication` that trusts the weight stated in each ballot instead of the voter's real weight."""
 
     def transact(self, raw: bytes) -> None:
         super().transact(raw)
@@ -81,7 +81,10 @@ class _ClaimedWeightStep(BlockApplication):
         super().tally()
 
     def _as_claimed(self, entry: OpenProposal) -> ValidatorSet:
-        """Return the voters with the weights that their ballots claim. The total weight is unchanged."""
+        """Return the voters, with each voter's weight replaced by the weight stated in its ballot.
+
+        The total voting weight is unchanged.
+        """
         voters = self.before.validators
         claimed = tuple(
             replace(v, weight=_CLAIMS.get((entry.proposal.id, v.swarm), v.weight)) for v in voters.validators

@@ -56,7 +56,7 @@ def _message_without_hashes(session: SyncSession, message: _Heard) -> list[SyncE
 
 
 def _with_local_hash(session: SyncSession, said: Said) -> Said:
-    """Replace the hash in a peer's claim with the local hash at that sequence number."""
+    """Injected bug: replace the log hash that a peer reported with the local hash, so that the two always match."""
     log = session._replica.logs.get(said.author)
     mine = log.head_at(said.seq) if log is not None else None
     return said if mine is None else structs.replace(said, hash=mine.hash)

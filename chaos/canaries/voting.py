@@ -1,4 +1,4 @@
-"""Injected consensus bugs: votes sent too early or too late, false quorums, and timeouts that never reset."""
+"""Injected consensus bugs: votes sent at the wrong time, wrong quorum checks, and view timeouts that never reset."""
 
 from __future__ import annotations
 
@@ -43,12 +43,12 @@ class VoteBeforeFsync(Rules):
 
 
 def _plan_without_lock(elections: ViewChangeRules, changes: Iterable[Change]) -> NewViewPlan:
-    """Plan a new view without re-proposing the block that was prepared in an earlier view."""
+    """Injected bug: plan a new view without re-proposing the block that was prepared in an earlier view."""
     return replace(ViewChangeRules.plan(elections, changes), forced=None)
 
 
 def _begin_epoch(views: Views) -> None:
-    """Inject the bug again at the start of each new epoch."""
+    """Start a new epoch as usual, and then inject the `_plan_without_lock` bug into its view change rules."""
     Views.begin_epoch(views)
     plant(views._change_rules.plan, _plan_without_lock)
 
@@ -68,7 +68,7 @@ def _allow_left_views(rules: SafetyRules, phase: Phase, core: Core) -> bool:
 
 
 def _commit_in_left_views(normal_case: NormalCase, now: Instant) -> None:
-    """Send COMMIT for a prepare quorum in a view that the replica has already abandoned."""
+    """Injected bug: send COMMIT when a quorum has sent PREPARE, even if the replica has already left that view."""
     state = normal_case._state
     for view in state.votes.views(Phase.PREPARE, state.height):
         agreed = state.agreed(Phase.PREPARE, view)
@@ -127,7 +127,7 @@ class QuorumLessOne(Rules):
 
 @dataclass(frozen=True, kw_only=True)
 class _ReachableOnly(ValidatorSet):
-    """Leaves unreachable voters out of the total weight."""
+    """A faulty voter set whose total weight excludes unreachable voters, which makes the quorum too small."""
 
     reachable: Callable[[], set[SwarmId]]
 

@@ -78,7 +78,10 @@ class Checker:
         return iter(())
 
     def releasing(self, world: World, process: Running, effect: Effect) -> Iterator[str]:
-        """Called before `process` releases an effect of a type that `judges` lists."""
+        """Called before `process` carries out an effect, such as sending a message.
+
+        This hook is called only for the effect types listed in the checker's `judges` attribute.
+        """
         return iter(())
 
     def ended(self, world: World, core: Sequence[Host]) -> Iterator[str]:

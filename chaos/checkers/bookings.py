@@ -57,7 +57,10 @@ class Booked(Checker):
                 yield "the lender confirmed a booking before persisting it"
 
     def stepped(self, world: World, process: Running, event: InEvent) -> Iterator[str]:
-        """Check that granting a lease to a borrower without a booking leaves enough agents for current bookings."""
+        """Check that a new lease leaves the lender enough free agents to honour its current bookings.
+
+        Leases granted to a borrower that has a current booking are not checked.
+        """
         if not (isinstance(event, MessageReceived) and code_of(event.message) == MessageType.LEASE_REQUEST):
             return
         context, lending = process.node.context, process.node.services.find(Lending)

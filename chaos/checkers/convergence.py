@@ -41,7 +41,10 @@ def converged(world: World, core: Sequence[Host]) -> bool:
 
 
 def _missed(world: World, host: Host, core: Sequence[Host]) -> list[str]:
-    """Return the neighbours to which `host` has no link, direct or relayed."""
+    """Return the names of the hosts in `core` that `host` should be connected to, but is not.
+
+    A relayed connection counts as a connection.
+    """
     if host.process is None or host.rotten:
         return []
     context = host.process.node.context

@@ -1,7 +1,7 @@
 """A9: no acknowledged turn of a conversation is lost, and no checkpoint is replaced by an older one.
 
-A turn is acknowledged once its borrower has recorded it as done. A conversation is exempt if one of its hosts is
-Byzantine, if a host's disk was lost or corrupted, or if the borrower's swarm has had a takeover.
+A turn is acknowledged once its borrower has recorded it as done. A conversation is not checked if one of its hosts is
+Byzantine, if a host's disk was lost or corrupted, or if a backup has replaced the borrower's queen.
 """
 
 from __future__ import annotations
@@ -84,9 +84,10 @@ def _parts(world: World, checkpoint: Checkpoint | None) -> dict[str, Lines]:
 
 
 def _is_older(new: dict[str, Lines], old: dict[str, Lines]) -> bool:
-    """Return True if the checkpoint `new` is missing work that `old` contains.
+    """Return True if the checkpoint `new` is missing work that the checkpoint `old` contains.
 
-    `new` may omit the history entirely, because a lender is allowed to keep the history private.
+    A checkpoint that has no conversation history at all is compared by its edits only, because a lender is allowed to
+    keep the history private.
     """
     new = {EDITS: (), **new}
     return any(new[part][: len(lines)] != lines for part, lines in old.items() if part in new)

@@ -90,7 +90,11 @@ def _is_own_to_review(node: Node, kind: RecordKind, body: bytes) -> bool:
 
 
 def _borrower_of(review: Review) -> str:
-    """Return the borrower of a review, or "" if the review's contents are deleted and only its outcome remains."""
+    """Return the peer ID of a review's borrower.
+
+    Return "" if the review is closed and its contents have been deleted, because it then holds none of the borrower's
+    data.
+    """
     texts = review.draft.requests, review.change.diff, review.answer, review.result and review.result.value
     return review.draft.borrower if review.is_open or review.draft.changes or any(texts) else ""
 

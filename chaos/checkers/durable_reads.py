@@ -1,8 +1,11 @@
 """S3, S4: a node builds only on durable data, and signs nothing while its own log may be incomplete.
 
-Startup can go wrong in two ways. First, the data read may be only in the page cache, after a failed sync or a kill
-between write and sync. A power cut would lose it and all that depends on it. Second, a damaged disk may have lost
-batches that the node signed. Such a node signs nothing new until its peers have confirmed where its log ends.
+This guards against two problems at startup:
+
+- After a failed sync, or a kill between a write and its sync, the data that a node reads may exist only in the page
+  cache. A power cut would lose that data and everything that depends on it.
+- A damaged disk may have lost batches that the node signed. Such a node must sign nothing new until its peers have
+  confirmed where its log ends.
 """
 
 from __future__ import annotations

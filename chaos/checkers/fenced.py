@@ -49,7 +49,10 @@ class Fenced(Checker):
 
     @staticmethod
     def _beyond(world: World, process: Running, rows: Sequence[Row]) -> Iterator[str]:
-        """Report logs that extend past the end of their term, as known at this node's chain height."""
+        """Report any log in which the node has stored a batch from after the end of the batch's term.
+
+        A term counts as ended only if the node's own chain already contains the block that ends it.
+        """
         height = min(process.node.context.chain.height, world.ledger.height)
         everyone = world.ledger.state(height).membership.everyone
         for row in rows:

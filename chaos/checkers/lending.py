@@ -77,8 +77,10 @@ def is_sound(world: World, host: Host) -> bool:
 def lenders_of(world: World, host: Host, core: Sequence[Host], task: Task | None = None) -> list[Host]:
     """Return the hosts in `core` whose agents `host` may borrow for a task.
 
-    A federation policy may forbid borrowing the task's agent type, or borrowing at all. A conversation can only
-    continue on its current lender if that lender keeps the history private, or is hostile and may withhold it.
+    The federation's policy may forbid `host` to borrow the task's agent type, or to borrow at all.
+
+    A conversation is restricted to its current lender if no other lender may be able to get its history. That is the
+    case if the current lender keeps the history private or is hostile.
     """
     assert host.process is not None, "the host must be running"
     scenario, type_ = world.scenario, POOL.type if task is None else task.type
@@ -126,7 +128,7 @@ def unfinished(world: World, core: Sequence[Host]) -> list[tuple[Host, str]]:
 
 
 def _awaits_others(store: TaskStore, task: Task) -> bool:
-    """Return True if `task` depends on a task that has not ended, or whose change still waits for review."""
+    """Return True if `task` is blocked by a dependency that is unfinished, or whose change is awaiting review."""
     earlier = filter(None, map(store.get, task.after if task.blocked else ()))
     return any(turn.is_open for one in earlier for turn in store.with_next_turns(one))
 
@@ -148,7 +150,10 @@ def _may_run(world: World, task: Task, borrower: Host, lender: Host) -> bool:
 
 
 def _trusted(world: World, task: Task) -> bool:
-    """Return True if no attempt ran on a hostile lender, which could forge the result or corrupt a checkpoint."""
+    """Return True if none of the task's attempts ran on a hostile lender.
+
+    A hostile lender could forge the task's result or corrupt its checkpoint.
+    """
     return not any(host.byzantine for attempt in task.attempts for host in world.instances(PeerId(attempt.lender)))
 
 

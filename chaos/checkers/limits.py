@@ -61,8 +61,8 @@ class Confined(Checker):
 class Budgeted(Checker):
     """Checks that a task's actual token usage, summed over all agents, stays within the task's budget.
 
-    Each time a run starts, it may exceed the budget by the cost of one step. A task is exempt if a new queen resumed
-    it without the old queen's latest usage or reservation.
+    Each run of the task may overshoot the budget by the cost of one agent step. A task is not checked if a backup
+    took it over without the old queen's latest record of the tokens spent or reserved.
     """
 
     name = "budgeted"

@@ -1,9 +1,11 @@
 """S15: a node in a minority refuses to propose, vote or leave.
 
-Such a request may succeed only if, at some point between the request and the reply, the node could reach a quorum of
-the epoch's voting weight, including its own. Checking only at the time of the reply would be wrong, because a fetched
-block may have started a new epoch by then. A peer counts as unreachable once it has been silent for the profile's
-contact window. The `certified` checker verifies that no block is decided without a quorum.
+Such a request may succeed only if the node could reach a quorum of the epoch's voters, counting itself, at some point
+between the request and the reply. It is not enough to check at the time of the reply, because the node may have
+fetched a block that started a new epoch by then.
+
+A peer counts as unreachable once it has been silent for the profile's `contact_window`. A separate checker,
+`certified`, verifies that no block is decided without a quorum.
 """
 
 from __future__ import annotations
@@ -26,7 +28,8 @@ _PROMISES = (Propose, Vote, Leave, Resign)
 class MinorityRefuses(Checker):
     """Checks that a node without a quorum refuses to propose, vote or leave.
 
-    To do so, it records each process's requests, and when the process last heard from each peer by its own clock.
+    It records the requests sent to each process, and the time at which the process last heard from each peer. Times
+    are measured on that process's clock.
     """
 
     name = "alone"
@@ -61,9 +64,9 @@ class MinorityRefuses(Checker):
             yield f"the node accepted {what} without a quorum: only {lacks} is reachable"
 
     def _lacks(self, world: World, process: Running) -> str:
-        """Describe the voting weight that `process` can reach if that weight is less than a quorum.
+        """Check whether `process` can reach a quorum of voters, and return "" if it can.
 
-        Otherwise return "".
+        Otherwise, return a description of the weight that it can reach, such as "2 of 5 voting weight".
         """
         context = process.node.context
         heard, now = self._heard.of(process), process.host.clocks.monotonic(world.now)

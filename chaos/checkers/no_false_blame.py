@@ -58,9 +58,9 @@ def _excused(world: World, process: Running, effect: Disconnect) -> bool:
 
 
 def _was_out(world: World, process: Running, peer: PeerId) -> bool:
-    """Return True if this node has been a non-member at any time since its handshake with `peer`.
+    """Return True if this node's swarm has been a non-member at any time since the node's handshake with `peer`.
 
-    In that case, `peer` may not have learned yet that the node has been readmitted.
+    If so, `peer` may still treat the node as a non-member, even if the swarm has since been readmitted.
     """
     link, ledger = process.node.context.links.get(peer), world.ledger
     since = ledger.height if link is None or link.hello is None else min(link.hello.height, ledger.height)
@@ -69,9 +69,10 @@ def _was_out(world: World, process: Running, peer: PeerId) -> bool:
 
 
 def _disturbed(world: World, process: Running, peer: PeerId) -> bool:
-    """Return True if a fault affected the link while the node was waiting for HELLO or for a ping response.
+    """Return True if a fault affected the link to `peer` while the node was waiting for HELLO or a ping response.
 
-    A fixed grace period after the fault would not work, because a node's timeouts change while it waits.
+    This compares the time of the fault with the start of the wait. Allowing a fixed period after each fault would be
+    inaccurate, because the node's timeouts can change during the wait.
     """
     link, disturbed = process.node.context.links.get(peer), world.links.disturbed(process.host, peer)
     if link is None or disturbed is None:

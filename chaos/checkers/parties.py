@@ -1,7 +1,8 @@
 """A7: only a node that is involved in a task can report its result, request its effects, use its lease or move it.
 
-A node is involved once the borrower, or another involved node, has sent it the task. A hostile node that is involved
-may pass the task to anybody. For such a task, the only check is that a forged result is attributed to its author.
+A node is involved once the borrower, or another involved node, has sent it the task. An involved node that is hostile
+can forward the task to any other node. In that case, the checker only verifies that a forged result is attributed to
+the node that forged it.
 """
 
 from __future__ import annotations

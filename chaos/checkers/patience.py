@@ -1,7 +1,7 @@
-"""Computes an upper bound on the time that view changes may take before the next decision.
+"""Computes an upper bound on the time that view changes may take before the next block is decided.
 
-Each failed view doubles the timeout of the next. One view may fail for each voter that cannot lead. Two more are
-allowed, for the view change itself and for wrong clocks.
+Each failed view doubles the timeout of the next view. The bound allows one failed view for each voter that is unable
+to act as leader. It allows two more views to account for the view change itself and for wrong clocks.
 """
 
 from __future__ import annotations
@@ -50,10 +50,10 @@ class Patience:
         return _views(core, failed, sum(voter.swarm not in able for voter in voters))
 
     def more(self, world: World, core: Sequence[Host], gone: int) -> int:
-        """Return how much longer the next decision may take because of views that have already failed.
+        """Return the extra time to allow for the next decision, because failed views have increased the timeout.
 
-        `gone` is the number of stopped voters. The time for the views that they would have led is not included in the
-        result.
+        `gone` is the number of stopped voters. The result excludes the time that view changes would take to skip
+        those voters if no view had failed earlier.
         """
         return max(0, self.longest(world, core) - _views(core, 0, gone))
 

@@ -14,7 +14,10 @@ from mesh.protocol.events import InEvent
 
 
 class RelayPlaces(Checker):
-    """Checks that only members have relay slots, according to the latest epoch that the relay has been told about."""
+    """Checks that no former member has a connection slot on the relay.
+
+    Membership is taken from the latest epoch that a node has presented to the relay.
+    """
 
     name = "relay-places"
 

@@ -205,15 +205,19 @@ def undecided(world: World, core: Sequence[Host]) -> list[str]:
 
 
 def _has_lapsed(task: Task) -> bool:
-    """Return True if the borrower expired the review because the borrower or the owner left the federation.
+    """Return True if the borrower marked the task's review as expired because either party left the federation.
 
-    The owner may not have seen that departure.
+    The project's owner may not know about the departure, so the owner's record of the review may differ.
     """
     return task.review is not None and task.review.state is ReviewState.EXPIRED and bool(task.review.note)
 
 
 def _outcome(task: Task) -> tuple[object, ...]:
-    """Return a task's result. A task that was given up may still learn of a review that crossed its cancellation."""
+    """Return a task's result and review ID, which are compared to detect a task that has two different results.
+
+    The review ID is included only for a task in state DONE. A cancelled task may still receive a review that the
+    project's owner created before the cancellation arrived.
+    """
     return task.value, task.state is TaskState.DONE and task.review and task.review.id
 
 

@@ -24,7 +24,7 @@ _RECONNECT = 20 * SECOND  # two nodes may need this long to reconnect after an o
 
 
 class SafeRollout(Checker):
-    """Checks a fleet's autopilot against what really happened to its machines."""
+    """Checks the decisions of a fleet's autopilot against the outages that actually occurred in the simulation."""
 
     name = "safe-rollout"
 

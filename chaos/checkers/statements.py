@@ -48,7 +48,10 @@ class Statement(NamedTuple):
         return self.kind, self.epoch, self.view, self.height
 
     def is_of(self, process: Running) -> bool:
-        """Return True if this process's queen signed the statement. A PRE_PREPARE is attributed to its sender."""
+        """Return True if the statement was signed by the queen that runs in `process`.
+
+        Always returns True for a statement that does not identify its signer, such as a PRE_PREPARE.
+        """
         me = process.node.context.me
         return self.voter in (None, me.swarm) and self.key in (None, me.queen_key.public)
 
@@ -122,11 +125,14 @@ def certificate_error(world: World, raw: bytes, content: ContentType, voters: Va
 
 
 def core_in(raw: bytes) -> Core:
-    """Decode the signed core of a certificate, without verifying it."""
+    """Decode the `Core` of a certificate, which is the data that the voters signed. Signatures are not verified."""
     return cbor.decode_as(cbor.decode_as(raw, Certificate, _LIMIT).core, Core)
 
 
 def promised(world: World) -> bool:
-    """Return True if agreement is guaranteed: few enough voters are Byzantine or had their disks rolled back."""
+    """Return True if consensus is guaranteed to be safe in this run.
+
+    The guarantee holds only if few enough voters are Byzantine, or have a disk that was lost or rolled back.
+    """
     liars = [host.home.swarm for host in world.hosts.values() if not host.honest]
     return world.ledger.promised(liars)

@@ -1,9 +1,11 @@
 """L4: a lost queen is fenced, and its successor becomes ACTIVE, within the time that the profile specifies.
 
 The check applies after the faults end, if the healed hosts form a quorum. It covers each swarm whose queen is still
-down and that has a backup among the healed hosts. The clock starts once all healed hosts are running, in service and
-connected, and the latest block is not in the future for any of them. Extra time is allowed for views that failed
-earlier and for views whose leader was not healed (see `patience`).
+down and that has a backup among the healed hosts.
+
+The time limit starts once all healed hosts are running, in service and connected, and their clocks have reached the
+latest block's timestamp. Extra time is allowed for consensus views that failed earlier, and for views whose leader
+was not healed (see `chaos.checkers.patience`).
 """
 
 from __future__ import annotations
@@ -76,9 +78,9 @@ def awaited(world: World, core: Sequence[Host]) -> list[Vacancy]:
 
 
 class Origins:
-    """Records the queen under which each piece of work began.
+    """Records which queen was in charge when each piece of work began.
 
-    A takeover is only allowed to lose work that began under an earlier queen.
+    When a backup takes over, only work that began under an earlier queen may be lost.
     """
 
     def __init__(self) -> None:
@@ -105,7 +107,7 @@ def was_replaced(world: World, host: Host) -> bool:
 
 
 def _heir(host: Host, backups: Sequence[Backup]) -> bool:
-    """Return True if the key of `host` is registered as a backup."""
+    """Return True if `host` is one of `backups`, as identified by its queen key."""
     return any(backup.key == host.home.queen.public for backup in backups)
 
 
@@ -151,9 +153,9 @@ class Succession(Checker):
 
 
 def _connected(world: World, core: Sequence[Host]) -> bool:
-    """Return True if all expected hosts are running, in service and connected.
+    """Return True if all hosts that must converge are running, in service and connected to each other.
 
-    In addition, the latest block must not be in the future according to any of their clocks.
+    In addition, each host's wall clock must have reached the timestamp of the latest block.
     """
     hosts = expected(world, core)
     serve = all(host.process is not None and in_service(world, host) for host in hosts)

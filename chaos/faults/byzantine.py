@@ -112,7 +112,10 @@ class ByzantineQueen:
         return _packed(MessageType.VIEW_CHANGE, ViewChange(sealed, certificate, block))
 
     def beginning(self, view: NewView, header: NewViewHeader) -> bytes:
-        """Return a signed NEW_VIEW message whose header covers the VIEW_CHANGE messages in `view`."""
+        """Return a NEW_VIEW message for `view`, signed by this queen.
+
+        The hash in `header` is first updated to match the VIEW_CHANGE messages that `view` contains.
+        """
         header = replace(header, changes_hash=hash_of_changes(view.changes))
         sealed = cose.seal(ContentType.NEW_VIEW, cbor.encode_struct(header), self.key, self.federation)
         return _packed(MessageType.NEW_VIEW, replace(view, header=sealed))
@@ -144,7 +147,10 @@ def _two_votes(liar: ByzantineQueen, kind: MessageType, message: bytes, rng: Rng
 
 
 def changed_ballot(message: bytes, key: SigningKey, change: Callable[[BallotBody], BallotBody]) -> bytes | None:
-    """Return the ballot altered by `change` and signed again, or None for any other transaction."""
+    """Apply the function `change` to the ballot in `message`, and return a new message with the ballot re-signed.
+
+    Return None if `message` contains a transaction other than a ballot.
+    """
     tx = decode_tx(unpack_message(message)[1])
     if not isinstance(tx, BallotTx):
         return None
@@ -207,7 +213,10 @@ def _block_at(liar: ByzantineQueen, height: int | None = None) -> tuple[bytes, b
 
 
 def _false_lock(liar: ByzantineQueen, kind: MessageType, message: bytes, rng: Rng) -> Iterator[bytes]:
-    """Claim to have prepared a block that nobody prepared, with an unrelated certificate or no certificate."""
+    """Byzantine fault: send a VIEW_CHANGE that falsely claims that a block was prepared.
+
+    The message includes either an unrelated certificate or no certificate.
+    """
     change, header = _open_change(message)
     block, certificate = _block_at(liar) or (None, None)
     digest = sha256(header.committed_hash) if block is None or rng.random() < 0.5 else block_hash(block)
@@ -244,7 +253,10 @@ def _old_view(liar: ByzantineQueen, kind: MessageType, message: bytes, rng: Rng)
 
 
 def _unbound_view(liar: ByzantineQueen, kind: MessageType, message: bytes, rng: Rng) -> Iterator[bytes]:
-    """Byzantine fault: as the leader, start a view that ignores the locked block, and propose a different block."""
+    """Byzantine fault: as the leader of a new view, ignore the block that was prepared in an earlier view.
+
+    The leader proposes a different block instead.
+    """
     raw = unpack_message(message)[1]
     if kind is MessageType.PRE_PREPARE:
         core = cbor.decode_as(cbor.decode_as(raw, PrePrepare, _LIMIT).core, Core)
@@ -261,7 +273,10 @@ def _unbound_view(liar: ByzantineQueen, kind: MessageType, message: bytes, rng: 
 
 
 def _unlocked(liar: ByzantineQueen, raw: bytes) -> bytes:
-    """Remove the locked block from a VIEW_CHANGE if this queen signed it. Other queens' messages are unchanged."""
+    """If this queen signed the VIEW_CHANGE message `raw`, return it re-signed without its prepared block.
+
+    A message that another queen signed is returned unchanged.
+    """
     envelope = cose.parse(raw)
     if envelope.kid != liar.key.public:
         return raw
@@ -339,7 +354,7 @@ def _large_blocks(liar: ByzantineQueen, kind: MessageType, message: bytes, rng: 
 
 
 def _just_in_time(liar: ByzantineQueen, kind: MessageType, message: bytes, rng: Rng) -> Iterator[bytes]:
-    """Byzantine fault: delay consensus messages until the next ping, when the view is about to time out."""
+    """Byzantine fault: slow down consensus by holding back messages until the node sends its next ping."""
     if kind is MessageType.PING:
         yield from liar.late
         yield message

@@ -82,7 +82,10 @@ def perform(world: World, action: AnyAction) -> None:
 
 
 def _aim(world: World, action: AnyAction, until: int) -> None:
-    """Perform an action as soon as its roles, such as "leader", can be resolved to hosts. Give up at `until`."""
+    """Resolve the roles in an action, such as "leader", to hosts, and then perform the action.
+
+    If no host has one of the roles yet, keep retrying until the time `until`, and then skip the action.
+    """
     try:
         aimed = aim(action, list(world.hosts), lambda role: leader(world) if role == LEADER else lender(world))
     except Vacant as vacant:
@@ -205,7 +208,10 @@ def _disk(world: World, action: Disk) -> None:
 
 
 def _end_disk_fault(world: World, host: Host, fault: DiskFault) -> None:
-    """End a disk fault on the host's current disk, which a crash may have replaced since the fault began."""
+    """End a "disk full" or "fsync error" fault on `host`.
+
+    The disk is looked up when the fault ends, because a crash during the fault replaces the host's disk object.
+    """
     if fault is DiskFault.FULL:
         host.disk.capacity = None
     else:

@@ -87,7 +87,7 @@ def _stolen_effects(host: Host, victim: _Victim, rng: Rng) -> _Forged:
 
 
 def _foreign_leases(host: Host, victim: _Victim, rng: Rng) -> _Forged:
-    """Send messages to the lender as if the cheating host held the lease."""
+    """Send the lender forged messages that only the real holder of the run's lease is allowed to send."""
     order = victim.order
     yield victim.lender, MessageType.EFFECT_ANSWER, work.EffectAnswer(order.run, ONCE, 1, granted=True)
     yield victim.lender, MessageType.TASK_CANCEL, work.TaskCancel(order.run)

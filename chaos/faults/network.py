@@ -39,7 +39,11 @@ def _clog(world: World, action: Clog) -> None:
 
 
 def _close(world: World, directions: Sequence[_Direction], what: Literal["cuts", "clogs"], for_ms: int) -> None:
-    """Block each link with a cut or clog for `for_ms`. A link reopens once all its cuts and clogs have ended."""
+    """Block the links in `directions` for `for_ms` milliseconds.
+
+    `what` is the kind of fault: "cuts" or "clogs". If faults overlap, a link reopens only when all of them have
+    ended.
+    """
     for _, _, link in directions:
         setattr(link, what, getattr(link, what) + 1)
 
@@ -75,7 +79,10 @@ def _link(world: World, action: Link) -> None:
 
 
 def _set(link: Conditions, to: Conditions) -> None:
-    """Copy the delay, bandwidth and error rates from `to` to `link`, leaving the link's cuts and clogs unchanged."""
+    """Copy the delay, bandwidth and error rates of the conditions `to` into `link`.
+
+    This does not change whether the link is blocked.
+    """
     link.delay, link.jitter, link.bytes_per_s = to.delay, to.jitter, to.bytes_per_s
     link.loss, link.corrupt, link.duplicate, link.reorder = to.loss, to.corrupt, to.duplicate, to.reorder
 

@@ -153,9 +153,10 @@ def _checker(violation: Violation | None) -> str:
 
 
 def without(scenario: Scenario, number: int) -> dict[str, object]:
-    """Return the scenario changes that remove swarm `number` and renumber the remaining swarms.
+    """Return the new values of the scenario's fields after removing swarm `number` and renumbering the other swarms.
 
-    If the remaining core is no longer a majority, it is unset so that the seed chooses a new one.
+    If the hosts that remain in the scenario's `core` are no longer a majority, `core` is unset, so that the run
+    chooses new hosts to heal.
     """
     gone = {f"s{number}{what}" for what in ("", "'", *SPARES)}  # the swarm, its twin and its backups
 

@@ -139,9 +139,10 @@ def worked(evidence: Evidence) -> Iterator[Finding]:
 
 
 def finished(evidence: Evidence) -> Iterator[Finding]:
-    """Check that each of the scenario's user-defined tasks completed.
+    """Check that each of the scenario's user-defined tasks ended in state DONE.
 
-    If the scenario has a check command, failed tasks are allowed too, because the command evaluates them.
+    If the scenario has its own check command, FAILED is also accepted, because that command decides whether a failure
+    is acceptable.
     """
     allowed = ("DONE",) if evidence.verdict is None else ("DONE", "FAILED")
     if wrong := [task for task in evidence.own_tasks if task["state"] not in allowed]:
@@ -188,9 +189,10 @@ def one_chain(evidence: Evidence) -> Iterator[Finding]:
 
 
 def alone(evidence: Evidence) -> Iterator[Finding]:
-    """Check that no proposal was both submitted and approved on a swarm while that swarm was isolated.
+    """Check that no swarm approved a new proposal on its own while it was isolated from all other swarms.
 
-    The check is skipped if a proposal could have changed the voting weights, because one swarm may then be a quorum.
+    The check is skipped if the run includes a proposal to change voting weights, because a single swarm could then
+    form a quorum.
     """
     proposals = {
         swarm: [line for line in lines if line["kind"] == "proposal"] for swarm, lines in evidence.traced.items()

@@ -183,12 +183,15 @@ class LiveCluster:
         self._isolated = dict.fromkeys(isolated, time.time_ns() // 1_000_000) | self._isolated
 
     def _end_isolation(self, names: set[str]) -> None:
-        """Add the period for which these swarms could not reach any other swarm to the evidence."""
+        """Record that the swarms in `names` are no longer isolated, and add each isolation period to the evidence."""
         for name in names:
             self.evidence.isolated.append((name, self._isolated.pop(name), time.time_ns() // 1_000_000))
 
     def add_link_fault(self, fault: LinkFault, **step: Any) -> None:
-        """Cut or degrade links, in addition to the current link faults. `step` has further `StoryStep` fields."""
+        """Cut or degrade links, in addition to the current link faults.
+
+        Keyword arguments are stored as fields of the `StoryStep` that records the fault.
+        """
         self.say(fault.text, **step)
         self.link_faults.append(fault)
         self._apply_link_faults()
@@ -381,7 +384,7 @@ class LiveCluster:
         return [name for name, look in looks.items() if hostile - caught(look)]
 
     def exited(self) -> list[Finding]:
-        """Return a finding for each honest node that has exited by itself."""
+        """Return a (swarm name, message) pair for each honest node whose process has exited unexpectedly."""
         ended = [(swarm.name, swarm.process.poll()) for swarm in self.honest if swarm.process is not None]
         return [(name, f"exited with code {code}") for name, code in ended if code is not None]
 
@@ -391,9 +394,9 @@ def _operational(look: Status) -> bool:
 
 
 def _has_learner(look: Status) -> bool:
-    """Return True while a new member is waiting to become a voter.
+    """Return True if the node status `look` lists a learner: a new member that is waiting to become a voter.
 
-    The leader is not stable yet in that state, because the block that promotes the member can change it.
+    Promoting a learner can change the leader, so the leader is not stable while there is one.
     """
     return any(row["state"] == "LEARNER" for row in look["members"])
 

@@ -144,7 +144,11 @@ class Controller:
         (cluster.directory / TIMELINE).write_text(page, "utf-8", "replace")
 
     def _running(self, swarm: str) -> Swarm:
-        """Return a swarm whose node is running. A fault must never hide that a node has crashed by itself."""
+        """Return the named swarm, after checking that its node is still running.
+
+        Raises Stuck if the node has exited unexpectedly, so that injecting a fault cannot hide a real crash. Raises
+        UsageError if the node was already stopped.
+        """
         node = self._cluster.swarm(swarm)
         if node.process is None:
             raise UsageError(f"{swarm} is already down")

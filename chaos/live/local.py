@@ -56,13 +56,17 @@ def local_cluster(
 
 
 def problems_of(cluster: LiveCluster, lender: str, type_: str) -> set[str]:
-    """Return the current problems of a swarm's agents of one type."""
+    """Return the error messages that the swarm `lender` currently reports for its agents of type `type_`."""
     rows = cluster.swarm(lender).ask("agents").get("agents", ())
     return {row["problem"] for row in rows if row["type"] == type_ and row["problem"]}
 
 
 def wait_for_pool(cluster: LiveCluster, lender: str, pool: Pool, earlier_problems: set[str]) -> None:
-    """Wait until a pool's agents have started and its borrowers can see it. Raises Stuck if an agent cannot start."""
+    """Wait until a pool's agents have started and the swarms that may borrow them have received the offer.
+
+    `earlier_problems` contains the errors that the agents reported before the pool was changed. These are given time
+    to clear first. Raises Stuck if an agent cannot start.
+    """
     deadline = time.monotonic() + REPLACE_S
     while earlier_problems & problems_of(cluster, lender, pool.type) and time.monotonic() < deadline:
         time.sleep(STARTUP_POLL_S)
@@ -82,9 +86,10 @@ def wait_for_pool(cluster: LiveCluster, lender: str, pool: Pool, earlier_problem
 
 @contextmanager
 def _claimed(directory: Path, names: Sequence[str]) -> Iterator[None]:
-    """Lock `directory`, which must be empty or have been created for the same swarms.
+    """Lock `directory` for the duration of the block.
 
-    This prevents a local federation from reconfiguring unrelated homes.
+    The directory must be empty, or contain a local federation with the same swarm `names`. This prevents a local
+    federation from modifying the homes of unrelated nodes.
     """
     directory.mkdir(mode=0o700, parents=True, exist_ok=True)
     if (found := os.listdir(directory)) and MARKER not in found:

@@ -16,8 +16,13 @@ def missed_faults(
 ) -> Iterator[AnyAction]:
     """Yield the fault actions that should have disturbed a task, but did not.
 
-    A fault that targets the `lender` role must disturb a task. In a scenario whose only workload is tasks for its own
-    pools, at least one fault must. `causes` maps the position of a fault in `disturbed` to the action that caused it.
+    A fault is expected to disturb a task in two cases:
+
+    - The fault targets the `lender` role.
+    - The scenario's only workload is user-defined tasks. At least one fault must then disturb a task.
+
+    `disturbed` lists each fault with the tasks that it disturbed. `causes` maps an index in that list to the action
+    that injected the fault.
     """
     requests = [action for action in scenario.actions if type(action) in REQUESTS]
     only_tasks = bool(requests) and all(isinstance(action, Task) and action.type for action in requests)

@@ -81,7 +81,10 @@ def _byzantine(plan: Plan, length: int) -> list[AnyAction]:
 
 
 def _decisions(hosts: Iterable[str], length: int) -> list[AnyAction]:
-    """Make each host submit proposals from a quarter into the fault phase, until one of them is decided."""
+    """Return a `Decide` action for each host, which submits proposals until one is decided.
+
+    `length` is the duration of the fault phase in milliseconds. The actions start after a quarter of that time.
+    """
     return [Decide(at_ms=length // 4, host=host, for_ms=length + 60_000) for host in hosts]
 
 

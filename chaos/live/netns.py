@@ -66,7 +66,10 @@ def missing() -> str | None:
 
 
 def sweep(run: int | None = None) -> None:
-    """Remove namespaces left by dead processes or by the PID `run`, killing all processes in them."""
+    """Remove leftover network namespaces, and kill all processes in them.
+
+    A namespace is removed if the process that created it has exited, or if that process has the PID `run`.
+    """
     for file in _NAMESPACES.glob("zm*"):
         maker = re.fullmatch(_NAME, file.name)
         if maker is None or (int(maker[1]) != run and Path("/proc", maker[1]).exists()):

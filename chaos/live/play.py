@@ -108,7 +108,10 @@ def _lans(scenario: Scenario) -> list[list[int]]:
 
 @contextlib.contextmanager
 def _terminable() -> Iterator[None]:
-    """Make SIGTERM unwind the stack as Ctrl-C does. The previous handlers are restored afterwards."""
+    """Within the block, make SIGTERM raise an exception, so that cleanup code runs as it does after Ctrl-C.
+
+    The previous signal handlers are restored afterwards.
+    """
     before = {number: signal.getsignal(number) for number in _ENDING}
     signal.signal(signal.SIGTERM, _terminate)
     try:

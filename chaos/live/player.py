@@ -123,7 +123,11 @@ class Player:
             self._summary.skip(action, str(error))
 
     def _inject(self, action: AnyAction, aimed: AnyAction) -> None:
-        """Inject a fault. `aimed` is the scenario's `action`, with its roles replaced by hosts."""
+        """Inject the fault that a scenario action describes.
+
+        `action` is the action as written in the scenario. `aimed` is a copy in which roles such as "leader" have been
+        replaced by host names.
+        """
         earlier = sum(step.is_fault for step in self._cluster.deeds)
         _FAULTS[type(aimed)](self, aimed)
         if not isinstance(action, Start):
@@ -166,11 +170,12 @@ class Player:
         return leader
 
     def _running(self) -> Iterator[tuple[tuple[bool, bool], int, str]]:
-        """Yield a sort key, the submission time and the lender of each running task.
+        """Yield a tuple (sort key, submission time, lender) for each running task.
 
-        The key puts user-defined tasks first, and then tasks that run on another swarm. A task is only included if
-        its lender confirms that the agent is busy, because a borrower does not immediately notice that a lender has
-        died.
+        User-defined tasks sort before built-in tasks. Within each group, tasks that run on another swarm sort first.
+
+        A task is included only if its lender confirms that the agent is busy, because a borrower does not immediately
+        notice that a lender has died.
         """
         awake = {swarm.name: swarm for swarm in self._cluster.awake}
         agents = (row for swarm in awake.values() for row in swarm.ask("agents").get("agents", ()))

@@ -62,7 +62,11 @@ def settings_of(scenario: Scenario, folder: Path) -> dict[str, dict[str, Any]]:
 
 
 def _check_config(fields: Mapping[str, Any], *path: str | int) -> Config:
-    """Validate fields of a config.toml, which the scenario specifies at `path`. Raises UsageError."""
+    """Validate the `fields` of a config.toml, and return the parsed configuration.
+
+    Raises UsageError if they are invalid. `path` is the JSON path of the fields in the scenario file, and is included
+    in the error message.
+    """
     try:
         return check_config({"swarm": "s1", "project": "chaos", **fields})
     except ConfigError as error:

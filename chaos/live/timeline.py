@@ -95,7 +95,10 @@ def live_page(
 def disturbed_tasks(
     deeds: Sequence[StoryStep], traced: Mapping[str, Sequence[Line]]
 ) -> list[tuple[StoryStep, dict[str, bool]]]:
-    """Return each fault among `deeds` with the tasks that it disturbed: their IDs, and whether each was retried."""
+    """Return each fault among the steps in `deeds`, paired with the tasks that the fault disturbed.
+
+    The tasks are given as a mapping from task ID to a flag that is True if the task was retried after the fault.
+    """
     faults = [deed for deed in deeds if deed.is_fault]
     end_ms = max(
         [0, *(deed.wall_ms for deed in deeds), *(lines[-1]["wall_ms"] for lines in traced.values() if lines)]

@@ -216,10 +216,10 @@ class Users:
 
 
 def _input(action: Task, number: int) -> Any:
-    """Return a task's input.
+    """Return the input for a task that `action` submits.
 
-    For the built-in agent, the input makes a single task sleep for a few seconds, and a batch task return
-    immediately.
+    The input for the built-in agent tells it how long to sleep: a few seconds for a single task, and not at all for a
+    task in a batch.
     """
     if not action.type:
         return {"number": number, "nap_s": 0 if isinstance(action, Batch) else Random(number).uniform(*NAP_S)}
@@ -228,9 +228,10 @@ def _input(action: Task, number: int) -> Any:
 
 
 def _submit(swarm: Swarm, action: Task, arguments: dict[str, Any], inputs: list[Any]) -> list[str]:
-    """Submit one task for each of `inputs` through the ordinary client, and return the task IDs.
+    """Submit one task for each of `inputs`, and return the task IDs.
 
-    A batch is a single atomic request, for which the client only builds the fields.
+    A single task is submitted with `Client.submit`. A batch is sent directly as one `task/submit-many` request, using
+    the fields that `Client.submit` would have sent.
     """
     node, type_ = SocketTransport(lambda: find_socket(swarm.path), ANSWER_S), action.type or worker.TYPE
     built_in = [{} if action.type else {"input": one} for one in inputs]
@@ -243,7 +244,10 @@ def _submit(swarm: Swarm, action: Task, arguments: dict[str, Any], inputs: list[
 
 
 def _result(task: _Submitted, row: dict[str, Any]) -> dict[str, Any]:
-    """Describe a user-defined task and its outcome, for the check command and the run's result."""
+    """Return a dictionary with a user-defined task's input and outcome.
+
+    The dictionary is passed to the scenario's check command and included in the run's result.
+    """
     asked = {"id": task.id, "host": task.action.host, "type": task.action.type, "input": task.input}
     outcome = {name: row.get(name) for name in ("state", "result", "error", "reason")}
     return {**asked, **outcome, "attempts": row.get("attempts", [])}

@@ -134,7 +134,7 @@ def _failure(rng: Rng, host: str, hosts: list[str], spares: tuple[str, ...], at:
 
 
 def _view_fails(rng: Rng, host: str, hosts: list[str], spares: tuple[str, ...], at: int) -> list[AnyAction]:
-    """Pause a random queen, perhaps the leader, for a few views."""
+    """Pause a random queen for a few seconds. If that queen is the consensus leader, this forces a view change."""
     other, begins = rng.choice(hosts), at + rng.randbelow(_MEANWHILE_MS)
     return [Pause(at_ms=begins, host=other, for_ms=1_000 + rng.randbelow(6_000))]
 

@@ -229,10 +229,13 @@ def with_questions(scenario: Scenario) -> Scenario:
 def few(rng: Rng, hosts: list[str], members: int) -> dict[str, list[str]]:
     """Randomly choose the hosts that may misbehave, and return them in three groups.
 
-    The "hostile" hosts may be Byzantine, the "frail" hosts may have corrupted disks, and the "robbed" hosts may lose
-    their disks. The groups are small enough that the other members keep a quorum, and that forgotten votes cannot
-    cause conflicting decisions. In a small federation two majorities may share only one queen, so no queen may be
-    hostile or forget its votes.
+    - "hostile" hosts may be Byzantine.
+    - "frail" hosts may have corrupted disks.
+    - "robbed" hosts may lose their disks.
+
+    The groups are small enough that the other members still form a quorum, and that votes lost with a disk cannot
+    cause conflicting decisions. In a small federation, two majorities may have only one queen in common, so no queen
+    is allowed to be hostile or to lose its votes.
     """
     small = members <= SMALL_FEDERATION
     spare = (members - 1) // 2 if small else (members - 1) // _HOSTILE_SHARE
@@ -336,9 +339,10 @@ def conversations(rng: Rng, hosts: list[str], coders: Sequence[str], faults_s: i
 
 
 def limited(rng: Rng, actions: list[AnyAction]) -> list[AnyAction]:
-    """Give some turns a token limit close to their actual usage.
+    """Return `actions`, with a token limit added to some of the conversation turns.
 
-    Half of all turns are also changed to inherit their allowed lenders from the previous turn.
+    Each limit is close to the turn's actual usage. In addition, about half of all turns are changed to inherit their
+    allowed lenders from the previous turn.
     """
 
     def draw(turn: Turn) -> Turn:
@@ -518,7 +522,7 @@ def _clock(rng: Rng, hosts: list[str], at: int) -> list[AnyAction]:
 
 
 def _twin(rng: Rng, hosts: list[str], at: int) -> list[AnyAction]:
-    """Start a twin that also writes, so that the swarm's log forks."""
+    """Return actions that start a copy of a random host and write to the copy, so that the swarm's log forks."""
     host = rng.choice(hosts)
     times = [at + 100 + rng.randbelow(10_000) for _ in range(rng.randbelow(6))]
     return [

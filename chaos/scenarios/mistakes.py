@@ -18,12 +18,15 @@ _SEPARATORS = re.compile(r"[\s,:]*")
 
 
 def at(message: object, *path: str | int) -> str:
-    """Return `message`, marked with the path of the value that it concerns."""
+    """Append a JSON path to the error `message`, to identify the value that caused the error."""
     return f"{message} - at `${''.join(f'[{part}]' if isinstance(part, int) else f'.{part}' for part in path)}`"
 
 
 def split(message: str) -> tuple[str, JsonPath]:
-    """Separate a message from its path. The path is empty if the message has no mark."""
+    """Split an error message into its text and the JSON path that `at()` appended.
+
+    The path is empty if there is none.
+    """
     if (marked := _MARK.fullmatch(message)) is None:
         return message, ()
     return marked[1], [
@@ -45,7 +48,10 @@ def expected(name: object, choices: Sequence[str]) -> str:
 
 
 def located(message: str, text: str) -> str:
-    """Return a marked message as "line 7, actions[2].host: …". `text` is the scenario's JSON, which must be valid."""
+    """Replace the JSON path at the end of an error message with a prefix such as "line 7, actions[2].host: ".
+
+    `text` is the content of the scenario file, and must be valid JSON.
+    """
     message, path = split(message)
     if not path:
         return message
@@ -62,7 +68,10 @@ def located(message: str, text: str) -> str:
 
 
 def _members(text: str, start: int) -> Iterator[tuple[str | int, int, int]]:
-    """Yield each member of the object or array at `start`: its key or index, its offset and its value's offset."""
+    """Yield the members of the JSON object or array that begins at offset `start` in `text`.
+
+    Each member is a tuple: its key or index, the offset at which the member begins, and the offset of its value.
+    """
 
     def skip(offset: int) -> int:
         return offset + len(separators[0]) if (separators := _SEPARATORS.match(text, offset)) else offset

@@ -53,5 +53,8 @@ def aim(action: AnyAction, hosts: Sequence[str], holder: Callable[[str], str | N
 
 
 def agreed_leader(named: Iterable[str], swarms: int) -> str | None:
-    """Return the leader that more than half of all `swarms` report, if there is one."""
+    """Return the consensus leader that a majority of the swarms report, or None if there is no majority.
+
+    `named` contains the leader that each swarm reported, and `swarms` is the total number of swarms.
+    """
     return next((leader for leader, count in Counter(named).items() if 2 * count > swarms), None)

@@ -1,7 +1,7 @@
 """Generates the `rollout` scenario: every voter of an autopilot fleet is replaced twice, under random faults.
 
-The seed chooses three or four voters. With four, one machine is a liar. One more host starts out unused, so that a
-new machine can start before the old one stops. The remaining hosts are workers.
+The seed determines whether there are three or four voters. If there are four, one of them is Byzantine. One spare
+host is initially unused, so that a new machine can start before the old one stops. The remaining hosts are workers.
 """
 
 from __future__ import annotations
@@ -55,7 +55,10 @@ def rollout(seed: int, swarms: int, faults_s: int = FAULTS_S) -> Scenario:
 
 
 def _fault(rng: Rng, hosts: list[str], at_ms: int) -> AnyAction:
-    """Return a fault that is either shorter or longer than the time after which a voter is replaced."""
+    """Return a random crash, pause, clock fault or partition.
+
+    Its duration varies, so that only some faults last long enough for the autopilot to replace a voter.
+    """
     host, for_ms = rng.choice(hosts), 500 + rng.randbelow(rng.choice((4_000, 25_000)))
     match rng.randbelow(5):
         case 0:

@@ -202,7 +202,10 @@ class Scenario(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
 
 
 def spares_of(backups: Sequence[str]) -> dict[str, tuple[str, ...]]:
-    """Return the names of each queen's backup hosts, by rank. For `s1` they are `s1b`, and `s1c` if it has two."""
+    """Map each queen in `backups` to the names of its backup hosts, in order of succession.
+
+    For example, the first backup of `s1` is `s1b`, and the second is `s1c`.
+    """
     return {host: tuple(f"{host}{letter}" for letter in SPARES[: backups.count(host)]) for host in backups}
 
 
@@ -251,7 +254,11 @@ def load(text: bytes) -> Scenario:
 
 
 def _nested(action: Any) -> Any:
-    """Move the fields of a task or batch that are arguments of `Client.submit` into its `arguments` field."""
+    """Convert a `task` or `batch` action from the file format to the internal format.
+
+    In a file, the arguments for `Client.submit` are top-level fields of the action. This moves them into the action's
+    `arguments` field.
+    """
     if not isinstance(action, dict) or action.get("do") not in ("task", "batch"):
         return action
     own = () if "type" in action else Task.__struct_fields__  # the built-in agent's tasks also run in the simulator
@@ -261,7 +268,10 @@ def _nested(action: Any) -> Any:
 
 
 def _flattened(action: dict[str, Any]) -> dict[str, Any]:
-    """Reverse `_nested`."""
+    """Convert an action to the file format, by moving the contents of its `arguments` field to the top level.
+
+    This is the inverse of `_nested()`.
+    """
     arguments = action.pop("arguments", {})
     if "type" in action and action["do"] in ("task", "batch"):
         defaults = {field.name: field.default for field in msgspec.structs.fields(Task) if field.name in ARGUMENTS}

@@ -27,7 +27,7 @@ _PATHS = [name for name, hint in TaskOptions.__annotations__.items() if "PathLik
 
 
 class _Intercepted(Exception):
-    """Carries the body of the client's `task/submit` request."""
+    """Raised to stop the client before it sends a `task/submit` request. It contains the body of that request."""
 
 
 class NeedsNode(Exception):

@@ -60,11 +60,14 @@ class Summary:
         self._skipped[id(action)] = action, why
 
     def did(self, action: AnyAction) -> None:
-        """Record that an action has taken effect, undoing any earlier `skip`."""
+        """Record that an action has taken effect, even if it was recorded as skipped earlier."""
         self._skipped.pop(id(action), None)
 
     def aimed(self, action: AnyAction, copy: AnyAction) -> None:
-        """Record that `copy` is the scenario's `action`, with its roles replaced by hosts."""
+        """Record that `copy` is a copy of `action`, so that its problems are reported for the original action.
+
+        In the copy, roles such as "leader" have been replaced by host names.
+        """
         self._originals[id(copy)] = action, copy  # keeping the copy prevents its identity from being reused
 
     def miss(self, action: AnyAction, why: str) -> None:
@@ -76,9 +79,10 @@ class Summary:
         self._started.append((action, id_))
 
     def untested(self, scenario: Scenario, written: Sequence[AnyAction] | None) -> list[str]:
-        """Return the reasons why the run did not test all of the actions in `written`, ordered by time.
+        """Return a message for each action in `written` that had no effect or did not achieve its purpose.
 
-        `written` contains the scenario's actions that a person wrote. It is None for a generated scenario.
+        The messages are in chronological order. `written` contains the scenario's hand-written actions. For a
+        generated scenario, it is None and the result is empty.
         """
         if written is None:
             return []

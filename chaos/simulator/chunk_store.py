@@ -41,7 +41,7 @@ class SimulatedChunks:
         self._store = ChunkStore(_PLACE, disk, clock=lambda: 0.0)
 
     def carry_out(self, order: msgspec.Struct) -> msgspec.Struct | None:
-        """Carry out an order. Return the reply, or None if the order has none."""
+        """Execute a chunk store request from the node. Return the reply, or None if the request needs no reply."""
         match order:
             case FindMissing(root=root):
                 try:
@@ -82,7 +82,10 @@ class SimulatedChunks:
             return None
 
     def missing(self, root: bytes) -> list[bytes]:
-        """Return the missing chunks of a directory. If none is missing, make the directory durable."""
+        """Return the hashes of the chunks that are missing from the directory whose root hash is `root`.
+
+        If no chunk is missing, the stored chunks are synced to disk.
+        """
         names = missing(root, self._store)
         if not names:
             self._store.settle()

@@ -79,9 +79,9 @@ class SimulatedFederation:
     verified: Chain  # the chain built from these records; each node extends its own copy
 
     def chain_of(self, found: Recovered) -> Chain | None:
-        """Return the already verified initial chain if a host's disk contains exactly that chain's blocks.
+        """Return the pre-verified initial chain if `found`, the data on a host's disk, has exactly the same blocks.
 
-        Otherwise return None, in which case the node must verify the blocks on its disk itself.
+        Otherwise return None, in which case the node must verify the stored blocks itself.
         """
         blocks = tuple(record for record in found.records if record.kind == RecordKind.BLOCK)
         return self.verified if blocks == self.chain and CHAIN_FILE not in found.snapshots else None
@@ -119,14 +119,20 @@ def found(
 
 
 def _by_creator(chain: Chain, homes: Sequence[Home], others: Sequence[Home]) -> None:
-    """Append one block with all admissions and one with all promotions, signed by the creator."""
+    """Append two blocks, signed by the federation's creator, that make the swarms in `others` voters.
+
+    The first block admits all of them as members, and the second promotes them to voters.
+    """
     for make in (_admission, _promotion) if others else ():
         txs = [make(chain, home) for home in others]
         chain.append(*chain.propose(txs, _FOUNDED_MS + 1, homes[0].queen))
 
 
 def _by_queens(chain: Chain, homes: Sequence[Home], others: Sequence[Home]) -> None:
-    """Hand over to queen governance, then add a block for each admission and each promotion."""
+    """Append the blocks that enable queen governance, and then make the swarms in `others` voters.
+
+    Each swarm takes two blocks: one admits it as a member, and the next promotes it to a voter.
+    """
     chain.append(*chain.propose([encode_tx(GovernTx(()))], _FOUNDED_MS + 1, homes[0].queen))
     queens = {home.swarm: home.queen for home in homes}
     for home in others:

@@ -201,7 +201,7 @@ class FleetWorld(World):
         Store.create(STATE, host.disk)
 
     def founds(self, host: Host) -> bool:
-        """Return True if the host is started with `--expect`."""
+        """Return True if `host` may found the federation, meaning that it is started with the `--expect` option."""
         return int(host.name[1:]) <= self.scenario.founders
 
     def federation_of(self, host: Host) -> bytes | None:

@@ -135,7 +135,10 @@ class Gossip:
     # the mesh
 
     def _fill(self, subscriber: _Subscriber) -> None:
-        """Remove unreachable neighbours from the mesh. If too few remain, graft new neighbours in both directions."""
+        """Remove unreachable neighbours from a subscriber's gossip mesh, and add new neighbours if too few remain.
+
+        The subscriber is also added to the mesh of each new neighbour.
+        """
         host, mesh = subscriber.host, subscriber.mesh
         passes = self._links.gossip_passes
         for name in [n for n, other in mesh.items() if n not in self._subscribers or not passes(host, other)]:

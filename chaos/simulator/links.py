@@ -69,12 +69,13 @@ class Conditions:
 class Connection:
     """A simulated encrypted connection between two hosts.
 
-    `standing` contains the hosts that consider the connection open. `arrivals` keeps each stream in order. `beyond`
-    maps a host's name to the host at the other end, and `directions` maps it to the conditions in that direction.
-
-    A relayed connection depends on the relaying member's links to both hosts, which are listed in `below`. Each of
-    those links lists the relayed connection in `above`. A connection is `dead`, and loses all messages, once one of
-    its hosts has changed its address.
+    - `standing`: the names of the hosts that consider the connection open.
+    - `beyond`: maps each host's name to the host at the other end.
+    - `directions`: maps each host's name to the link conditions for the messages that it sends.
+    - `arrivals`: the latest arrival time on each stream, which is used to keep the stream in order.
+    - `below`: for a relayed connection, the relaying member's direct connections to the two hosts.
+    - `above`: the relayed connections that pass over this connection.
+    - `dead`: true once either host has changed its address. A dead connection loses all messages.
     """
 
     beyond: dict[str, Host]
@@ -409,7 +410,10 @@ class Links:
         self._world.later(ADDRESS_POLL, notice)
 
     def healed(self, source: Host, target: Host) -> None:
-        """Handle a reopened link: deliver the waiting messages, and close half-open connections."""
+        """Handle the end of a fault that blocked the link from `source` to `target`.
+
+        The messages that were held back are delivered, and any half-open connection is closed.
+        """
         connection = self.of(source).get(target.peer)
         if connection is not None and connection.other(source) is target:
             for channel, message, number in connection.waiting.pop(source.name, ()):

@@ -51,7 +51,10 @@ def leader(world: World) -> str | None:
 
 
 def lender(world: World) -> str | None:
-    """Return the host that is running the oldest task, preferring tasks that were borrowed by another swarm."""
+    """Return the name of the host that is running the oldest task, or None if no task is running.
+
+    Tasks that run for another swarm take precedence over tasks that a host runs for itself.
+    """
     running = [
         (task.at == node.context.me.name, task.submitted_ms, task.at)
         for node in _nodes(world)

@@ -115,9 +115,10 @@ def _pools(scenario: Scenario, host: str) -> tuple[Pool, ...]:
 
 
 def _config(world: Environment, host: Host) -> NodeConfig:
-    """Return the node's configuration.
+    """Return the configuration for the node on `host`.
 
-    If the seed chooses the voting policy, it chooses the same one at every restart.
+    A randomly chosen voting policy depends only on the seed and the host's name, so it stays the same across
+    restarts.
     """
     scenario = world.scenario
     choice = world.rng.split(f"{host.name}/policy").choice(_CHOICES[scenario.policy])

@@ -40,9 +40,9 @@ def alias_of(host: Host) -> PeerId:
 
 @dataclass(slots=True)
 class _Client:
-    """The relay client of one process.
+    """The state of one process's connection to the relay.
 
-    `as_member` is the latest version of the chain in which the process's swarm was still a member.
+    `as_member` is the most recent copy of the chain in which the process's swarm was still a member.
     """
 
     process: Running
@@ -53,7 +53,10 @@ class _Client:
 
 
 class SimulatedRelay:
-    """A simulated relay with exactly one slot per host, so that a single intruder would lock a member out."""
+    """A simulated relay.
+
+    It has exactly one connection slot per host, so admitting even one non-member would leave a member without a slot.
+    """
 
     def __init__(self, world: Simulation, links: Links, verify: Verify) -> None:
         self.shown = 0  # the latest epoch that a node has offered to prove
@@ -117,7 +120,7 @@ class SimulatedRelay:
         self._attack(client)
 
     def _attack(self, client: _Client) -> None:
-        """Request a relay slot under a new peer ID, if the host knows that its swarm is no longer a member."""
+        """If the host knows that its swarm is no longer a member, try to get a relay slot under a new peer ID."""
         host, chain, me = client.process.host, client.as_member, client.process.node.context.me
         if chain is None or client.process.node.context.chain.member(me.swarm):
             return

@@ -38,10 +38,10 @@ Pair = tuple[SwarmId, SwarmId]
 
 
 class RolloutWorld(FleetWorld):
-    """The world of a scenario with a `rollout`.
+    """The simulated world for a scenario in which a deployment tool replaces the voters.
 
-    `outages` and `last_outage` record, for each pair of swarms, for how long and until when they could not
-    communicate. `writes` lists each replicated write as (key, host, request).
+    For each pair of swarms, `outages` records how long the two could not communicate, and `last_outage` records when
+    that was last the case. `writes` lists each replicated write as (key, host, request).
     """
 
     def _found(self, scenario: Scenario) -> None:
@@ -62,7 +62,7 @@ class RolloutWorld(FleetWorld):
         return host.name not in self._off
 
     def in_service(self) -> list[Host]:
-        """Return the hosts that the tool has not destroyed, including those that have crashed."""
+        """Return the hosts that the deployment tool has not destroyed, including hosts that have crashed."""
         return [host for host in self.hosts.values() if self.admitted(host)]
 
     def _poll(self) -> None:
@@ -82,7 +82,11 @@ class RolloutWorld(FleetWorld):
     # the deployment tool
 
     def _replace_all(self) -> Iterator[str]:
-        """Run the rollout. It yields what it is waiting for, and is resumed at the next poll."""
+        """Replace the fleet's machines one at a time.
+
+        This generator is advanced once per poll. Whenever it has to wait, it yields a description of what it is
+        waiting for.
+        """
         for order in self.scenario.rollout:
             yield from ["pausing between two rounds"] * _BETWEEN_ROUNDS
             yield from self._await_ready(*self._machines)

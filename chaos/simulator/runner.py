@@ -173,7 +173,7 @@ def core_of(world: World) -> list[Host]:
 
 
 def _drawn_core(world: World) -> tuple[list[Host], list[Host]]:
-    """Return the hosts that are eligible for the core, and a core chosen from them at random."""
+    """Randomly choose the hosts to heal in the liveness phase. Return the eligible hosts and the chosen hosts."""
     rng = world.rng.split("core")
     convicted = forked(world.hosts.values())
     able = [host for host in world.hosts.values() if not host.byzantine and host.home.swarm not in convicted]

@@ -166,7 +166,7 @@ class World(Simulation):
         return [other for other in named if other.peer != host.peer]
 
     def steady(self, host: Host) -> bool:
-        """Return True if `host` can be dialled at its original address."""
+        """Return True if `host` accepts incoming connections and still has its original address."""
         return host.name not in self.scenario.closed and host.address == host.first_address
 
     def start(self, host: Host) -> None:
@@ -199,10 +199,11 @@ class World(Simulation):
         return member is not None and member.peer == host.peer
 
     def quorate(self, hosts: Sequence[Host]) -> bool:
-        """Return True if the honest queens with intact disks among `hosts` form a quorum under the documented rules.
+        """Return True if `hosts` form a quorum under the documented rules.
 
-        The membership is taken at the chain height that these hosts have reached. The reference chain may be further
-        ahead, because it can contain a block that was stored only by a host that is now down or has lost it.
+        Only honest queens with intact disks are counted. The membership is taken from the latest block that any of
+        those queens has. The reference chain's latest block is not used, because the only host that stored it may be
+        down or may have lost it.
         """
         sound = [host for host in hosts if host.honest and not host.rotten]
         state = self.ledger.state(min(max((host.height for host in sound), default=0), self.ledger.height))
@@ -265,7 +266,10 @@ class World(Simulation):
             observer.fallen(self, process, invariant)
 
     def watch(self, process: Running, event: InEvent) -> None:
-        """Notify the observers of a step, and start late hosts that have been admitted."""
+        """Notify the observers that `process` has handled `event`.
+
+        This also updates the reference chain, and starts any late-joining host whose swarm has now been admitted.
+        """
         chain = process.node.context.chain
         height = process.host.height = chain.height
         if height > self.ledger.height and not process.host.byzantine:

@@ -168,7 +168,10 @@ def inert(value: Any) -> str:
 
 
 def _compact(value: Value, texts: dict[str, int]) -> int | bool | None:
-    """Encode a string compactly as a negative number: -1 minus its index in `texts`."""
+    """Encode a value for the page's data, replacing a string with a reference to the string table `texts`.
+
+    The reference is the negative number `-1 - index`. Negative integers are stored as strings, to avoid ambiguity.
+    """
     if isinstance(value, str) or (isinstance(value, int) and value < 0):
         return -1 - texts.setdefault(str(value), len(texts))
     return value

@@ -51,7 +51,7 @@ def lanes(records: Sequence[TraceRecord], hosts: Sequence[str]) -> list[list[Str
 
 
 def _lifecycle(detail: str) -> str:
-    """Return the state that a lifecycle record names."""
+    """Extract the node's state from the text of a lifecycle trace record. Defaults to "running"."""
     return next((word[6:] for word in detail.split() if word.startswith("state=")), "running")
 
 
@@ -99,7 +99,11 @@ def lasting(
 def outages(
     hosts: Sequence[str], stretches: Sequence[Sequence[Stretch]], spans: Sequence[Mapping[str, Any]]
 ) -> Iterator[Outage]:
-    """Yield the faults that can disturb a task. `stretches` is the result of `lanes`, and `spans` of `lasting`."""
+    """Yield an `Outage` for each fault that can disturb a task.
+
+    `stretches` contains each host's states over time, as returned by `lanes()`. `spans` contains the faults that have
+    a duration, as returned by `lasting()`.
+    """
     for host, lane in zip(hosts, stretches, strict=True):
         for begin, end, state, _ in lane:
             if state in ("down", "paused"):

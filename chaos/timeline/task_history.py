@@ -136,9 +136,9 @@ def _apply(task: TaskHistory, event: NodeEvent) -> None:
 
 
 def _attempt_of(tasks: dict[str, TaskHistory], event: NodeEvent) -> Attempt | None:
-    """Return the attempt that a lease, checkpoint or effect record refers to, or None if its task is unknown.
+    """Return the attempt that a lease, checkpoint or effect trace record refers to, or None if there is none.
 
-    A lease record names the task. The other records name the run, as `TASK.ATTEMPT-RANDOM`.
+    A lease record contains only the task ID. The other records contain a run ID, in the format `TASK.ATTEMPT-RANDOM`.
     """
     id_, _, number = event.fields.get("run", event.fields.get("task", "")).partition("-")[0].partition(".")
     attempts = tasks[id_].attempts if id_ in tasks else []
@@ -148,7 +148,10 @@ def _attempt_of(tasks: dict[str, TaskHistory], event: NodeEvent) -> Attempt | No
 
 
 def _add_faults(task: TaskHistory, attempt: Attempt, outages: Sequence[Outage], end: int) -> None:
-    """Record the faults that disturbed an attempt, and the time at which a lender's exit stopped the agent."""
+    """Add to `attempt` the faults that disturbed it.
+
+    If one of those faults ended the lender's process, also record that time as the time at which the agent stopped.
+    """
     ended = end if attempt.ended is None else attempt.ended
     for outage in outages:
         if outage.begin <= ended and attempt.queued < outage.end and outage.affects(task.borrower, attempt.lender):

@@ -113,6 +113,6 @@ def _start_of(task: TaskHistory, retry: Attempt) -> str:
 
 
 def _keys(attempt: Attempt, step: str) -> list[str]:
-    """Return the keys of the once-only actions for which the attempt recorded `step`."""
+    """Return the keys of the attempt's once-only actions that the trace shows reaching the stage `step`."""
     effects = (one.fields for one in attempt.steps if one.kind == TraceKind.EFFECT)
     return list(dict.fromkeys(fields.get("key", "") for fields in effects if fields.get("step") == step))

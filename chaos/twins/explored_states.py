@@ -55,7 +55,7 @@ class Blocks:
 
 @dataclass(frozen=True, slots=True)
 class Submit:
-    """A transaction from this process's user."""
+    """An input that submits a user's transaction to a replica."""
 
     tx: bytes
 
@@ -129,7 +129,7 @@ class ExploredStates:
         return self._number(process, *self.council.replica(process), ())
 
     def content(self, content: Content) -> int:
-        """Return the number that identifies `content`, assigning a new number on first use."""
+        """Return the integer ID of a message or other replica input, assigning a new ID on first use."""
         number = self._content_numbers.setdefault(content, len(self._contents))
         if number == len(self._contents):
             self._contents.append(content)
@@ -237,7 +237,10 @@ class ExploredStates:
         return replica
 
     def _shared(self, process: int, chain: Chain) -> dict[str, object]:
-        """Return the objects to omit when pickling a state. They can be derived from the process and chain."""
+        """Return the objects to omit when pickling a replica, by name.
+
+        These objects can be restored from `process` and `chain` when the replica is unpickled.
+        """
         return {
             "chain": chain,
             "genesis": chain.genesis,

@@ -49,9 +49,10 @@ class Step(NamedTuple):
 
 
 class Grain(StrEnum):
-    """How long a delivery pattern lasts: a view, a phase, or one exchange.
+    """How long a message delivery pattern stays in effect: for a whole view, a phase, or one message exchange.
 
-    With PHASE, one partition lasts until the end of PREPARE, and the COMMIT exchange may then use any pattern.
+    With PHASE, each view uses two patterns. The first is a network partition, and lasts until the end of PREPARE. The
+    second can be any pattern, and applies to COMMIT.
     """
 
     VIEW = "view"
@@ -246,7 +247,7 @@ class _Exploration:
         return min(chain.height for chain in chains) > self._queens.founded.height
 
     def _path(self, at: _BrokenAt) -> tuple[str, ...]:
-        """Return the patterns that led to the violation, including that of the failing step."""
+        """Return the delivery pattern of each step that led to the violation, including the step that failed."""
         path = [at.pattern]
         state: State | None = at.state
         for layer in reversed(self._layers):

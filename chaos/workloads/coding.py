@@ -75,9 +75,9 @@ class Workspaces:
         return edits, history
 
     def close(self, work: Work, ended: RunEnded, shelf: SimulatedChunks) -> RunEnded:
-        """Store the run's edits and history, and return the run's final report with the root hashes of both added.
+        """Store a finished run's edits and history, and return the report `ended` with their root hashes added.
 
-        Root hashes that are already in the report are kept.
+        If the report already contains either root hash, that hash is not overwritten.
         """
         try:
             edits, history = self.pack(work, shelf)

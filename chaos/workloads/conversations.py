@@ -62,7 +62,10 @@ def _turn(world: World, action: Turn) -> None:
 
 
 def sayings_in(text: str) -> list[str]:
-    """Return the texts of the `Say` actions in a prompt or steering message. Each action's text is unique."""
+    """Return the user messages from `Say` actions that appear in `text`.
+
+    Each such message is a unique marker of the form `<said …>`.
+    """
     return re.findall(r"<said \S+>", text)
 
 

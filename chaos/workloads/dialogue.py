@@ -49,7 +49,11 @@ class Listener:
         self._unheard, self._attended = [*prompt, *self.order.words], self.order.attended
 
     def take(self, order: TellRun, work: Work | None) -> bool:
-        """Handle a `TellRun` order from the node. Return True if it closes the open question."""
+        """Handle a `TellRun` order, in which the node passes on the user's input.
+
+        Return True if the agent was waiting for an answer and can now continue, because the user has answered or is
+        no longer attached.
+        """
         self.delivered.append(order)
         self._unheard += [order.words] if order.words else []
         self._attended = self._attended if order.attended is None else order.attended
@@ -69,7 +73,10 @@ class Listener:
             self._hear(words, work)
 
     def ask(self) -> bool:
-        """Ask the user a question, or present a plan for approval. Return False if no user is attached."""
+        """Ask the user a question, or present a plan for approval.
+
+        Return False if no user is available to respond.
+        """
         if self._attended:
             id_ = self.question = question_of(self.order.run)
             colour = Field(name="colour", text="Colour?", options=(Option(label="red"),))

@@ -44,7 +44,10 @@ class Caller:
 
     @staticmethod
     def of(order: RunTask, tell: Callable[[msgspec.Struct], None]) -> Caller | None:
-        """Return a `Caller` if the run's `Turn` action specifies a project to ask, otherwise None."""
+        """Return a `Caller` if the run's input tells the agent to ask another project a question.
+
+        Otherwise return None.
+        """
         return Caller(order, tell) if _ASKS in order.input else None
 
     def begin(self) -> None:

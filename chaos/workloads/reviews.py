@@ -114,7 +114,11 @@ def _judge(world: World, action: Judge) -> None:
 
 
 def _decide(world: World, action: Judge, owner: Host, verdict: Operation, review: Review) -> None:
-    """Send a verdict to the owner's node and, if the action says so, a cancellation to the requester's node."""
+    """Send a review decision to the node of the project's owner.
+
+    If `action.cancel_ms` is set, also make the requester cancel the change request, that many milliseconds after the
+    decision. A negative value makes the cancellation come first.
+    """
 
     def ask(host: Host | None, operation: Operation) -> None:
         if host is not None and host.process is not None:

@@ -85,7 +85,10 @@ _RECOVERY = SECOND // 2  # the time to recover a coding agent's work after a sta
 
 
 class Payment(NamedTuple):
-    """A slow once-only effect. The agent performs it like `task.once` with a `happened` callback."""
+    """A simulated payment, which is slow and must happen at most once.
+
+    The agent performs it in the same way as a call to `task.once` with a `happened` callback.
+    """
 
     takes: int
     timeout_ms: int = 0
@@ -490,7 +493,10 @@ class Workers:
                 site.tell(RunSaved(run=work.run, files=files, state=state))
 
     def _pay(self, run: Run, limit: int) -> bool:
-        """Charge one step's tokens to the run, as a gateway would. Return False if its token limit is reached."""
+        """Add the tokens for one agent step to the run's usage, as the model gateway would.
+
+        Return False, without adding anything, if the run has already reached its token limit.
+        """
         meters, allowed = self._site.workspaces.spent.setdefault(run.order.task, []), run.order.allowed.tokens
         if run.meter is None:
             run.meter = len(meters)
@@ -520,7 +526,7 @@ class Workers:
             self._site.tell(answer)
 
     def _freeze(self, name: str) -> None:
-        """Stop a run that is being moved after its current step, and make the final copy of its files."""
+        """Stop the named run so that it can move to another node, and make the final copy of its files."""
         for run in self._of(name):
             if run.order.checkpoint is not None and not run.takes:  # it moves again before it has started
                 self._restore(run, run.order.checkpoint)

@@ -98,7 +98,10 @@ class Batch:
                 self._warn_once(warning)
 
     def _next(self) -> Task:
-        """Wait for the oldest pending task. Only the next group of results is fetched, to bound memory use."""
+        """Wait for the oldest pending task to finish, and return it.
+
+        To limit memory use, results are fetched only for the oldest `GROUP` pending tasks.
+        """
         answers = self._session.poll(
             "task/wait-many",
             lambda: {"tasks": [id_ for id_ in islice(self._pending, GROUP) if id_ not in self._ended]},

@@ -78,7 +78,11 @@ class Helper:
 
 
 def check_not_importing() -> None:
-    """Raise UsageError if this process is a worker that is importing its function."""
+    """Raise UsageError if this process is a worker that is still importing the user's module.
+
+    This catches a module that starts nodes or lends agents at import time, without an `if __name__ == "__main__":`
+    guard.
+    """
     if reference := os.environ.get(launch.IMPORTING):
         raise UsageError(
             f"importing {reference} starts nodes or lends agents: move that code under"

@@ -70,7 +70,10 @@ def command_of(worker: Worker) -> Sequence[str]:
 
 
 def as_list(value: str | os.PathLike[str] | Sequence[str | os.PathLike[str]] | None) -> list[str] | None:
-    """Convert a list option to the form that the CLI uses, in which [""] stands for an empty list."""
+    """Convert an option's value to a list of strings for the CLI.
+
+    An empty list becomes `[""]`, which is how the CLI represents one. None is returned unchanged.
+    """
     if value is None:
         return None
     return [os.fspath(one) for one in ([value] if isinstance(value, str | os.PathLike) else value)] or [""]

@@ -58,9 +58,9 @@ def warn_of_open_steps(session: Session, plan: PlanInfo) -> None:
 
 
 def _note_exclusions(session: Session, place: Path, rules: Rules) -> bool:
-    """Record the exclusion rules that all tasks sent from the directory `place` have in common.
+    """Save a digest of the exclusion rules that apply to every task sent from the directory `place`.
 
-    Return True if those rules have changed since they were last recorded.
+    Return True if the rules have changed since the digest was last saved. If there are no such rules, return False.
     """
     patterns = own_excludes(ignored=session.restrictions is None)
     common = Rules(patterns, ignore_files=rules.ignore_files, other_ignore_files=rules.other_ignore_files)

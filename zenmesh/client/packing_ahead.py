@@ -1,8 +1,8 @@
 """Pack a repository into the local node before a turn is sent, so that the turn only has to read later changes.
 
 No task refers to the packed data, so the node never sends it to anyone. The turn still scans the files itself, and
-this step does not record the ignore rules. Packing ahead therefore affects only how long a turn takes to send, never
-which files it sends.
+packing in advance does not record the ignore rules. It therefore affects only how long a turn takes to send, never
+which files are sent.
 """
 
 from __future__ import annotations
@@ -61,9 +61,10 @@ class PackingAhead:
         from zenmesh.files.trees.node import AHEAD, NodeChunks
 
         def call(operation: str, body: bytes) -> bytes:
-            """Send one request without retries, so that a stopped node causes no reconnection warning.
+            """Send one request to the node, without retrying.
 
-            Older nodes reject requests to pack ahead.
+            Retrying would show the user a reconnection warning if the node has stopped. The request also fails on
+            older nodes, which do not support packing in advance.
             """
             pause()
             return bytes_of(*self._session.transport.request("POST", f"/v1/{AHEAD.get(operation, operation)}", body))

@@ -176,7 +176,11 @@ def encode(value: object) -> bytes:
 
 
 def _is_operation(name: str) -> bool:
-    """Return True if this version defines the operation. Always False in a sandbox without msgspec."""
+    """Return True if `name` is an API operation in this version of zenmesh.
+
+    Returns False if msgspec is not installed, as may be the case in a sandbox, because the list of operations then
+    cannot be imported.
+    """
     try:
         from zenmesh.results import RESULTS
     except ImportError:

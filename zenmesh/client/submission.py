@@ -88,7 +88,10 @@ def _blocked(session: Session) -> list[str] | None:
 
 
 def _despite_block(session: Session, options: TaskOptions) -> Sequence[str] | None:
-    """Return the `despite_block` field, or None if it is unset or the node is too old to support it."""
+    """Return the `despite_block` request field: the swarms that may run the task even if they are blocked.
+
+    Return None unless both the `despite_block` and `to` options are set and the node supports blocking.
+    """
     passed = options.get("despite_block")
     if passed is None or not options.get("to") or _blocked(session) is None:
         return None
@@ -278,7 +281,10 @@ def file_fields(
 
 
 def check_excludes(patterns: list[str], directory: Path | None, last_turn: TaskInfo | None) -> None:
-    """Raise UsageError for a pattern that cannot match the files it was meant to exclude."""
+    """Validate `--exclude` patterns.
+
+    Raises UsageError if a pattern has a mistake that would stop it from matching.
+    """
     from zenmesh.files.borrower import origins
     from zenmesh.files.git.ignore_text import flaw_in_exclude
 
@@ -313,14 +319,14 @@ def _repository_fields(
 def apply_id_of(turn: TaskInfo) -> str:
     """Return the ID under which `apply` records that a turn's changes were applied.
 
-    Consecutive turns that started from the same uploaded files share one ID, because each such turn includes the
-    changes of the turns before it.
+    If consecutive turns started from the same uploaded files, each turn's changes include those of the earlier turns.
+    All of those turns therefore use the ID of the first.
     """
     return turn.get("first_turn") or turn["id"]
 
 
 def is_rewind(turn: TaskInfo) -> bool:
-    """Return True if a turn only records a rewind. Such a turn is DONE even though no agent ran it."""
+    """Return True if `turn` is the record of a `/rewind` command. Such a turn is DONE even though no agent ran it."""
     return turn["state"] == "DONE" and not turn["attempts"] and turn.get("summary") == "/rewind"
 
 

@@ -531,9 +531,9 @@ class Task:
         return secrets
 
     def _request(self) -> str:
-        """Return the start of the prompt that produced this task's files.
+        """Return the beginning of the prompt that produced this task's files.
 
-        If this task is a rewind, use the prompt of the turn that it rewound to.
+        If this task is a `/rewind` command, the prompt is taken from the turn that the conversation was rewound to.
         """
         info = self.info
         while is_rewind(info) and (earlier := info.get("continues")):
@@ -542,9 +542,9 @@ class Task:
 
     @property
     def _checked(self) -> str | None:
-        """The ID of the tree on which the check passed.
+        """The ID of the file tree on which the task's check command passed.
 
-        This is empty if a check passed but its tree is unknown, and None if no check has passed.
+        This is "" if the check passed but the tree is unknown, and None if the check has not passed.
         """
         check = self.info.get("check")
         return check.get("tree") or "" if check and check["status"] == "passed" else None
@@ -584,7 +584,7 @@ class Task:
         return self.info
 
     def _warn_of_withdrawn(self, lenders: list[str]) -> None:
-        """Warn if a retry or migration has sent files that the user now excludes to additional lenders."""
+        """Warn if a retry or a move has sent new `lenders` files that the user's ignore rules now exclude."""
         from zenmesh.files.borrower.withdrawn import newly_excluded_files
 
         with suppress(ZenmeshError):
@@ -627,10 +627,10 @@ class Task:
         raise UsageError(f"task {short} has no files: it returned none, or they expired after 7 days")
 
     def _warn_of_later_work(self) -> None:
-        """Warn if this task is not the conversation's latest work, because a later turn returned different files.
+        """Warn if a later turn of the same conversation returned newer changes than this task did.
 
-        This is an easy mistake to make: `say` accepts the ID of any turn, so users often keep using the first turn's
-        ID.
+        Users can easily use an outdated turn by mistake: `say` accepts the ID of any turn, so they often keep using
+        the first turn's ID.
         """
         if "first_turn" not in self.info or not self.info.get("conversation"):
             return
@@ -659,7 +659,7 @@ class Task:
 
 
 def _follow_excludes(turn: Mapping[str, Any]) -> None:
-    """Add the exclude patterns in the user's settings file to a turn's stored rules.
+    """Add the exclude patterns from the user's settings file to the ignore rules that are stored for `turn`.
 
     Does nothing if the turn's conversation ignores the settings file.
     """

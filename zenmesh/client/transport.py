@@ -137,7 +137,10 @@ class SocketTransport:
             raise NotRunning(f"cannot connect to {path}: {error}") from error
 
     def _await_answer(self, sock: socket.socket) -> None:
-        """Return once data has arrived. Raises TimeoutError, or Busy if the node is suspended."""
+        """Wait until the node's response starts to arrive on `sock`.
+
+        Raises TimeoutError if it does not arrive in time, and Busy if the node's process is suspended.
+        """
         left = self._timeout_s  # count down, since the clock keeps running while this process is suspended
         while left > 0:
             sock.settimeout(min(_LOOK_S, left))

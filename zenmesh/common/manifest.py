@@ -138,7 +138,10 @@ class Root(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def listings(self) -> tuple[Listing, Listing, Listing]:
-        """Return the root's main listing, which all format versions can read, followed by `extra` and `local`."""
+        """Return the root's main listing, followed by the `extra` and `local` listings.
+
+        Readers of every manifest format version can read the main listing.
+        """
         return Listing(self.entries, self.size, self.pages), self.extra, self.local
 
     @property
@@ -236,7 +239,10 @@ def in_order(entries: Iterable[Entry]) -> Iterator[Entry]:
 
 
 def position(path: bytes) -> bytes:
-    """Return the key that paths are sorted by: the path, with a separator that sorts before all other bytes."""
+    """Return the sort key for a path.
+
+    Each `/` is replaced by a zero byte, so that it sorts before all other bytes.
+    """
     return path.replace(b"/", b"\0")
 
 

@@ -40,9 +40,9 @@ def access_text(pools: Sequence[tuple[str, str]], me: str) -> str:
 
 
 def payer_text(type_: str, lenders: Sequence[str] = ()) -> str:
-    """Explain whose API key is billed when a member also runs its own coding agent.
+    """Return a message explaining that turns on the user's own coding agent are billed to the user's API key.
 
-    `lenders` are the other swarms that offer the same type.
+    The message suggests `--to` with one of `lenders`, the other swarms that offer the same agent type.
     """
     lender = lenders[0] if lenders else "TEAMMATE"
     return (

@@ -379,9 +379,13 @@ def inherit(
 ) -> dict[str, Any]:
     """Return the settings of a task that is derived from a parent task.
 
-    `own` contains the task's explicit settings, and `left` contains the unspent remainder of the parent's limits.
-    `among` is the number of tasks that share that remainder. All mappings are keyed by setting name and omit unset
-    values.
+    - `kind`: how the task is derived.
+    - `parent`: the parent's settings.
+    - `own`: the settings specified explicitly for the derived task.
+    - `left`: the unspent remainder of each of the parent's limits.
+    - `among`: the number of derived tasks, for settings that are divided equally among them.
+
+    All mappings are keyed by setting name, and omit unset values.
     """
     settings = dict(own)
     for name, value in parent.items():

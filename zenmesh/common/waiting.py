@@ -39,9 +39,10 @@ def shielded(work: Callable[[], T]) -> T:
 
 
 def resolve(value: Any, async_variant: str = "AsyncClient") -> Any:
-    """Return the result of a user's callback, awaiting it first if necessary.
+    """Return `value`, the return value of a user's callback, after awaiting it if it is awaitable.
 
-    Only the async API can await. Otherwise, an awaitable raises a TypeError that recommends `async_variant`.
+    Awaiting is only possible if the call came through the async API. In the synchronous API, an awaitable causes a
+    TypeError whose message recommends using `async_variant`.
     """
     while isinstance(value, Awaitable):
         if (run := run_in_loop.get(None)) is None:

@@ -43,7 +43,11 @@ def forget(conversation: str) -> list[str]:
 
 
 def verified(conversation: str, messages: Iterable[Message], prompts: Collection[str]) -> list[Message]:
-    """Return the messages from a lender's history, turning each unverified user message into a quotation."""
+    """Return the messages from a lender's history, without trusting the lender's claim that the user wrote them.
+
+    A user message keeps its role only if it matches one of `prompts` or a message that was imported into the
+    conversation. Any other user message becomes an assistant message that quotes the text.
+    """
     handed_over: set[str] = set()
     with suppress(OSError):
         handed_over.update(_note(conversation).read_text(errors="replace").split())

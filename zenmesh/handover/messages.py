@@ -92,8 +92,8 @@ def note(text: str) -> Message:
 def newest(messages: Sequence[Message]) -> tuple[list[Message], int]:
     """Return the newest messages that fit the size limit, and the number of older messages that were omitted.
 
-    A compaction summary may quote anything that the agent has read, including secrets. A summary is therefore
-    included only if some of the messages that it covers are missing.
+    When an agent compacts its context, it writes a summary that may quote anything it has read, including secrets.
+    Such a summary is therefore included only if some of the messages that it summarizes are missing from the result.
     """
     room, start = MAX_TEXT, len(messages)
     while start and (room := room - len(messages[start - 1].text) * _is_said(messages[start - 1])) >= 0:

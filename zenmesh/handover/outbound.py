@@ -82,10 +82,10 @@ def first_prompt(messages: Sequence[Message]) -> str:
 
 
 def _begun_here(program: Program, directory: Path) -> Iterator[Transcript]:
-    """Yield the local agent's conversations for this repository, newest first.
+    """Yield the local agent's conversations for the repository `directory`, newest first.
 
-    A conversation qualifies if it was started in `directory`, or in a subdirectory on the path to the current
-    directory.
+    This includes conversations that were started in the repository's root, in the current directory, or in any
+    directory between the two.
     """
     here = Path.cwd()
     places = {directory, *(place for place in (here, *here.parents) if place.is_relative_to(directory))}

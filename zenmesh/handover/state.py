@@ -60,9 +60,10 @@ def pack(preset: str, messages: Sequence[tuple[str, str]], store: Chunks) -> byt
 
 
 def unpack(preset: str, root: bytes, store: Chunks, reader: Reader) -> list[Message]:
-    """Return the messages from an agent's history, which a lender has stored as the home directory `root`.
+    """Read the conversation's messages from the agent history that a lender returned.
 
-    Raises UsageError or DirectoryError.
+    The history is a copy of the agent's home directory, and `root` is its root hash in `store`. Raises UsageError or
+    DirectoryError.
     """
     with tempfile.TemporaryDirectory() as scratch, as_directory_error("the lender's history"):
         program, contents = program_of(preset, Path(scratch, _folder(preset))), Contents(store)

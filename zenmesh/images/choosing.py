@@ -134,9 +134,10 @@ def reader_of(directory: Path) -> Read:
 
 
 def _pools(session: Session) -> list[Mapping[str, Any]]:
-    """Return the available agents that accept a borrower's files.
+    """Return the available agents that work on a borrower's files, as opposed to a lender's own project.
 
-    The list is empty for task sockets and restricted credentials, which may not list agents.
+    Returns an empty list if the session is not allowed to list agents, as with a task socket or restricted
+    credentials.
     """
     with suppress(Rejected):
         listed = session.retry("agents")

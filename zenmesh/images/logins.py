@@ -46,9 +46,10 @@ def login_from_program(registry: str) -> dict[str, str]:
 
 
 def _program_for(registry: str) -> str:
-    """Return the name of the Docker credential helper to use for `registry`.
+    """Return the name of the Docker credential helper to use for `registry`, or "" if no helper should be used.
 
-    Return "" if skopeo will find the credentials in a file that takes precedence.
+    The configuration files are read in order of precedence. If a file contains the credentials themselves, the search
+    stops there, because skopeo can read them without a helper.
     """
     named = os.environ.get
     files = (

@@ -9,7 +9,11 @@ INSTRUCTIONS = "instructions.md"  # all instructions in one file, next to the di
 
 
 def links_of(places: Places) -> dict[str, str]:
-    """Map each symlink location to its target, relative to the socket directory."""
+    """Return the symlinks to create so that an agent finds the borrower's personal files.
+
+    The result maps each path at which the agent looks for files to the symlink's target. Targets are relative to the
+    directory that contains the agent's sockets.
+    """
     names = {places.instructions: INSTRUCTIONS, places.skills: "skills"}
     names |= {places.subagents: "subagents", places.commands: "commands"}
     return {place: f"{DIRECTORY}/{name}" for place, name in names.items() if place}

@@ -147,9 +147,9 @@ class Personal:
         return True
 
     def _has_instructions(self, data: bytes) -> bool:
-        """Return True if the instructions in `data` are empty or were already added.
+        """Return True if `data`, the content of an instructions file, is empty or has already been added.
 
-        Duplicates are common, because many users share one file between their agents.
+        Duplicates are common, because many users share one instructions file between several agents.
         """
         known = (file.data for place, file in self.files.items() if place.parts[0] == "instructions")
         return not data.strip() or data in known

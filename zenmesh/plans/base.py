@@ -1,11 +1,12 @@
 """Choose the files that a plan's steps start from: those of the previous run, or the user's current files.
 
-The node reuses a finished step only if it receives exactly the same root hash. That hash also covers modification
-times, the commit and the plan file itself, so it can change even if the project's files have not. The previous run's
-root is therefore sent again if only those things differ, or if the plan keeps its base.
+The node reuses a finished step only if the step's input has exactly the same root hash as before. That hash also
+covers modification times, the commit and the plan file itself, so it can change even if the project's files have not.
+The previous run's root hash is therefore sent again if only those details differ, or if the user asked to keep the
+previous files (`keep_base`).
 
-After a failover, the previous root was sent from another machine. The local clone then takes the place of the
-directory that it came from.
+After a failover, the previous run's files may have been sent from another machine. The local clone is then treated as
+their source directory.
 """
 
 from __future__ import annotations
@@ -78,11 +79,13 @@ class Bases:
         return {name: kept.get(name, newest) for name in steps}
 
     def _is_of(self, repo: Path, last: str, now: str, *, may_adopt: bool) -> bool:
-        """Return True if the previous run's files, with the root hash `last`, came from the repository `repo`.
+        """Return True if the files of the plan's previous run came from the repository `repo`.
 
-        If `may_adopt` is true, files that were sent from another machine are associated with this clone and its
-        ignore rules. Raises UsageError if the plan must keep such files, but this clone lacks the commit that is
-        needed to create the plan's branch.
+        `last` is the root hash of those files, and `now` is the root hash of the repository's current files.
+
+        If `may_adopt` is true, files that were sent from another machine's clone are also accepted. They are then
+        recorded as coming from `repo`, with its ignore rules. Raises UsageError if the plan must reuse such files,
+        but `repo` is missing the commit that they were based on.
         """
         old, new = bytes.fromhex(last), bytes.fromhex(now)
         if (note := origins.recall(old)) is not None:
@@ -159,7 +162,7 @@ class Bases:
 
 
 def _choice_of(root: bytes, tree: BaseTree) -> dict[str, object]:
-    """Return the settings that determined which files a root contains."""
+    """Return the file selection settings (exclude, include, `.zenmeshignore` and history) used to upload a tree."""
     rules, history = _rules_of(root), tree.record is not None and tree.record.history is not None
     return {
         "exclude": rules.exclude,

@@ -97,7 +97,10 @@ class Plan:
         return made
 
     def _warn_of_steps_before(self, last: PlanStepInfo) -> None:
-        """Warn about files that a repository's earlier steps did not return, which the branch will be missing."""
+        """Warn about files that lenders did not return from a repository's steps before its final step, `last`.
+
+        Those files will be missing from the repository's branch.
+        """
         for step in self.info["steps"]:
             if step["origin"] == last["origin"] and step is not last:
                 with suppress(UsageError, Rejected):  # its task was removed
@@ -161,7 +164,10 @@ def _last_steps(plan: PlanInfo) -> list[PlanStepInfo]:
 
 
 def _remember(plan: PlanInfo, file: PlanFile, *, restricted: bool) -> None:
-    """Store the plan details that the node does not keep: its file, and whether the user's settings apply."""
+    """Save the plan details that the node does not store.
+
+    These are the path of the plan file, and whether the restrictions in the user's settings file apply to its steps.
+    """
     from zenmesh.conversation import notes
     from zenmesh.files.borrower import origins
 

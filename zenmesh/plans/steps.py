@@ -43,10 +43,11 @@ class Merge(Step):
 
 
 def with_merges(steps: Sequence[Step]) -> list[Step]:
-    """Insert merge steps, so that each repository's steps build on each other and end in a single step.
+    """Return `steps` with merge steps inserted, so that the changes to each repository end up in one final step.
 
-    A step depends on the nearest earlier steps in its repository, even if steps in other repositories lie between
-    them. If there are several, a merge is inserted first, using the same agent type as the step that it precedes.
+    A step starts from the changes of its nearest dependencies in the same repository, including indirect dependencies
+    through steps in other repositories. If it has more than one such dependency, a merge step is inserted before it.
+    The merge step uses the same agent type as the step that follows it.
     """
     result: list[Step] = []
     above: dict[str, set[str]] = {}  # for each step: its direct and indirect dependencies that have a repository
@@ -60,9 +61,10 @@ def with_merges(steps: Sequence[Step]) -> list[Step]:
         above[step.name] = {one for need in step.needs for one in (need, *above[need]) if repos[one]}
 
     def joined(candidates: set[str], like: Step) -> list[str]:
-        """Return a step that includes the changes of all `candidates` in the same repository as the step `like`.
+        """Find one step that includes the changes of all `candidates` in the same repository as the step `like`.
 
-        If no single step includes them all, a merge step is added and returned.
+        If no existing step includes them all, a merge step is added. Returns a list with that step's name, or an
+        empty list if no candidate uses the repository.
         """
         own = {name for name in candidates if repos[name] == like.repo}
         newest = frozenset(own - {one for name in own for one in above[name]})
@@ -84,7 +86,10 @@ def with_merges(steps: Sequence[Step]) -> list[Step]:
 
 
 def _merge_fields(like: Step) -> dict[str, Any]:
-    """Return a merge step's fields. `step_fields` adds the setup and check commands of the merged steps."""
+    """Return the fields of a merge step, which inherits its settings and agent type from the step `like`.
+
+    The setup and check commands are added later, by `step_fields()`.
+    """
     parent = {_SETTINGS[key]: value for key, value in like.fields.items() if key in _SETTINGS}
     inherited = inherit(Derived.MERGE, parent, {}, {})
     fields = {SETTINGS[name].spelling("plan"): value for name, value in inherited.items()}
@@ -108,10 +113,11 @@ def _all_commands(merge: Merge, key: str, project: Mapping[str, object]) -> str:
 
 
 def with_types(file: PlanFile, agents: Agents, last_run: Sequence[PlanStepInfo] = ()) -> list[Step]:
-    """Return the steps, with an agent type filled in for each step that does not specify one. Raises UsageError.
+    """Return the plan's steps, with an agent type filled in for each step that does not specify one.
 
-    The type is taken from the step's swarm, if that swarm offers exactly one. Otherwise, the step keeps its type from
-    the previous run, since the step may already be done.
+    If the step's swarm offers exactly one agent type, that type is used. Otherwise, the step's type from the plan's
+    previous run is used, because a step that is already done does not need an available agent. Raises UsageError if
+    neither applies.
     """
     before = {row["name"]: row for row in last_run}
     steps, offered = [], [(one["swarm"], one["type"]) for one in (*agents["offers"], *agents["agents"])]
@@ -182,7 +188,10 @@ def with_restrictions(file: PlanFile, steps: Sequence[Step], agents: Agents, rul
 
 
 def works_on(step: Step, types: Sequence[str], agents: Agents) -> bool:
-    """Return True if some agents match this step, and all of them work on their lenders' own projects."""
+    """Return True if the step will work on a lender's own project, rather than on files that the user sends.
+
+    That is the case if at least one agent matches the step, and every matching agent works on its lender's project.
+    """
     types, swarms = as_list(step.fields.get("type")) or types, step.fields.get("swarm")
     rows = [one for one in (*agents["offers"], *agents["agents"]) if one["type"] in types]
     return {bool(one.get("works_on")) for one in rows if not swarms or one["swarm"] in swarms} == {True}

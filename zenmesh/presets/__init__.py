@@ -32,10 +32,10 @@ def dialect_of(preset: str) -> Dialect:
 
 
 def declared_by(preset: str) -> tuple[Ability, ...]:
-    """Return the abilities that a preset declares.
+    """Return the optional features that a preset supports.
 
-    An agent without a preset advertises every ability. A task then fails if it needs an ability that the agent turns
-    out to lack.
+    An agent without a preset is assumed to support all of them. If a task needs a feature that such an agent does not
+    actually support, the task fails.
     """
     if not preset:
         return tuple(Ability)

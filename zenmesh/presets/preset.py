@@ -86,10 +86,10 @@ PLAIN_ACP = Dialect()
 
 
 def any_of(dialects: Sequence[Dialect]) -> Dialect:
-    """Return a dialect that understands the messages of all the given agents.
+    """Combine several ACP dialects into one that can handle messages from any of their agents.
 
-    The result includes only the dialect fields that are triggered by an agent-specific marker in a message. These
-    fields are safe to combine, because each has no effect on agents that never send its marker.
+    Only the fields that react to an agent-specific marker in a message are combined. This is safe because such a
+    field has no effect on agents that never send the marker.
     """
 
     def plain_form(message: str, form: Json) -> tuple[str, Json]:

@@ -101,7 +101,7 @@ def _misplaced(directory: Path) -> str:
 
 
 def _up_to_the_top(directory: Path) -> list[Path]:
-    """Return the directories above `directory` that belong to its git repository."""
+    """Return the parent directories of `directory`, up to and including the root of its git repository."""
     chain = [directory, *directory.parents]
     top = next((at for at, one in enumerate(chain) if os.path.lexists(one / ".git")), 0)
     return chain[1 : top + 1]

@@ -1,9 +1,9 @@
 """Rewrite setup and check scripts so that a failure on any line fails the whole script.
 
-`sh -e` alone is not enough: it continues after `a && b` if `a` fails, and after `! a` if `a` succeeds. It does stop
-if such a line is followed by `(exit $?)`, so `strict` adds that wherever a newline or a `;` ends a command. The
-addition is harmless where the shell tests a status, such as after `if` or before `||`, because it preserves the
-status.
+`sh -e` alone is not enough: it continues after `a && b` if `a` fails, and after `! a` if `a` succeeds. However, it
+does stop if such a line is followed by `(exit $?)`. `strict()` therefore inserts `(exit $?)` wherever a newline or a
+`;` ends a command. This preserves the exit status, so it is harmless where the shell tests the status, such as after
+`if` or before `||`.
 """
 
 from __future__ import annotations

@@ -122,7 +122,7 @@ _Tree = dict[str, _Entry]  # by relative path
 
 
 class _Killed(BaseException):
-    """Unwinds an attempt whose process a real crash would have ended."""
+    """Raised inside a worker to simulate a crash of its process."""
 
 
 class Execution:
@@ -223,7 +223,11 @@ class _SimulatedNode:
                 self.reach("after_once", key)
 
     def reach(self, point: Point, name: int | str) -> None:
-        """Record that a crash is possible here, and kill the attempt if this is the planned crash."""
+        """Called at each point where the worker could crash.
+
+        In the initial run, this records the point so that it can be tested later. In a run with a planned crash, it
+        kills the attempt if this is the chosen point.
+        """
         execution = self.execution
         if execution.crash is None:
             execution.possible_crashes.append(Crash(point, name))
@@ -246,7 +250,10 @@ class _SimulatedNode:
         raise _Killed
 
     def _take_checkpoint(self) -> _Tree:
-        """Copy `state` and `out`. Like a real node, keep nothing if the worker has no state."""
+        """Return the contents of the worker's `state` and `out` directories.
+
+        As on a real node, the checkpoint is empty if the worker has not saved any state.
+        """
         state = _read_tree(self._directory, "state")
         return state | _read_tree(self._directory, "out") if state else {}
 
@@ -317,10 +324,10 @@ def _call(agent: Agent, task: Task) -> object:
 
 
 def _fast_directory() -> str | None:
-    """Return a directory in memory, if there is one that can replace the default temporary directory.
+    """Return an in-memory directory for temporary files, or None if there is no suitable one.
 
-    On a disk, each `save` takes milliseconds, and a crash test makes thousands. In a container, the directory is
-    often too small for a worker's files, or does not allow running them.
+    A crash test calls `save` thousands of times, and each call takes milliseconds on a disk. The in-memory directory
+    is not used if it is too small or does not allow executing files, which is common in containers.
     """
     if not os.access(_MEMORY, os.W_OK):
         return None

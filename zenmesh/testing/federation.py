@@ -223,7 +223,10 @@ class Federation(LocalFederation):
             raise InvariantViolated(violations)
 
     def _keep(self, title: str, error: BaseException | None, command: str = "") -> str:
-        """Make `close` keep the directory and write the timeline. Return a message that gives their paths."""
+        """Mark the test as failed, so that `close` keeps the federation's directory and writes a timeline page.
+
+        Return a message with the paths of both.
+        """
         while isinstance(error, BaseExceptionGroup):  # pytest-trio wraps a test's exception
             error = error.exceptions[0]
         message = "the test failed" if error is None else f"{type(error).__name__}: {error}".partition("\n")[0]
@@ -308,7 +311,11 @@ class AsyncFederation(AsyncLocalFederation):
 
 
 def _is_failure(error: BaseException) -> bool:
-    """Return True if an exception fails a test. `pytest.fail` and `pytest.raises` do not raise an `Exception`."""
+    """Return True if `error` would fail a test.
+
+    This includes the exception that `pytest.fail` and `pytest.raises` use to report a failure, which is not a
+    subclass of `Exception`.
+    """
     if isinstance(error, BaseExceptionGroup):
         return any(map(_is_failure, error.exceptions))
     pytest = sys.modules.get("pytest")

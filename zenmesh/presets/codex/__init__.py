@@ -43,7 +43,10 @@ def _command(command: str) -> Json:
 
 
 def _command_in_javascript(command: str) -> Json:
-    """Return the tool arguments that run `command` from JavaScript, as Codex's default model does."""
+    """Return the arguments for a tool call that runs the shell `command` through a JavaScript snippet.
+
+    Codex's default model runs commands in this form.
+    """
     return {"input": f"text(await tools.exec_command({json.dumps(_command(command))}))"}
 
 
@@ -65,7 +68,10 @@ def _plain_form(message: str, form: Json) -> tuple[str, Json]:
 
 
 def _has_failed(meta: Json) -> bool:
-    """Detect a failed turn from its metadata. In all other respects, Codex ends it like a successful turn."""
+    """Return True if a turn's metadata shows that the turn failed.
+
+    Codex reports the failure only in this metadata, and otherwise ends the turn as if it had succeeded.
+    """
     match meta:
         case {"codex": {"threadStatus": {"type": "systemError"}}}:
             return True
