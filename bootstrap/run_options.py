@@ -1,4 +1,4 @@
-"""The options that the command line may override for one run; None keeps the configured value."""
+"""Command-line options that override config.toml for one run. A value of None keeps the configured setting."""
 
 from __future__ import annotations
 

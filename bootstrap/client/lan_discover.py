@@ -43,7 +43,10 @@ class Found:
 
     @property
     def is_member(self) -> bool:
-        """True if the peer announces a federation and its names are well-formed. The claim is not authenticated."""
+        """Whether the peer claims to belong to a federation, with a valid swarm name and federation name.
+
+        The claim is not authenticated.
+        """
         return bool(self.federation) and is_name(self.swarm) and is_name(self.federation_name)
 
 
@@ -63,7 +66,11 @@ def switch_advice(member: Found, home: Path) -> str:
 
 
 def _address_of(member: Found) -> str:
-    """Return the member's best valid address, ranking loopback and IPv6 last. Announcements are untrusted."""
+    """Return the best multiaddr for connecting to `member`, or "" if it announced no valid address.
+
+    Non-loopback addresses are preferred, and then IPv4 over IPv6. Each address is validated, because anyone on the
+    LAN can send an announcement.
+    """
     valid = []
     for address in member.addresses:
         with suppress(ValueError):
@@ -86,9 +93,10 @@ def found_of(event: PeerFound) -> Found:
 
 
 async def discover(timeout_s: float) -> list[Found]:
-    """Return the nodes that respond within `timeout_s`: zenmesh nodes first, then by federation, swarm and peer.
+    """Scan the LAN, and return the peers that respond within `timeout_s`.
 
-    Raises Unavailable if mDNS is not available on this machine.
+    zenmesh nodes are listed before other libp2p peers, sorted by federation name, swarm name and peer ID. Raises
+    Unavailable if mDNS is not available on this machine.
     """
     found: dict[PeerId, Found] = {}
 

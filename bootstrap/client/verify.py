@@ -1,8 +1,9 @@
-"""Verifies a decision offline, using only the genesis. No node, home or trusted party is required.
+"""Verifies a decision file offline, using only the genesis. No node, home or trusted party is required.
 
-The document's blocks are replayed from the genesis, and each is checked against the rules and voters at its height.
-The document is then rendered again from the result and must match byte for byte. Otherwise, a part that the proof
-does not cover could be modified undetected.
+A decision file contains a description of the decision, and the blocks that prove it. The blocks are replayed from the
+genesis, and each is checked against the rules and voters at its height. The file is then regenerated from the
+replayed chain, and must match the original byte for byte. Without this comparison, someone could edit a part of the
+file that the blocks do not cover.
 """
 
 from __future__ import annotations
@@ -56,7 +57,7 @@ def portable(document: Document) -> Document:
 
 
 def printed(document: Document) -> str:
-    """Return the text that `--json` prints for a decision, to a terminal or to a file."""
+    """Return the text that a command prints for a decision when it is run with `--json`."""
     return dump_json(document) + "\n"
 
 
@@ -98,7 +99,10 @@ def _parsed(text: bytes) -> dict[str, Any]:
 
 
 def _replayed(genesis: bytes, proof: object) -> tuple[Chain, ValidatorSet]:
-    """Return the replayed chain and the voters for its last block."""
+    """Validate the blocks in `proof` by replaying them from the genesis. Raises NotProven.
+
+    Return the resulting chain, and the set of voters that were entitled to sign its last block.
+    """
     if not isinstance(proof, list) or not proof:
         raise NotProven("its proof is not a list of blocks")
     chain = proofs.replay(genesis, ())

@@ -227,7 +227,10 @@ def get_admitted(node: SigningKey, applicant: Applicant, ticket: Ticket, tell: C
 
 
 def _carry_out(effects: list[Effect], network: Libp2pNetwork) -> bool:
-    """Execute a joiner's effects on the network. Return True once it has joined."""
+    """Execute the network effects returned by the joiner, the state machine that requests admission.
+
+    Return True if one of the effects reports that the join has succeeded.
+    """
     for effect in effects:
         match effect:
             case Send(peer=peer, channel=channel, message=message):

@@ -1,8 +1,8 @@
 """Periodically passes the bootstrap addresses to the node, since an offline member may return at any time.
 
-The node's address book dials, stores and shares them. `/dnsaddr` names are resolved every time, so that a federation
-can move without a configuration change. Failed lookups are retried with exponential backoff, because a laptop starts
-its services before its network is up.
+The node's address book then dials these addresses, stores them and shares them with other peers. `/dnsaddr` names are
+resolved again each time, so that a federation can move without a configuration change. Failed lookups are retried
+with exponential backoff, because a laptop may start its services before its network is up.
 """
 
 from __future__ import annotations

@@ -164,7 +164,10 @@ def _run_once(home: Home, config: Config, reporting: Reporting, between: Between
 
 @dataclass(frozen=True, slots=True)
 class _NewMachine:
-    """A new state machine (a node or a joiner), and the effects that it returned when it started."""
+    """A newly created state machine, and the effects that it returned at startup.
+
+    The state machine is a full node if the swarm is a member, or a joiner if it still has to be admitted.
+    """
 
     machine: Machine
     effects: list[Effect]
@@ -404,7 +407,11 @@ class Daemon:
         return _NewMachine(node, node.begin(now))
 
     def _upgrade(self, joined: Joined) -> tuple[Machine, list[Effect]]:
-        """Save the membership in the home after admission, and replace the joiner with the node."""
+        """Switch from joining to running as a member, once the federation has admitted this swarm.
+
+        Save the certificate and the genesis in the home. Return the member's new state machine and its startup
+        effects.
+        """
         if joined.certificate:  # a backup is listed in its queen's certificate and has none of its own
             self._home.write_certificate(joined.certificate)
         if joined.anchor is not None:
@@ -490,7 +497,7 @@ class Daemon:
     async def execute(self, operation: Operation) -> Outcome:
         """Execute an API operation, either in the daemon or by passing it to the node's state machine.
 
-        Information about the process is added to status results.
+        For a status request, the daemon adds information about its own process to the state machine's result.
         """
         assert self._loop is not None, "the node loop must be running to serve API requests"
         if isinstance(operation, ReloadAgents):

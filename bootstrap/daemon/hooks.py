@@ -1,4 +1,7 @@
-"""Finds the voting hook of a home, and checks its program before the node starts."""
+"""Loads the voting hook, a user-configured program that decides how the node votes on proposals.
+
+The program is checked before the node starts.
+"""
 
 from __future__ import annotations
 

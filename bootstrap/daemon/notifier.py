@@ -28,7 +28,7 @@ class Notifier:
         self._failures: dict[str, str] = {}  # command name -> error of its last run
 
     def send(self, order: Notify, command: Sequence[str], name: str = OF_THE_NODE) -> None:
-        """Queue a run of `command`, unless it is empty.
+        """Queue `command` to be run for the notification `order`. An empty command is ignored.
 
         Warnings refer to the command as `name`, because its arguments may contain secrets.
         """

@@ -1,7 +1,7 @@
-"""Keeps the copies of a lent function's packages that a closed sandbox mounts in place of the originals.
+"""Copies the packages of a Python function that is lent as an agent, so that the sandbox can mount the copies.
 
-A package is checked for secrets when its pool is loaded. If the sandbox mounted the package's own directory, a `.env`
-file that is added after that check would be readable.
+A package is checked for secrets when its pool is loaded. If the sandbox mounted the original directory, the agent
+could read a `.env` file that was added after that check.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ def update_copies(type_: str, paths: Iterable[str], store: Path) -> tuple[tuple[
 
 
 def remove_unused_copies(used: Iterable[str], store: Path) -> None:
-    """Remove the copies in `store` that are not in `used`. No agent may be running."""
+    """Remove the package copies in `store` that are not in `used`. Call this only while no agent is running."""
     for copy in set(store.glob("*")) - set(map(Path, used)):
         shutil.rmtree(copy, ignore_errors=True)
 
@@ -56,7 +56,7 @@ def _update(source: Path, copy: Path) -> None:
 
 
 def _stamp(entry: os.DirEntry[str]) -> tuple[int, ...] | None:
-    """Return the values that change when a file is edited, or None for a directory."""
+    """Return a file's mode, size and mtime, which are used to detect edits. Return None for a directory."""
     if entry.is_dir(follow_symlinks=False):
         return None
     status = entry.stat(follow_symlinks=False)

@@ -19,7 +19,10 @@ from wire.errors import ZenmeshError
 
 
 class PairingWorker:
-    """Executes the joiner's `Pair` orders, one at a time."""
+    """Pairs with a member whenever the node, which is trying to join a federation, issues a `Pair` order.
+
+    Only one pairing runs at a time: a new order cancels the previous one.
+    """
 
     def __init__(
         self, execute: Callable[[Operation], Awaitable[Outcome]], notice: Callable[[msgspec.Struct], None]

@@ -89,7 +89,7 @@ class Pools:
         return self._config.blocked
 
     async def serve(self) -> None:
-        """Start the built-in checker pool when the node first has a result to check."""
+        """Start the built-in pool for local project checks, when the node first needs to check a task's result."""
         async for _ in self._asked:
             async with self._reloading:
                 problem = await self._start_checker()
@@ -140,7 +140,7 @@ class Pools:
         return [self._row(pool) for pool in self.agents.pools]
 
     def warnings(self) -> list[str]:
-        """Return the warnings for `status`."""
+        """Return the warnings about agent pools that `zenmesh status` shows."""
         errors = [*self.agents.upstream_errors().items(), *self.agents.refused_packages().items()]
         failures = [f"agents of type {type_}: {error}" for type_, error in errors]
         failures += self.agents.project_problems()
@@ -262,13 +262,14 @@ def trial(
 
 
 def pools_of(home: Home, config: Config, sandbox: Sandbox, copies: Path | None = None) -> tuple[Pool, ...]:
-    """Return the pools in config.toml, with their program paths resolved.
+    """Return the pools in config.toml, with their program paths resolved. Raises ConfigError.
 
-    A command argument that names a file in the home's `agents/` directory resolves to that file, and `~/` expands to
-    the user's home directory. A command's script is never looked up elsewhere, because a borrower could then supply a
-    missing script. Without a sandbox, agents that execute borrowers' code are not lent. Raises ConfigError.
-
-    If `copies` is given, the packages of lent Python functions are copied there for the closed sandbox.
+    - A command argument that names a file in the home's `agents/` directory resolves to that file, and `~/` expands
+      to the user's home directory.
+    - A script with a relative name always resolves to `agents/`, even if the file does not exist. Otherwise, a
+      borrower could supply a script with that name.
+    - If no sandbox is available, pools that execute borrowers' code are not lent.
+    - If `copies` is given, the packages of lent Python functions are copied to that directory for the closed sandbox.
     """
     pools = []
     keys = {pool.key_env for pool in config.agents}

@@ -1,8 +1,8 @@
-"""Performs the I/O for a node's own tasks.
+"""Performs the I/O for the tasks that this node has submitted.
 
 This includes writing the task archive, executing API calls made by agents, and merging and measuring results. The
-code that reads results is imported on first use, because it uses extra memory and only plans and best-of tasks need
-it.
+code that reads results is imported on first use to save memory. It is only needed for plans, and for tasks that
+select the best of several results.
 """
 
 from __future__ import annotations

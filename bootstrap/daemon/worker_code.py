@@ -96,9 +96,10 @@ def _children(directory: Path, *, hidden: bool = False) -> list[Path]:
 
 
 def _stamps(path: Path, *, is_named: bool = False) -> Iterable[str]:
-    """Yield a fingerprint for each source file under `path`, and an empty string for every other entry.
+    """Yield a fingerprint (path, size and mtime) for each source file under `path`, to detect code changes.
 
-    Data files are ignored, because an agent's logs and databases change all the time.
+    Other entries yield an empty string. Data files are not fingerprinted, because an agent's logs and databases
+    change all the time.
     """
     if path.name in INSTALLED:
         yield " ".join(child.name for child in _children(path) if child.suffix == ".dist-info")

@@ -95,9 +95,10 @@ def restore_home(file: Path, path: Path) -> Home:
 
 
 def _fit_to_config(unpacked: Home, home: Home) -> None:
-    """Set the archive's config.toml aside under another name, because `home` already has a config.toml.
+    """Prepare the extracted archive `unpacked` for a restore into `home`, which already has a config.toml.
 
-    The archived swarm and project names are preserved in `config.defaults`.
+    The archived config.toml is renamed so that it does not replace the existing one. Its swarm and project names are
+    preserved in `config.defaults`.
     """
     archived = read_defaults(unpacked.path) | unpacked.given_settings()
     names = {name: archived[name] for name in ("swarm", "project") if name in archived}
@@ -110,7 +111,7 @@ def _fit_to_config(unpacked: Home, home: Home) -> None:
 
 
 def _move_up(unpacked: Home, home: Home) -> None:
-    """Move the verified files, except `format`, into the home.
+    """Move the extracted and verified files, except the `format` file, from `unpacked` into `home`.
 
     config.toml is moved last, because the cleanup after an interrupted restore never removes that file.
     """

@@ -223,7 +223,10 @@ def _agent_type(value: object) -> str:
 
 
 def _each(most: int, what: str, fits: Callable[[str], object], rule: str) -> Callable[[object], tuple[str, ...]]:
-    """Return a validator for a list of at most `most` strings. `rule` is the error for an item that fails `fits`."""
+    """Return a validator for a list of at most `most` strings.
+
+    Each string must satisfy the predicate `fits`. If one does not, `rule` is used as the error message.
+    """
 
     def check(value: object) -> tuple[str, ...]:
         texts = _texts(value, most, what)

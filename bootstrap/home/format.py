@@ -70,7 +70,10 @@ def mark_unfinished(home: Path, unpacked: Iterable[str] = ()) -> None:
 
 
 def unpacked_in(home: Path) -> list[str]:
-    """Return the entry names recorded by `mark_unfinished`. Raises ConfigError."""
+    """Return the names of the files and directories that an unfinished restore was adding to `home`.
+
+    `mark_unfinished` records these names. Raises ConfigError.
+    """
     names = checksummed_file.read(home / FILE, "home format", RESTORE).get("unpacked")
     return names.split("/") if names else []
 

@@ -316,7 +316,10 @@ class Home:
         checksummed_file.write(self.certificate_file, "member certificate", {"data": checksummed_file.to_text(raw)})
 
     def anchor(self) -> Anchor | None:
-        """Return the anchor block from this swarm's ticket, or None if it joined without one. Raises ConfigError."""
+        """Return the anchor, which identifies the block of the chain that this swarm's ticket referred to.
+
+        Return None if the swarm joined without an anchor. Raises ConfigError.
+        """
         if not self.anchor_file.exists():
             return None
         remedy = f"{RESTORE}; if you have none, remove the file, and the node will trust the chain from its genesis"

@@ -24,9 +24,9 @@ _OTHERS = stat.S_IRWXG | stat.S_IRWXO
 
 
 def owner_of(home: Path) -> os.stat_result:
-    """Return a stat result that identifies the user that the node runs as.
+    """Return a stat result whose `st_uid` is the user that the node runs as.
 
-    The user is taken from the owner of `home`. If root owns `home`, the owner of its `keys` directory is used.
+    This is normally the owner of `home`. If root owns `home`, it is the owner of the `keys` directory inside it.
     """
     found = home.stat()
     if found.st_uid == 0:
@@ -93,7 +93,10 @@ def chown_to_node_user(home: Path) -> None:
 
 
 def _prune(directory: str, directories: list[str]) -> None:
-    """Exclude the volume's own directories, and any that are nested too deeply, from a directory walk."""
+    """Remove from `directories` the subdirectories that a directory walk should skip.
+
+    These are directories that belong to the file system, such as `lost+found`, and any that are nested too deeply.
+    """
     directories[:] = [name for name in directories if not OF_THE_VOLUME.fullmatch(name)]
     if directory.count(os.sep) > _MAX_DEPTH:
         directories.clear()

@@ -23,7 +23,7 @@ from wire.errors import ConfigError, RemoteError
 
 @dataclass(frozen=True, slots=True)
 class RelayDirectory:
-    """The files of one relay. Its methods raise ConfigError for a damaged file, and StoreError."""
+    """A relay's data directory. Methods raise ConfigError if a file is damaged, and StoreError on a disk error."""
 
     path: Path
 

@@ -1,11 +1,12 @@
-"""Sets up backup queens: one machine creates a request, and the root key signs it on another.
+"""Sets up backup queens. The backup machine creates a request, which is then signed with the root key.
 
-| step | where | creates | is complete when |
-|---|---|---|---|
-| `found_backup` | the backup | node key, backup key, `backup.request` | `format` exists |
-| `named`, `without`, `certified` | at the root key | a certificate with or without it | it is on the chain |
+1. On the backup machine, `found_backup` creates a node key, a backup key and the file `backup.request`. This step is
+   complete once the home's `format` file exists.
+2. On the machine with the root key, `named` adds the backup to the swarm's list of backups, or `without` removes it.
+   `certified` then signs a certificate with the new list. This step is complete once that certificate is on the
+   chain.
 
-`backup.request` marks a home as a backup until it gets a certificate of its own (`zenmesh recover --new-term`).
+`backup.request` marks a home as a backup until the home gets a certificate of its own (`zenmesh recover --new-term`).
 """
 
 from __future__ import annotations

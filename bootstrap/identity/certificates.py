@@ -70,11 +70,13 @@ def certify(
     member: Member | None = None,
     name: str = "",
 ) -> bytes:
-    """Return this home's certificate for `federation`, or sign a new one with the root key.
+    """Return this home's certificate for `federation`, signing a new one with the root key if necessary.
 
-    If the root key is available, a certificate that has expired by `known_ms` or has a name other than `name` is
-    replaced. `member` is this swarm's entry in the chain. If it lists a different queen, the new certificate is for
-    the next term.
+    If the root key is available, the stored certificate is replaced when it has expired by the time `known_ms`, or
+    when its swarm name differs from `name`.
+
+    `member` is this swarm's entry in the chain, if it has one. If that entry lists a different queen, the new
+    certificate is for the next term.
 
     Raises:
         ConfigError: a new certificate is required, but the root key is missing.

@@ -31,7 +31,10 @@ def uses_secret(outsider: Outsider, wall_ms: int) -> bool:
 
 
 def signer_of(home: Home, config: Config, applicant: Applicant, wall_ms: Callable[[], int]) -> Signer:
-    """Return the callbacks that sign with the home's root key. Raises ConfigError if the key is missing."""
+    """Return the callbacks that sign a certificate or a new genesis with the home's root key.
+
+    Raises ConfigError if the key is missing.
+    """
     root_of(home, rule=JOINING)
 
     def certify_as(name: str, federation: FederationId, known_ms: int, member: Member | None) -> bytes:

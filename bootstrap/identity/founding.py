@@ -2,14 +2,15 @@
 
 | step | creates | is complete when this file exists |
 |---|---|---|
-| `found_home` | root, node and first queen key | `format` |
-| `found_federation` | this swarm's certificate inside a new genesis | `genesis` |
-| `save_pending_join` | nothing, or a certificate for the federation that is known | `join.ticket` |
-| `begin_new_term` | the next queen key, and a certificate that names it | `member.cert` |
+| `found_home` | the root key, the node key and the first queen key | `format` |
+| `found_federation` | a new genesis that contains this swarm's certificate | `genesis` |
+| `save_pending_join` | a certificate, if the federation's ID is already known | `join.ticket` |
+| `begin_new_term` | the next queen key, and a certificate for that key | `member.cert` |
 
-The root key signs only certificates and the genesis. Each step but the first holds the home's lock, so that no node
-runs meanwhile, and ends with one atomic write. The next attempt reuses what an interrupted one left. Time is an
-argument; entropy comes from the machine.
+The root key signs only certificates and the genesis. Every step except `found_home` holds the home's lock, so that
+the node cannot run at the same time, and ends with one atomic write. If a step is interrupted, the next attempt
+reuses the files that were already written. Callers pass in the current time, and randomness comes from the operating
+system.
 """
 
 from __future__ import annotations
@@ -126,9 +127,10 @@ def check_join(home: Home, operation: Join, wall_ms: int) -> JoinIntent:
 
 
 def save_pending_join(home: Home, operation: Join, wall_ms: int, implied: bool = False) -> None:
-    """Save a join for the node's next start, replacing any earlier one.
+    """Save a join request for the node to carry out at its next start, replacing any earlier request.
 
-    An `implied` join comes from `run --bootstrap`. It is marked as such, so that another address can replace it.
+    Set `implied` if the request comes from `run --bootstrap` rather than an explicit join. A different bootstrap
+    address may later replace such a request.
 
     Raises:
         Rejected: this home already belongs to a federation, or the ticket has expired.
@@ -147,12 +149,14 @@ def save_pending_join(home: Home, operation: Join, wall_ms: int, implied: bool =
 
 
 def begin_new_term(home: Home, root_file: Path | None, wall_ms: int, *, alone: bool = False) -> NewTerm:
-    """Create a fresh queen key for this swarm, and a certificate for the term after the latest known one.
+    """Prepare this swarm's next term: create a new queen key, and sign a certificate for it.
 
-    No acknowledged record is lost: the federation closes a term at the last record that its members have stored. A
-    second call has no effect until the federation has ordered the first. With `alone`, the operator asserts that
-    there are no other voters, and the root key orders the term immediately. A new home adopts `root_file` as its root
-    key.
+    The term begins once the federation has recorded it on the chain. Until then, calling this again has no effect. No
+    acknowledged record is lost, because the federation closes the old term at the last record that its members have
+    stored.
+
+    Set `alone` to assert that there are no other voters. The root key then starts the term immediately. If the home
+    is new and has no federation, it adopts the key in `root_file` as its root key.
 
     Raises:
         NotMember: this home does not belong to a federation, and `root_file` is not given.
@@ -259,7 +263,11 @@ def genesis_of(home: Home) -> Genesis | None:
 
 
 def _fresh_start(home: Home) -> NewTerm:
-    """Create a new queen key and remove the certificate, for a home archived before it joined a federation."""
+    """Start a new term in a restored home that was archived before it joined a federation.
+
+    This creates a new queen key and removes the old certificate. Raises NotMember if the home was not restored from
+    an archive.
+    """
     if not home.restored:
         raise NotMember(
             "this home does not belong to a federation, so there is nothing to recover. To rejoin as a previous"

@@ -95,7 +95,7 @@ def load_member(home: Home, raw: bytes) -> Member:
 
 
 def _backup_identity(home: Home) -> Identity:
-    """Return a backup's identity. Its term is 0 until the chain assigns one."""
+    """Load the identity of a backup node. Its term number is 0 until the chain assigns it a term."""
     request = read_request(home.backup_file)
     node, key = read_key(home.keys, NODE), read_key(home.keys, BACKUP)
     if (peer_id_of(node.public), key.public) != (request.peer, request.key):

@@ -81,7 +81,8 @@ class MembershipStatus:
 def read_membership_status(home: Home, genesis: Genesis, *, abandon: bool = False) -> MembershipStatus:
     """Read the swarm's membership status from the stored chain. The caller must hold the home's lock.
 
-    Raises Rejected if the store is damaged, because members may be missing from it, unless `abandon` is set.
+    If the store is damaged, the list of members may be incomplete. In that case this raises Rejected, unless
+    `abandon` is set.
     """
     chain, found, me = Chain(genesis), _stored(home), load_member(home, genesis.raw).identity
     if (load_chain(chain, recovered_of(found)) or found.damaged) and not abandon:
@@ -108,11 +109,12 @@ def root_for_switch(home: Home, leaving: MembershipStatus, file: Path | None) ->
 def next_certificate(
     home: Home, leaving: MembershipStatus, root: SigningKey, federation: FederationId | None, ends_ms: int
 ) -> bytes:
-    """Sign a certificate for the next federation.
+    """Sign and return a certificate for the federation that this swarm is switching to.
 
-    The certificate is not saved, because the current one remains in use until the switch. If other members know this
-    swarm, the certificate is for a new term with a new key: the switch deletes the swarm's record of its votes, so
-    the key that signed those votes must never sign again.
+    The certificate is not saved, because the current one remains in use until the switch.
+
+    If other members know this swarm, the certificate is for a new term with a new queen key. The switch deletes the
+    swarm's record of its past votes, so the key that signed those votes must never sign again.
     """
     term = max([*queen_terms(home.keys), leaving.term + (not leaving.is_alone)])
     if not has_key(home.keys, queen(term)):
@@ -121,7 +123,10 @@ def next_certificate(
 
 
 def save_pending_switch(home: Home, leaving: MembershipStatus, to: Ticket | Genesis, certificate: bytes) -> None:
-    """Record a pending switch to the federation of a ticket or a new genesis. The node may be running."""
+    """Record in the home that the swarm is switching federations. This is safe while the node is running.
+
+    `to` is either a ticket for an existing federation, or the genesis of a new one.
+    """
     fields = intent_fields(JoinIntent(ticket=to)) if isinstance(to, Ticket) else {_GENESIS: to.raw.hex()}
     kind = _ABANDONS if carries_entries(leaving, to) else _LEAVES
     home.write_pending_join(fields | {kind: leaving.genesis.federation_id.hex(), _CERTIFICATE: certificate.hex()})
@@ -194,7 +199,10 @@ def _replace_identity(home: Home, pending: Mapping[str, str]) -> None:
 
 
 def _prepare(home: Home, genesis: Genesis, directory: Path, *, abandon: bool) -> None:
-    """Export the shared memory to a file, and copy all records that are not federation-specific to a new store."""
+    """Build the store for the new federation in `directory`, from the data that does not depend on the old one.
+
+    The old federation's shared memory is also exported to a JSON file in the home.
+    """
     shutil.rmtree(directory, ignore_errors=True)
     try:
         if not abandon:

@@ -62,9 +62,9 @@ class Request:
 
     @property
     def others(self) -> list[str]:
-        """The names of the members that do not support the takeover.
+        """The names of the members that are not listed as supporters of the takeover.
 
-        After the takeover, these members cannot vote until they prove that they are alive.
+        After the takeover, each of these members is unable to vote until it proves that its node is still running.
         """
         return sorted(name for name in self.names.values() if name not in self.supporters)
 

@@ -128,10 +128,9 @@ def installation_of(preset: Preset, command: Sequence[str]) -> Installation | No
 
 
 def newest_of(preset: Preset, command: Sequence[str]) -> Preset:
-    """Return `preset` with its version updated to the agent version that `command` runs.
+    """Return a copy of `preset` with the agent version that `command` runs, if that version is newer.
 
-    The version is only updated if zenmesh installed that agent version, and it is newer than the version in the
-    preset.
+    Only versions that zenmesh itself installed are considered. In all other cases, `preset` is returned unchanged.
     """
     found = installation_of(preset, command)
     if found is None or not is_newer(found.version, preset.version):
@@ -214,9 +213,10 @@ def _node_for(preset: Preset) -> Path | None:
 
 
 def _make(place: Path, fill: Callable[[Path, Path], object]) -> None:
-    """Call `fill(place, scratch)` unless `place` is complete.
+    """Install a download into the directory `place`, unless it is already marked as complete.
 
-    The directory is filled in place and never moved, because installed programs record their own paths.
+    The callback `fill` does the work, and is called with `place` and a temporary directory. `place` is never renamed
+    afterwards, because installed programs record their own paths.
     """
     place.parent.mkdir(parents=True, exist_ok=True)
     with (data_directory() / "lock").open("w") as lock:
@@ -279,19 +279,20 @@ def _npm_variables(node: Path, cache: Path) -> dict[str, str]:
 
 
 def _index_for(program: str, variable: str, kind: str) -> dict[str, str]:
-    """Return an environment variable that makes `program` use the package index configured for a similar tool.
+    """Return the environment variable that points `program` at another package manager's configured index.
 
-    Returns an empty dict if `program` has its own index configured, or if no other package manager of this `kind` has
-    an index configured.
+    For example, this lets pip use an index that the user configured only for uv. The result is empty if `program` has
+    its own index, or if no package manager of this `kind` has one.
     """
     others = values_of("index", *PROGRAMS[kind])
     return {variable: others[0]} if others and not values_of("index", program) else {}
 
 
 def _proxy_variables(host: str, scratch: Path) -> dict[str, str]:
-    """Return the environment variables that give a download the user's proxy and CA certificates.
+    """Return the environment variables that make a download use the user's proxy and CA certificates.
 
-    The user may have configured these settings only in another tool, which the download would not consult.
+    These are needed because the user may have configured the proxy or certificates for only one package manager, and
+    other programs do not read its settings.
     """
     variables: dict[str, str] = {}
     proxy, exempt = own_proxy(host)

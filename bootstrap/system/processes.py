@@ -55,9 +55,10 @@ def _runs_from(command: list[str], environment: Path) -> bool:
 
 
 def _home_of(process: psutil.Process, command: list[str]) -> Path | None:
-    """Return the home of one of this user's nodes, or None for any other process.
+    """If `process` is one of this user's nodes, return its home. Otherwise, return None.
 
-    A node's command line always ends with `node_process` and its options: see `frontends.cli.node_process`.
+    A node's command line always ends with the argument `node_process`, followed by its options as JSON (see
+    `frontends.cli.node_process`).
     """
     if command[-2:-1] != ["node_process"] or process.uids().real != os.getuid():
         return None

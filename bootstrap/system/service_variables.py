@@ -47,7 +47,10 @@ def variables_differing_in_service(home: Path, key_env: str) -> list[str]:
 
 
 def variables_of_service(home: Path) -> dict[str, str]:
-    """Return this process's environment, with the service's proxy and package settings if the home has any."""
+    """Return this process's environment, with the proxy and package settings that the node's service uses.
+
+    Those settings come from `service.env` in `home`. If the file is missing, the environment is returned unchanged.
+    """
     saved = {_name(line): _unquoted(line.partition("=")[2]) for line in _lines(home)}
     if not saved:
         return dict(os.environ)

@@ -1,4 +1,4 @@
-"""The last steps of `install.sh`: restart running nodes on this version, and remove unused versions."""
+"""The last steps of `install.sh`: restart running nodes so that they use this version, and remove old versions."""
 
 from __future__ import annotations
 

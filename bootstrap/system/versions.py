@@ -22,7 +22,10 @@ def current() -> Path | None:
 
 
 def environments() -> list[Path]:
-    """Return the real paths of this environment, and of the other versions of its installation."""
+    """Return the real paths of the Python environments of all zenmesh versions in this installation.
+
+    If zenmesh was not installed by `install.sh`, only the current environment is returned.
+    """
     own = _environment()
     if current() is None:
         return [own]

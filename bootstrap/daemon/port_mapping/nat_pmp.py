@@ -63,7 +63,10 @@ class NatPmp(Router):
         return await self._ask(_MAP_TCP, bytes(2) + body, _PORTS.size, begins=body[:2])
 
     async def _ask(self, opcode: int, body: bytes, size: int, begins: bytes = b"") -> bytes:
-        """Send a request, and return the answer's body. The socket is connected, so other hosts cannot answer."""
+        """Send a NAT-PMP request, and return the body of the response. Raises NoAnswer.
+
+        The UDP socket is connected to the router, so packets from other hosts are ignored.
+        """
         try:
             with trio.socket.socket(trio.socket.AF_INET, trio.socket.SOCK_DGRAM) as channel:
                 await channel.bind((self.route.local, 0))

@@ -154,10 +154,10 @@ class Upnp(Router):
         raise RouterError(f"the UPnP request failed with HTTP status {status}")
 
     async def _discover(self) -> list[tuple[str, str]]:
-        """Discover the router's WAN services.
+        """Discover the router's WAN services with an SSDP search.
 
-        The search is sent by both multicast and unicast, because a firewall only accepts replies to the unicast
-        request.
+        The search is sent by both multicast and unicast, because a firewall on this machine may drop replies to the
+        multicast request.
         """
         seen: set[str] = set()
         failure: RouterError = NoAnswer()
