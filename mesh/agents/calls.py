@@ -33,7 +33,10 @@ class CallServer:
 
 
 class TaskSocket:
-    """The socket on which one run's agent calls the borrower's node. It can be reopened after a failed move."""
+    """The Unix socket through which a run's agent makes API calls to the borrower's node.
+
+    The socket can be closed and reopened, which is needed if an attempt to move the run to another node fails.
+    """
 
     def __init__(self, run: str, server: CallServer, report: Callable[[RunCall], None]) -> None:
         self._run = run

@@ -116,8 +116,8 @@ class Host:
     def clean_up(self, recovering: Container[str] = ()) -> None:
         """Remove the files that tasks left behind before the node restarted, even for removed pools. This blocks.
 
-        An agent in `recovering` is skipped if it has an interrupted run, because the agent saves that run's work
-        itself.
+        `recovering` names the agents that save their own interrupted work. If such an agent has an interrupted run,
+        its files are not touched.
         """
         self.workspaces.load()
         self.images.load()
@@ -226,10 +226,12 @@ class AgentContext:
         return trust_variables(self.pool.index_tokens, GATEWAY_DIR, pool.indexes, pool.allow_hosts, is_remote)
 
     async def meet_needs(self, project: Project, sent: bytes | None) -> tuple[Lack, str] | None:
-        """Apply the requirements of `project` to every process started from now until `leave_image` is called.
+        """Provide the hosts, tools and environment variables that `project` requires.
 
-        `sent` is the root chunk ID of the files that the borrower sent. If the pool cannot meet a requirement, return
-        that requirement and an error message for the borrower.
+        They apply to every process that is started until `leave_image` is called. `sent` is the root chunk ID of the
+        files that the borrower sent.
+
+        Return None on success. Otherwise, return the unmet requirements and an error message for the borrower.
         """
         setup = self.shared.setup
         if project.hosts or project.tools:
@@ -274,10 +276,10 @@ class AgentContext:
         await self.changes.within(seconds, lambda: self.retired)
 
     async def until_loaded(self) -> None:
-        """Wait until it is safe to populate the agent's home.
+        """Wait until the agent's process has finished loading, so that it is safe to write files to its home.
 
-        A process that is still starting could load the borrower's code from the home. The borrower's code must never
-        run while the node is writing files.
+        A process that is still loading could execute the borrower's code from those files. That code must never run
+        while the node is writing files.
         """
         await self.changes.until(lambda: not self.is_loading)
 

@@ -19,7 +19,7 @@ def local_time(now_s: int) -> LocalTime:
 
 
 def _shift(seconds: range) -> tuple[int, int]:
-    """Return the second within `seconds` at which the UTC offset changes, and the new offset."""
+    """Find the Unix time in the range `seconds` at which the UTC offset changes. Return it with the new offset."""
     offset_s = _offset_s(seconds[-1])
     return seconds[bisect_left(seconds, True, key=lambda at_s: _offset_s(at_s) == offset_s)], offset_s
 

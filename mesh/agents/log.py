@@ -93,10 +93,11 @@ class AgentLog:
         return _seen(self._begun) or self.last
 
     def without_quotes(self, failure: str) -> str:
-        """Return a failure message that is safe to write to the node's log.
+        """Return a version of the message `failure` that is safe to write to the node's log.
 
-        `failure` may quote a borrower's task, and deleting a borrower's data does not affect the node's log. If this
-        log has an owner, `failure` is therefore written here, and the returned message only refers to this file.
+        `failure` may quote a borrower's task. The node's log must not contain such text, because that log is kept
+        when a borrower's data is deleted. If the current output belongs to a borrower, `failure` is therefore written
+        to this agent's log, and the returned message only refers to that file.
         """
         if not self.owner:
             return failure

@@ -208,7 +208,7 @@ class Agents:
         return {type_: one.refused_package for type_, one in gateways.items() if one and one.refused_package}
 
     def project_problems(self) -> list[str]:
-        """Return current errors in the lender's own projects, from reading a task's files or fetching a branch."""
+        """Return current errors in the lender's own projects, such as a failure to read files or fetch a branch."""
         projects = (one for pool in self._current.values() for one in (pool.shared.own, pool.shared.watch))
         return [project.problem for project in projects if project and project.problem]
 
@@ -222,7 +222,7 @@ class Agents:
         return self._current[type_].shared.requests if type_ in self._current else []
 
     def gateway_notes(self, type_: str) -> list[str]:
-        """Return notes on what a pool's gateway removed or could not count."""
+        """Return notes about what a pool's gateway removed from model requests, and usage that it could not count."""
         gateway = self._current[type_].shared.gateway if type_ in self._current else None
         return gateway.omissions.notes if gateway else []
 
@@ -274,10 +274,10 @@ class Agents:
         return generation
 
     async def _serve(self, type_: str, generation: _Generation) -> None:
-        """Run a generation's background tasks.
+        """Run the background tasks for `generation`, which is one version of a pool's settings.
 
-        Its standbys and project watch stop when a newer generation replaces it. Its gateway and Ray cluster keep
-        running until no agent uses the generation.
+        The standby processes and the project watcher stop as soon as newer settings replace this version. The gateway
+        and the Ray cluster keep running until no agent uses this version.
         """
         async with trio.open_nursery() as helpers:
             if generation.shared.gateway is not None:
@@ -355,7 +355,7 @@ class Agents:
             self._tell(KeptDeleted(done=done))
 
     async def _delete_kept(self, order: DeleteKept) -> bool:
-        """Delete the files that `order` covers, and return True on success.
+        """Delete the cached files and logs of the tasks that `order` selects. Return True on success.
 
         Return False if an agent is still using some of the files, or if the trash cannot be emptied.
         """
@@ -570,7 +570,7 @@ class Agents:
 
 
 def _has_files(agent: OnceAgent | LinesAgent | RayAgent, order: DeleteKept) -> bool:
-    """Return True if the agent holds files that `order` deletes, or is running a task that may create such files."""
+    """Return True if the agent has files that `order` asks to delete, or is running a task that may create some."""
     context = agent.context
     if agent.run is not None and order.covers(agent.run.order.owner):
         return True
@@ -581,11 +581,11 @@ def _has_files(agent: OnceAgent | LinesAgent | RayAgent, order: DeleteKept) -> b
 
 
 def _until_next_check(free: int, hidden: Sequence[Path]) -> float:
-    """Return the number of seconds until the next check of the machine.
+    """Return the number of seconds until the node next checks its free disk space and the sandbox's hidden files.
 
-    Checks are frequent if disk space is low, or if the sandbox hides individual files: once a key file is replaced,
-    agents can read it until the next check. In all other cases, the check waits for the next whole second, when the
-    node's loop wakes anyway.
+    Checks are frequent if disk space is low. They are also frequent if the sandbox hides individual files, because a
+    hidden key file that is replaced becomes readable to agents until the next check. In all other cases, the check
+    waits for the next whole second, when the node's loop wakes anyway.
     """
     if free <= AMPLE_DISK or not all(map(os.path.isdir, hidden)):
         return DISK_S

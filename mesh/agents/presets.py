@@ -10,7 +10,10 @@ from zenmesh.presets.preset import Environment, PoolSettings, Preset
 
 
 def variables_of(preset: Preset, pool: Pool) -> Environment:
-    """Return the environment variables for a preset's agent in this pool, as templates with $url and $model."""
+    """Return the environment variables that configure a preset's coding agent for `pool`.
+
+    The values may contain the placeholders $url and $model.
+    """
     terms = PoolSettings(
         models=pool.models,
         model_api=pool.model_api,

@@ -110,7 +110,10 @@ def by_get(name: str) -> bool:
 
 
 def patience_s(operation: Operation) -> float:
-    """Return the extra seconds that `operation` may take. For example, a proposal may wait until its deadline."""
+    """Return how many seconds to wait for `operation` in addition to the normal timeout.
+
+    For example, a proposal may keep waiting for votes until its deadline.
+    """
     return operation.patience_s()
 
 

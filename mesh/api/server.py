@@ -50,7 +50,10 @@ _FEATURES = (*FEATURES, "made-from")  # the last one only concerns clients, so i
 
 
 class TaskStatus(Protocol):
-    """The task status of `nursery.start`. It receives the addresses of the metrics listeners."""
+    """The type of the `task_status` argument that trio's `nursery.start` passes to the server.
+
+    Its `started` method receives the addresses of the metrics listeners.
+    """
 
     def started(self, value: list[str]) -> None: ...
 
@@ -330,9 +333,9 @@ class _Client:
 class _Listener:
     """Accepts and serves a limited number of clients.
 
-    If the listener is full and `crowd` is true, the client that has been idle longest is disconnected to make room.
-    If `crowd` is false, the new client is refused. The control socket works that way, because all its clients belong
-    to the same user.
+    `crowd` determines what happens when a new client connects at the limit. If it is true, the client that has been
+    idle longest is disconnected to make room. If it is false, the new client is refused. The control socket sets it
+    to false, because all its clients belong to the same user.
     """
 
     def __init__(

@@ -1,4 +1,8 @@
-"""The adapter's node-facing side: it implements the `lines` contract, with one turn per task."""
+"""The side of the ACP adapter that communicates with the node.
+
+It implements the `lines` contract, the JSON lines protocol for agents, and runs each task as one turn of the coding
+agent's conversation.
+"""
 
 from __future__ import annotations
 

@@ -34,7 +34,10 @@ def sparing(pid: int) -> Iterator[None]:
 
 
 def leftovers(before: Collection[int]) -> str:
-    """Return a warning that lists the running commands whose session is not in `before`, or "" if none."""
+    """Return a warning that lists the background commands left running by a turn, or "" if there are none.
+
+    `before` contains the IDs of the process sessions that existed before the turn. Their commands are not listed.
+    """
     left = [command for session, command in running_commands().items() if session not in before]
     more = f" and {len(left) - MAX_NAMED} more" if left[MAX_NAMED:] else ""
     named = ", ".join(f"`{command}`" for command in left[:MAX_NAMED]) + more
@@ -42,7 +45,10 @@ def leftovers(before: Collection[int]) -> str:
 
 
 def end_commands(before: Collection[int]) -> None:
-    """Kill the processes whose session is not in `before`, because the next turn may reuse the sandbox."""
+    """Kill the processes that a turn left running, because the next turn may reuse the sandbox.
+
+    `before` contains the IDs of the process sessions that existed before the turn. Their processes are not killed.
+    """
     for _ in range(MAX_ROUNDS):
         if not (left := [pid for pid, session, _ in _processes() if session not in before]):
             return

@@ -51,10 +51,10 @@ class Borrower:
             self.tell({"words": words})
 
     def tell(self, order: Mapping[str, Any]) -> None:
-        """Handle a `tell` line from the node, which carries an update from the borrower.
+        """Apply an update from the borrower, such as a message or a reply, which the node sent as a `tell` line.
 
-        When the borrower replies to the agent's question, the reply also arrives as a plain message. The plain
-        message is used only if the question is no longer open.
+        A reply to the agent's question arrives twice: as a structured reply and as a plain message. The plain message
+        is used only if the agent is no longer waiting for the reply.
         """
         if "reply" in order:
             self.approval = ""
@@ -71,7 +71,10 @@ class Borrower:
         self.notify()
 
     async def reply_to(self, id_: str) -> Reply | None:
-        """Wait for the reply to a question or a plan. Return None if no borrower is attached."""
+        """Wait for the borrower's reply to the question or plan with this ID.
+
+        Return None if the task is unattended, so that nobody is available to reply.
+        """
         self._replies[id_] = None
         try:
             await self.until(lambda: self._replies[id_] or not self.attended)

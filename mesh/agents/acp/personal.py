@@ -15,9 +15,10 @@ from mesh.agents.acp.process import TurnFailed
 
 
 def link(places: Mapping[str, str], home: str) -> None:
-    """Symlink each path in `places`, relative to `home`, to its personal file. Raises TurnFailed.
+    """Create symlinks in the agent's `home` to the borrower's personal files. Raises TurnFailed.
 
-    The targets are in the directory of the task socket. If a target no longer exists, its symlink is removed.
+    `places` maps each symlink's path, relative to `home`, to its target, relative to the task socket's directory. If
+    a target no longer exists, its symlink is removed.
     """
     beside = Path(os.environ.get("ZENMESH_SOCKET", "")).parent
     for place, name in places.items():
@@ -37,7 +38,7 @@ def link(places: Mapping[str, str], home: str) -> None:
 
 
 def _set_aside(path: Path) -> None:
-    """Move aside whatever the agent or a setup command has put at this path."""
+    """If `path` exists, rename it with the suffix `.before` to make room for a symlink."""
     if path.exists():
         aside = path.with_name(f"{path.name}.before")
         shutil.rmtree(aside, ignore_errors=True)

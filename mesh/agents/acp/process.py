@@ -33,7 +33,10 @@ class TurnFailed(Exception):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Agent:
-    """A vendor's agent: its command line, its session mode, and the path of the lender's project."""
+    """The settings for starting a third-party coding agent.
+
+    They include its command line, its ACP session mode, and the path of the lender's project (`knows`).
+    """
 
     command: tuple[str, ...]
     mode: str = ""
@@ -51,9 +54,9 @@ class Agent:
         return self.dialect.rewinds
 
     def may(self, ability: Ability) -> bool:
-        """Return True if the agent's preset declares `ability`.
+        """Return True if zenmesh's preset for this agent declares `ability`.
 
-        Capabilities that the agent advertises are ignored.
+        The capabilities that the agent itself advertises over ACP are not considered.
         """
         return ability in declared_by(self.preset)
 

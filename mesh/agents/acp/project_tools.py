@@ -41,10 +41,12 @@ _NOT_SENT = (
 
 
 class ProjectTools:
-    """Tools for working with other projects. Each public method is one tool.
+    """Tools that let a coding agent work with other teams' projects. Each public method is one tool.
 
-    `call` sends an operation to the node, and may raise ZenmeshError. `follow_up` is text that tells the agent how to
-    look up a project owner's decision. It is for agents that do not receive the decision with their next turn.
+    The callback `call` sends an operation to the node, and may raise ZenmeshError.
+
+    `follow_up` is text that tells the agent how to find out whether a project's owner accepted a change request. It
+    is needed for agents that are not told automatically at their next turn.
     """
 
     def __init__(self, call: Callable[[str, Json], Mapping[str, Any]], follow_up: str = "") -> None:
@@ -126,7 +128,11 @@ class ProjectTools:
 
 
 def _describe_answer(asked: Mapping[str, Any], offset: int) -> str:
-    """Describe a question's status to the model. Only well-formed IDs and commits appear outside the quoted data."""
+    """Return the text that tells the model about a question's status and, if it is ready, the answer.
+
+    Text from the other project is untrusted, so it is quoted as data. A question ID or commit ID appears outside the
+    quotation only if it is well-formed.
+    """
     id_ = asked["task"] if _ID.fullmatch(asked["task"] or "") else ""
     if asked["state"] == "answered":
         is_known = _COMMIT.fullmatch(asked["commit"] or "")

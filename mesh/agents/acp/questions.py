@@ -50,10 +50,10 @@ class Form:
         return "\n".join(f"{question} {answer}" for question, answer in given) or reply.text
 
     def _given(self, reply: Reply) -> list[tuple[str, tuple[str, ...]]]:
-        """Return each field's answers.
+        """Return (field name, answers) pairs from the borrower's reply to the form.
 
-        The reply's free text is used for every unanswered field. If all fields are answered, it is appended to the
-        last one.
+        If the reply includes free text, that text is the answer to every unanswered field. If all fields are already
+        answered, the text is added to the last field's answers.
         """
         answers, text = dict(reply.answers), (reply.text,) if reply.text else ()
         given = [(name, answers.get(name) or text) for name in self._fields]

@@ -12,7 +12,10 @@ RECORD = ".zenmesh-conversation.json"
 
 
 class Record(msgspec.Struct):
-    """The state of a conversation between turns. Older adapter versions preserve only the first four fields."""
+    """The conversation state that the adapter saves between turns.
+
+    If an older version of the adapter rewrites the record, only the first four fields are preserved.
+    """
 
     session: str = ""
     turns: int = 0  # the number of turns that have ended

@@ -216,9 +216,10 @@ class Session:
         return self._stack.enter_context(serving(tools, self.agent.dialect.tool_meta))
 
     async def _load(self, record: Record, work: str, servers: list[McpServer]) -> Opened | None:
-        """Load the saved session. Return None if the first turn was interrupted before anything was saved.
+        """Load the agent's saved session. Return None if the first turn was interrupted before anything was saved.
 
-        After an interrupted turn, messages that are missing from the agent's history are removed from `record.heard`.
+        `record.heard` lists the messages that were delivered to the agent. After an interrupted turn, any that are
+        missing from the agent's history are removed from that list, so that they no longer count as delivered.
         """
         can, self._replayed = self._hello.agent_capabilities, []
         doubts = bool(record.unfinished and record.heard and can and can.load_session)

@@ -83,7 +83,7 @@ class ToolCall:
             self._report()
 
     def refuse(self, why: str) -> None:
-        """End a tool call that was denied, or that is shown as another kind of event.
+        """End a tool call that will not run, because it was denied or is handled separately as a plan proposal.
 
         If `why` is not empty, the call is reported as failed with that reason.
         """

@@ -81,7 +81,10 @@ class _Server(ThreadingTCPServer):
         self._running: dict[str, threading.Event] = {}  # by request ID: the event that cancels the request
 
     def answer(self, request: Json) -> Json | None:
-        """Return the result of a request, or None if its method is unknown. `notify` can interrupt the request."""
+        """Handle an MCP request and return its result, or None if its method is unknown.
+
+        A cancellation that is passed to `notify` in the meantime can interrupt the request.
+        """
         id_ = repr(request["id"])
         self._running[id_] = cancelled = threading.Event()
         abandoned.set(cancelled)  # each request has its own thread, and therefore its own context

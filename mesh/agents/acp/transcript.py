@@ -67,7 +67,7 @@ class Transcript:
         self._emit(event)
 
     def skip(self, call: str, why: str = "") -> None:
-        """End a tool call that was denied, or that is shown as another kind of event.
+        """End a tool call that will not run, because it was denied or is handled separately as a plan proposal.
 
         If `why` is not empty, the call is reported as failed with that reason.
         """
@@ -109,9 +109,10 @@ class Transcript:
             call.close()
 
     def _on_words(self, text: str, message: str | None) -> None:
-        """Append text to the answer.
+        """Append a piece of the agent's text to the turn's answer.
 
-        After a steering message, an agent may send two messages with no tool call between them. Both are kept.
+        `message` is the ID of the message that the text belongs to. If the agent sends two messages with no tool call
+        between them, the answer includes both. This can happen when the borrower sends a message during the turn.
         """
         if self._new_message and text.strip():
             self._answer, self._new_message = "", False

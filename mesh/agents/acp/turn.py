@@ -77,9 +77,10 @@ async def take_turn(
 ) -> str:
     """Run one turn and return the agent's answer. Raises TurnFailed.
 
-    A cancelled turn can be retried on any node. `notes` are the node's instructions to the agent. Set `repeats` if
-    every attempt at `task` has the same prompt. If the caller passes a `session`, it may be left open for the next
-    turn.
+    A cancelled turn can be retried on any node.
+
+    `notes` are the node's instructions to the agent. Set `repeats` to True if every attempt at `task` uses the same
+    prompt. If the caller passes a `session`, it may be left open for the next turn.
     """
     used, borrower, record = session or Session(agent), borrower or Borrower({}), Record.load(home)
     if not (record.last or record.start_in) and borrower.options.start_in:
@@ -140,9 +141,10 @@ async def take_turn(
 
 
 def _skip_turn(record: Record, notes: Sequence[str], is_new: bool, home: str) -> None:
-    """Save the record for a turn that sends no prompt, keeping the node's notes for the next prompt.
+    """Save the conversation record for a turn that sends no prompt to the agent.
 
-    A new session is forgotten, because agents do not save a session that never received a prompt.
+    `notes` are stored so that they can be sent with the next prompt. If the session is new, its ID is not stored,
+    because agents do not save a session that never received a prompt.
     """
     record.notes = list(dict.fromkeys((*record.notes, *notes)))
     record.session = "" if is_new else record.session
@@ -194,7 +196,7 @@ class _Turn:
         return bounded("\n\n".join(filter(None, self._answers)))
 
     async def prepare(self, task: str) -> None:
-        """Set model, effort and mode. Raises TurnFailed."""
+        """Set the session's model, reasoning effort and plan mode for `task`. Raises TurnFailed."""
         record, borrower, options = self._record, self._borrower, self._session.options
         if record.last != task:
             record.heard, record.planning = {}, True
@@ -207,9 +209,10 @@ class _Turn:
         record.unfinished = record.last = task
 
     async def _choose(self, name: str, wanted: str, earlier: str) -> str:
-        """Set the model or effort, and return the chosen value.
+        """Set the session option `name` ("model" or "effort"), and return the requested value.
 
-        If the value was chosen in an earlier turn and this agent does not offer it, warn rather than fail.
+        The value is `wanted`, or else `earlier`, the choice from a previous turn. If the agent does not offer the
+        value, this raises TurnFailed for a new choice, but only warns for an earlier one.
         """
         session, value = self._session, wanted or earlier
         by_variables = name == "model" and session.agent.model_variables and not session.options.value(name)
@@ -266,17 +269,17 @@ class _Turn:
         return list(self._borrower.waiting)
 
     def _approves(self, all_words: Sequence[Message]) -> bool:
-        """Return True if one of the messages approves a plan, which ends plan mode.
+        """Return True if one of these messages from the borrower approves the agent's plan, which ends plan mode.
 
-        An approval arrives as a message if the plan is no longer awaiting a reply, for example after the task has
-        moved to another node.
+        An approval normally arrives as a reply. It arrives as a plain message if the agent is no longer waiting for
+        that reply, for example because the task has moved to another node.
         """
         return self._record.planning and any(words.id and words.id == self._borrower.approval for words in all_words)
 
     def _note(self, all_words: Sequence[Message]) -> None:
-        """Add messages to the record before they are sent to the agent.
+        """Save these messages in the conversation record. Call this before sending them to the agent.
 
-        This order ensures that any message in a checkpoint of the agent's history is also in the record.
+        Saving them first ensures that every message in a checkpoint of the agent's history is also in the record.
         """
         self._record.heard |= {words.id: words.text.strip()[:BEGINNING] for words in all_words if words.id}
         self._record.save(self._home)
@@ -332,7 +335,10 @@ class _Turn:
         return "end_turn" if reason == "cancelled" and self._declined is not None else reason  # after a declined plan
 
     async def _steer(self, answer: asyncio.Future[Any]) -> None:
-        """Forward steering messages until the prompt is answered. Refused ones stay queued for the next prompt."""
+        """Forward the borrower's new messages to the agent while it is working, until the future `answer` is done.
+
+        If the agent refuses a message, the message stays queued for the next prompt.
+        """
 
         def can_steer() -> object:
             due = self._may_steer and not self._blocking and self._declined is None and self._due()
@@ -363,7 +369,11 @@ class _Turn:
     async def permit(
         self, call: schema.ToolCallUpdate, options: list[schema.PermissionOption]
     ) -> schema.RequestPermissionResponse:
-        """Ask the borrower to review a plan, and deny changes until one is approved. Allow all other calls."""
+        """Decide whether the agent may run a tool call.
+
+        If the call proposes a plan, ask the borrower to review it. In plan mode, deny any call that may change files.
+        Allow all other calls.
+        """
         plan = plans.proposed_plan(call, self._session.agent.dialect)
         if plan is None and not (self._record.planning and plans.may_change(call, self._home)):
             return await self._transcript.request_permission(call, options)
@@ -373,7 +383,11 @@ class _Turn:
         return choice(options, "reject_once")
 
     async def ask(self, message: str, form: dict[str, Any], *, waits: bool) -> dict[str, Any]:
-        """Ask the borrower to fill in a form. If the agent is not waiting, queue the answer as a message."""
+        """Ask the borrower to fill in the agent's form, and return the form's values.
+
+        If `waits` is False, the agent is not waiting for the values. The reply is then queued as a message, and an
+        empty dict is returned.
+        """
         fields = Form(message, form)
         question = fields.question(secrets.token_hex(8))
         reply = await self._reply_to(question, blocks=waits)
@@ -388,9 +402,10 @@ class _Turn:
     async def _review(self, plan: str, *, auto_continues: bool = True) -> bool:
         """Ask the borrower to approve a plan, and return True if it is approved.
 
-        `auto_continues` means that the agent continues by itself after an approval. If it is False, a message is
-        queued to start the work. With no borrower attached, a plan is approved automatically unless the turn is in
-        plan mode.
+        If nobody is available to reply, the plan is approved automatically, unless the turn is in plan mode.
+
+        Set `auto_continues` to False if the agent does not continue by itself after an approval. A message is then
+        queued that tells it to start the work.
         """
         event = Plan(id=secrets.token_hex(8), text=plan)
         reply = await self._reply_to(event, blocks=True)

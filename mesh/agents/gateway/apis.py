@@ -1,4 +1,4 @@
-"""The model APIs that the gateway supports, as data: their addresses, paths and keys."""
+"""A table of the model APIs that the gateway supports, with their URLs, request paths and API key settings."""
 
 from __future__ import annotations
 

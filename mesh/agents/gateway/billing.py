@@ -42,11 +42,18 @@ class Billing:
         return max(priced(fresh, price), written, key=lambda usage: usage.micro_usd)
 
     def cost(self, upstream: Upstream, meter: Meter, took_s: float, *, cut: bool) -> Usage:
-        """Return the usage of an accepted request. If it was interrupted (`cut`), unreceived output is estimated."""
+        """Return the token usage and cost of a request that the model server accepted.
+
+        Set `cut` if the response was interrupted. The output that was generated but not received is then estimated.
+        """
         return sum((part for _, part in self.by_model(upstream, meter, took_s, cut=cut)), NO_USAGE)
 
     def by_model(self, upstream: Upstream, meter: Meter, took_s: float, *, cut: bool) -> list[tuple[str, Usage]]:
-        """Return a request's usage per model: first the requested model, then any advisor models that it used."""
+        """Return a request's usage as (model, usage) pairs.
+
+        The requested model comes first. It is followed by any other models that the server consulted for this
+        response, which the API reports as advisors.
+        """
         unseen_s = took_s if cut and not (meter.ending.reason or meter.error) else 0
         usage = meter.usage(min(upstream.size.answer, int(unseen_s * self._pace.tokens_per_s)))
         if not meter.has_counts:

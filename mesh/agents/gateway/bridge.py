@@ -74,7 +74,10 @@ def _connect(agent: socket.socket, path: str, host: str) -> None:
 
 
 def _own_server(request: bytes) -> socket.socket | None:
-    """Connect to the in-sandbox server that a proxy request is addressed to, if there is one."""
+    """If a proxy request is addressed to a server inside the sandbox, return a socket connected to that server.
+
+    Return None if the address is not local, or if nothing is listening there.
+    """
     target = request[:1024].partition(b" ")[2].partition(b" ")[0].removeprefix(b"http://").partition(b"/")[0]
     name, _, port = target.decode("ascii", "replace").lower().rpartition(":")
     if name == socket.gethostname().lower() or name.endswith(".localhost"):

@@ -34,16 +34,17 @@ class Account:
         self._changed = trio.Event()
 
     def update(self, quota: Quota) -> None:
-        """Apply a quota from the node.
+        """Update the borrower's daily limits and amount spent from a `quota` that the node sent.
 
-        The node may not have received the latest usage reports, so `spent` is never lowered within the same day.
+        The node may not have received the latest usage reports, so the amount spent is never lowered within the same
+        day.
         """
         self.spent = self.spent + (quota.spent - self.spent) if quota.day == self._day else quota.spent
         self.limits, self._day = quota.limits, quota.day
         self.notify()
 
     def committed(self, requester: Budget) -> Usage:
-        """Return the total amount spent and reserved today, as counted for the requesting run, `requester`.
+        """Return the amount spent or reserved today, to decide whether the run `requester` may start a request.
 
         The largest reservation of each other run is excluded, so that runs seldom have to wait for each other.
         """

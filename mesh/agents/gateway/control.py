@@ -1,7 +1,7 @@
 """The node's side of the gateway: it supervises the gateway process, and requests a socket for each run.
 
-For coding agents, the process starts when a run is expected, and stops `warm_s` seconds after the last run. Stopping
-it loses no state: the node has recorded all spending, and each `Open` includes the borrower's quota.
+For coding agents, the process starts when a run is expected, and stops `warm_s` seconds after the last run. No state
+is lost when it stops, because the node records all spending and sends the borrower's quota with each new run.
 """
 
 from __future__ import annotations
@@ -145,7 +145,7 @@ class Gateway:
         self._need_changed.set()
 
     def linger(self) -> None:
-        """Keep the process running for another `warm_s` seconds."""
+        """Keep the gateway process running for at least another `warm_s` seconds, a setting of the pool."""
         self._needed_until = max(self._needed_until, trio.current_time() + max(self._pool.warm_s, LINGER_S))
         self._need_changed.set()
 
@@ -168,11 +168,14 @@ class Gateway:
         pool: Pool | None = None,
         on_refused_package: Callable[[str], object] = lambda why: None,
     ) -> None:
-        """Create a socket for `run` in `directory`. The lender can replace the key in its file at any time.
+        """Create a gateway socket for `run` in `directory`.
 
         After each request, `on_spent` receives the run's total usage, and `on_usage` receives its input and output
-        token counts. `on_trouble` is called when the run cannot continue. `model` is the borrower's choice among the
-        lent models, and replaces the default. If `pool` is given, the run uses that pool's permissions.
+        token counts. `on_trouble` is called when the run cannot continue.
+
+        `model` is the borrower's choice among the lent models, and replaces the default. If `pool` is given, the run
+        uses that pool's permissions. If the API key is stored in a file, the lender can replace it even while the run
+        is open.
 
         Raises OSError with a message that is safe to show to the borrower.
         """
@@ -305,7 +308,10 @@ class Gateway:
                 await process.wait()
 
     async def _read_last_usage(self, orders: trio.abc.SendStream, reports: trio.abc.ReceiveStream) -> None:
-        """Let the process exit by itself, so that it reports the usage of requests in flight."""
+        """Close the gateway process's input so that it exits, and read its final usage reports.
+
+        Killing the process instead would lose the usage of the requests in flight.
+        """
         if not any(run.opened.is_set() for run in self._runs.values()):
             return
         with trio.move_on_after(LAST_USAGE_S):

@@ -39,10 +39,10 @@ def proxy_to(scheme: str, host: str, port: int) -> httpx.Proxy | None:
 
 
 def package_client(url: httpx.URL) -> httpx.AsyncClient:
-    """Return the shared HTTP client for an index. Raises ValueError if the lender's settings are invalid.
+    """Return the shared HTTP client for a package index. Raises ValueError if the lender's settings are invalid.
 
-    Unlike a model server, a plain HTTP index is reached through the proxy. This cannot expose a token: plain HTTP
-    indexes may have a token only on loopback, which is never proxied.
+    Plain HTTP requests to an index do go through the lender's proxy, unlike those to a model server. The proxy cannot
+    see a token in them: a plain HTTP index may only have a token if it is on loopback, which is never proxied.
     """
     proxy = _address_of_proxy(url.scheme, url.host, url.port or _PORTS.get(url.scheme, 80))
     return client_for(f"{url.scheme}://{url.netloc.decode()}", proxy)
@@ -111,7 +111,7 @@ def takes_addresses(proxy: httpx.Proxy) -> bool:
 
 
 def login_of(proxy: httpx.Proxy) -> list[tuple[bytes, bytes]]:
-    """Return the header with the proxy's password, if it has one."""
+    """Return a list with the Proxy-Authorization header for `proxy`, or an empty list if it has no credentials."""
     if proxy.raw_auth is None:
         return []
     return [(b"proxy-authorization", b"Basic " + base64.b64encode(b":".join(proxy.raw_auth)))]

@@ -149,7 +149,10 @@ def error_in(body: bytes) -> dict[str, Any]:
 
 
 def upstream_error_of(status: int, error: Mapping[str, Any], headers: Mapping[str, str]) -> UpstreamError | None:
-    """Return the upstream error for a response, or None if it succeeded or the request itself was at fault."""
+    """Classify a model server's response, and return the matching `UpstreamError`.
+
+    Return None if the request succeeded, or if it failed only because the agent sent an invalid request.
+    """
     code, message = error.get("code"), str(error.get("message"))
     if status == 200 and error:
         status = _status_of_event(error)

@@ -148,7 +148,11 @@ class Proxy:
         return Far(await _connect(proxy, host, addresses, port))
 
     async def _addresses(self, proxy: httpx.Proxy | None, host: str, port: int) -> list[str]:
-        """Return the checked addresses of `host`, or [] if only the proxy can resolve it. Raises Refused."""
+        """Resolve `host`, and return the IP addresses that the agent is allowed to connect to. Raises Refused.
+
+        If the name cannot be resolved locally but there is an upstream `proxy`, return an empty list, since the proxy
+        may be able to resolve it.
+        """
         may_choose = proxy is not None and not egress.takes_addresses(proxy)
         # Without an address, only a TLS connection is possible, which SSH cannot use.
         resolve = lookups.resolve_briefly if may_choose and port != _SSH else lookups.resolve
@@ -160,9 +164,10 @@ class Proxy:
             return []
 
     async def _prove(self, proxy: httpx.Proxy, host: str, port: int) -> trio.abc.Stream:
-        """Open a tunnel through the proxy by host name, and start TLS on it.
+        """Open a tunnel to `host` through the upstream proxy, start TLS on it, and verify the server's certificate.
 
-        Raises TlsVerificationFailed, or Refused if the proxy rejects the request.
+        The proxy is given the host name rather than an IP address. Raises TlsVerificationFailed, or Refused if the
+        proxy rejects the request.
         """
         tls = self._tls
         secure = await egress.secured(await egress.tunnel(proxy, host, port), host, tls)
@@ -222,7 +227,10 @@ class Proxy:
 
 
 def _asks_by_name(proxy: httpx.Proxy, host: str, addresses: list[str]) -> bool:
-    """Return True if the gateway should first try a tunnel by host name, making the TLS connection itself."""
+    """Return True if the gateway should first ask the upstream proxy for `host` by name, not by IP address.
+
+    In that case, the gateway makes the TLS connection itself, so that it can verify the server's certificate.
+    """
     return has_login(proxy) or not addresses or not (egress.takes_addresses(proxy) or is_address(host))
 
 
@@ -293,5 +301,8 @@ async def serve_host(
     allowed: Iterable[str],
     on_reached: Callable[[str], None] | None = None,
 ) -> None:
-    """Serve one proxy request that does not belong to a run. Blocked hosts are not reported. Raises Refused."""
+    """Serve a single proxy request outside any run, for example for a connectivity test. Raises Refused.
+
+    Hosts that are not in `allowed` are refused, but the refusal is not reported to the node.
+    """
     await Proxy(allowed, lambda host: None, on_reached).serve(request, connection)

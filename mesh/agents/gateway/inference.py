@@ -99,7 +99,8 @@ class Inference:
     def _refusal(self, upstream: Upstream, failure: UpstreamError) -> Refused:
         """Record an error that no retry can fix, and return the exception to raise.
 
-        The error ends the run, unless it came from a helper request, such as one for a title (see `progress.py`).
+        The error ends the run, unless the request was incidental to the agent's work, such as generating a session
+        title (see `progress.py`).
         """
         asked = self.progress.begin(offers_tools=upstream.offers_tools, model=upstream.model)
         self.progress.failed(asked, failure)
@@ -216,7 +217,10 @@ class Inference:
         await connection.write(_without(upstream.key, body))
 
     async def _refuses_everything(self, refused: Upstream) -> bool:
-        """Return True if the server refuses even a minimal request, which means that the lender is at fault."""
+        """After the model server has rejected a request, return True if it also rejects a minimal test request.
+
+        If it does, the problem is on the lender's side rather than in the agent's request.
+        """
         is_work = self._access.takes_turns and refused.offers_tools and refused.most_tokens > 0
         return is_work and not self.progress.accepted and await self._server.refuses_smallest(refused)
 

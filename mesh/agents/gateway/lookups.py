@@ -1,7 +1,8 @@
 """Resolves host names for the gateway's HTTP proxy.
 
-In some networks only the upstream proxy can resolve public names, and local DNS queries are dropped. Each lookup then
-takes 10 seconds or more to fail, so connections that can do without an address wait only briefly.
+In some networks only the upstream proxy can resolve public names, and local DNS queries are dropped. Each local
+lookup then takes 10 seconds or more to fail. A short timeout is therefore used whenever the proxy could resolve the
+name instead.
 """
 
 from __future__ import annotations

@@ -82,7 +82,7 @@ class Learned(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Open(msgspec.Struct, frozen=True, kw_only=True, tag=True):
-    """Listen in `directory` for this run. The answer is `Opened`."""
+    """Tells the gateway to listen on a socket in `directory` for this run. The reply is `Opened`."""
 
     run: str
     directory: bytes
@@ -150,7 +150,10 @@ class PackageRefused(msgspec.Struct, frozen=True, kw_only=True, tag=True):
 
 
 class Omitted(msgspec.Struct, frozen=True, kw_only=True, tag=True):
-    """Reports, once per name, something that the gateway removed from a request or could not count."""
+    """Reports an item that the gateway removed from a request or could not count, such as a tool or a token type.
+
+    Each item is reported only once.
+    """
 
     run: str
     kind: Omission

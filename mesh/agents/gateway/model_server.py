@@ -26,9 +26,10 @@ _UNKNOWN_BETAS = re.compile(r"Unexpected value\(s\) (.+) for the .?anthropic-bet
 
 @dataclass(slots=True)
 class KeyHeader:
-    """Records which header a pool's model server expects the API key in. All of the pool's runs share this object.
+    """Records which HTTP header a pool's model server expects the API key in. The pool's runs share this object.
 
-    `is_other` is true if the server requires `Upstream.other_headers`.
+    `is_other` is true if the server requires the alternative header (`Upstream.other_headers`) rather than the
+    default one.
     """
 
     is_other: bool = False

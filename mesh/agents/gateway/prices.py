@@ -33,7 +33,10 @@ Price = table.ModelPrice
 
 
 class Prices:
-    """The prices at one model server. `named` has the lender's own prices, in the form that `named_price` parses."""
+    """Looks up model prices for the model server at `url`.
+
+    `named` lists the prices that the lender has configured, in the format that `named_price` parses.
+    """
 
     def __init__(self, url: str, named: Iterable[str] = ()) -> None:
         seller = next((one.id for one in get_snapshot().providers if re.match(one.api_pattern, url)), "")
@@ -66,7 +69,11 @@ def priced(
     media: Mapping[str, int] | None = None,
     cached_for_12_hours: int = 0,
 ) -> Usage:
-    """Return `usage` with its cost filled in. Long prompts and `media` output are billed at separate rates."""
+    """Return a copy of `usage` with its cost calculated from `price`.
+
+    Long prompts are billed at a separate rate, and so are the image and audio output tokens that are counted in
+    `media`.
+    """
     if price is None:
         return usage
     images = min((media or {}).get("image", 0), usage.output_tokens)

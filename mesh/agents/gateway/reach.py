@@ -68,10 +68,10 @@ async def try_all(pools: list[Targets]) -> list[list[Tried]]:
 
 
 def _hosts_to_try(targets: Targets) -> list[str]:
-    """Return the hosts to test, excluding index hosts, which are tested separately.
+    """Return the allowed hosts to test for connectivity. Package index hosts are tested separately.
 
-    If any host names are listed, IP addresses are skipped: they are often listed only to allow a name's private
-    address.
+    If the list has any host names, its IP addresses are skipped. An IP address is often listed only because one of
+    the names resolves to it, and private addresses must be allowed explicitly.
     """
     hosts = [host for host in targets.hosts if not is_address(urlsplit(f"//{host}").hostname or "")] or targets.hosts
     return [host for host in hosts if host not in {urlsplit(url).netloc for url in targets.indexes}]

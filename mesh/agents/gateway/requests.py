@@ -57,7 +57,8 @@ _LOCAL_TOOL = re.compile(r"function|custom|namespace|local_shell|apply_patch|(ba
 class Upstream:
     """A validated request for the model server.
 
-    `most_tokens` is the most that it can cost. It is 0 for a request that only counts tokens.
+    `most_tokens` is the maximum number of tokens that the request can be billed for. It is 0 for a request to a
+    token-counting endpoint.
     """
 
     url: str
@@ -150,9 +151,10 @@ def _with_model(model: str, route: re.Match[str], body: Json) -> str:
 
 
 def _lenders_headers(access: Access) -> list[dict[bytes, bytes]]:
-    """Return one set of the lender's headers for each header in which the server may expect the API key.
+    """Return the alternative sets of HTTP headers to try with the model server, most likely first.
 
-    The key is never sent in two headers of one request, because AWS rejects that.
+    Each set contains the lender's configured headers, plus the API key in one of the headers where the server may
+    expect it. The key is never sent in two headers of one request, because AWS rejects that.
     """
     lines = (header.encode().partition(b":") for header in access.headers)
     named = {name.lower(): value.strip() for name, _, value in lines}
@@ -199,7 +201,11 @@ def _fields(value: object) -> Json:
 
 
 def _check_options(body: Json, access: Access, on_omitted: OnOmitted) -> Json:
-    """Validate a request's top-level fields. Return them and Gemini's generation options, by normalized name."""
+    """Validate a request's top-level fields. Raises Refused.
+
+    Return those fields merged with the fields of Gemini's `generationConfig`. The names are lowercased, with
+    underscores removed.
+    """
     forbidden = (*_ACCOUNT, *_UNCOUNTED, *(() if access.vendor_tools else _VENDOR_TOOLS))
     for name, value in body.items():
         if (_plain(name) in forbidden or _OF_A_PROXY.fullmatch(_plain(name))) and (value or value == {}):
@@ -244,7 +250,10 @@ def _check_model(model: object, access: Access) -> None:
 
 
 def _names_stored(fields: Json) -> bool:
-    """Return True if an object refers to something in the lender's account."""
+    """Return True if this JSON object in a request refers to data that is stored in the lender's vendor account.
+
+    An example is the ID of an uploaded file.
+    """
     return (
         any(map(fields.get, _STORED))
         or fields.get("type") == "item_reference"
@@ -255,7 +264,10 @@ def _names_stored(fields: Json) -> bool:
 
 
 def _objects(body: Json) -> Iterator[Json]:
-    """Yield the fields of each object that the server interprets, parents first."""
+    """Yield the fields of each JSON object in a request body, parents before children.
+
+    Free-form data that the model server does not interpret, such as tool schemas and tool arguments, is skipped.
+    """
     waiting: list[object] = [body]
     while waiting:
         value = waiting.pop()

@@ -51,10 +51,12 @@ def size_of(objects: Iterable[Mapping[str, Any]], length: int, answer: int, *, v
 
 
 def longest_answer(path: str, body: Mapping[str, Any], options: Mapping[str, Any]) -> int:
-    """Return the maximum number of output tokens for a request.
+    """Return the maximum number of output tokens that a request can produce.
 
-    `options` contains the fields of `body` and Gemini's generation options, by normalized name. A server may ignore a
-    limit that is misplaced or misspelled for its API, so such a limit can raise the result but never lower it.
+    `options` contains the fields of `body` and Gemini's generation options, by normalized name.
+
+    A request may set its token limit in a field that is wrong for its API, and the server may or may not honor it. To
+    be safe, such a limit is used only if it is higher than the limit that would otherwise apply.
     """
     if path.endswith("Content"):
         heeded = config.get("maxOutputTokens") if isinstance(config := body.get("generationConfig"), dict) else None

@@ -28,7 +28,7 @@ def remove_premium_tiers(body: dict[str, Any]) -> list[str]:
 
 
 def premium_tier_in(body: Mapping[str, Any]) -> dict[str, str]:
-    """Return the premium tiers that a request asks for.
+    """Return the service tiers in a request that cost more than the standard tier.
 
     Discounted tiers are omitted, because a discount applies only if the response confirms it.
     """

@@ -50,7 +50,10 @@ class Waits:
             self._set(Wait(what="model"))
 
     def end(self, failure: UpstreamError | None) -> None:
-        """Record the end of a request. After an upstream error the wait continues, because the agent will retry."""
+        """Record that a model request has ended, with the error `failure` if it failed.
+
+        After an error from the model server, the run is still reported as waiting, because the agent will retry.
+        """
         self._under_way -= 1
         if self._under_way:
             return

@@ -131,7 +131,10 @@ class RayAgent:
         return self._deleted is not None and self._deleted.done
 
     async def retire_if_outdated(self) -> None:
-        """Restart the agent after its current run if its programs changed, or if it has no worker or no sandbox."""
+        """Restart the agent after its current run if it is out of date or not working properly.
+
+        This is the case if its program files have changed, if it has no Ray worker, or if its worker has no sandbox.
+        """
         with suppress(OSError, ZenmeshError):
             fit = self.started and not self.sandbox_problem
             if fit and await in_thread(pack_programs, self.context) == self._programs:
@@ -180,7 +183,10 @@ class RayAgent:
         self._nursery.cancel_scope.cancel()
 
     async def _end_when_stuck(self) -> None:
-        """End the actor if a stopped run hangs. Ray monitors only the actor, not the worker process."""
+        """End the Ray actor if a run that was told to stop does not end in time.
+
+        Ray cannot detect such a hang, because it monitors only the actor and not the worker process.
+        """
         changes = self.context.changes
         while True:
             await changes.until(lambda: self.run and self.run.reason)

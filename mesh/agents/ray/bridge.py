@@ -79,7 +79,7 @@ def _listen(control: socket.socket, actors: Future[Any]) -> None:
 
 
 def _serve(node: socket.socket, control: socket.socket, actors: Future[Any]) -> None:
-    """Run one actor until the node closes the socket `node`."""
+    """Start a Ray actor, and relay data between it and the socket `node` until the node closes that socket."""
     with node, suppress(OSError):
         order = _first_message(node)
         with _or_give_up(control):

@@ -75,7 +75,10 @@ class Cluster:
                 return trio.SocketStream(trio.socket.from_stdlib_socket(mine.dup()))
 
     def why_ended(self) -> str:
-        """Return why the bridge closed an actor's stream without sending `Lost`."""
+        """Return an error message for an actor's stream that closed unexpectedly, without a final `Lost` message.
+
+        This means that the bridge process could not use the Ray cluster, or that it crashed.
+        """
         if self._bridge is not None and self._bridge[1].is_readable():
             with suppress(OSError):
                 self._said += os.read(self._bridge[1].fileno(), READ_BYTES)

@@ -1,4 +1,7 @@
-"""The messages and framing between node, bridge and worker. They supplement the messages in `agent_io`."""
+"""The messages that the node, the bridge and the Ray worker exchange, and how they are framed.
+
+The ordinary agent orders and reports in `agent_io` are sent over the same connection.
+"""
 
 from __future__ import annotations
 
@@ -33,7 +36,7 @@ class Message(msgspec.Struct, frozen=True):
 
 
 class StartActor(Message, frozen=True):
-    """The node's first message: it asks the bridge for an actor. The node then waits for `Hello`."""
+    """The node's first message, which asks the bridge to start a Ray actor. The node then waits for `Hello`."""
 
     cpus: float
     gpus: float
@@ -67,7 +70,10 @@ class Hello(Message, frozen=True):
 
 
 class StartAgent(Message, frozen=True):
-    """Asks the worker to run this agent. The reply is empty if a sandbox is available, or else explains why not."""
+    """Asks the Ray worker to run this agent.
+
+    The reply is empty if the worker has a sandbox. Otherwise, it explains why no sandbox is available.
+    """
 
     name: str
     pool: agent_io.Pool
@@ -94,7 +100,10 @@ class GetKnows(Message, frozen=True):
 
 
 class OpenGateway(Message, frozen=True):
-    """Asks the node to open the gateway until `Close` is sent. The node sets the limit and counts the tokens."""
+    """Asks the node to open the model gateway for this run, until a `Close` message is sent.
+
+    The node, not the worker, sets the token limit and counts the tokens.
+    """
 
     run: str
 

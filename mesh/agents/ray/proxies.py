@@ -1,4 +1,4 @@
-"""A worker's proxies for the resources that stay with the node: the gateway and the project."""
+"""Proxies through which a Ray worker uses the model gateway and the lender's project, which stay on the node."""
 
 from __future__ import annotations
 

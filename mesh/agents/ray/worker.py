@@ -153,9 +153,10 @@ class Worker:
             agents.workers[type(order)](order)
 
     async def _empty_cache(self, order: DeleteKept) -> None:
-        """Drop all cached chunks except those that the last run may still need.
+        """Drop all cached chunks except those that this worker's most recent run may still need.
 
-        The node sends `order` only after the runs that it covers have ended.
+        If `order` asks to delete that run's data, its chunks are dropped too. This is safe, because the node sends
+        `order` only after the affected runs have ended.
         """
         if is_deleted := order.covers(self._owner):
             self._roots = []
@@ -181,7 +182,10 @@ class Worker:
         )
 
     async def _send_log(self, path: Path) -> None:
-        """Send the agent's log to the node periodically. The file's size limit bounds the rate."""
+        """Periodically send new output from the agent's log file to the node.
+
+        No separate rate limit is needed, because the file's size is bounded.
+        """
         while True:
             await trio.sleep(LOG_S)
             if not self._channel.congested and (text := _take_contents(path)):
@@ -227,9 +231,10 @@ async def serve(stream: trio.abc.Stream, directory: Path) -> None:
 
 
 def main() -> None:
-    """Run the worker on file descriptor 3.
+    """Run the worker, communicating with the node on file descriptor 3.
 
-    The descriptor stays open until the process exits, because the actor reads the worker's last error once it closes.
+    The descriptor is kept open until the process exits. The Ray actor reads the worker's final error message as soon
+    as the descriptor closes, so the message must have been written by then.
     """
     LOGGER.setLevel(logging.ERROR)  # anything less severe is already sent in reports
     with scratch_directory() as directory:

@@ -243,7 +243,10 @@ class Dialogue:
     # reading
 
     async def listen(self, heard: bytes) -> None:
-        """Read the process's output until the process exits. `heard` is output that has already been read."""
+        """Read and handle the agent process's output until the process exits.
+
+        `heard` is output that the caller has already read from the process.
+        """
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self.process.pump)
             nursery.start_soon(self._read, heard)

@@ -76,7 +76,10 @@ def _on_disk(path: str) -> Path:
 
 
 def _restore() -> None:
-    """Expand the single-commit repository to include the borrower's history and the agent's earlier work."""
+    """Rebuild the task's git history, starting from a repository that has only a single commit.
+
+    This restores the borrower's history, and the commits and refs that the agent created in earlier turns.
+    """
     sent, work = _read("sent.json"), _read("work.json")
     history, branch = sent.get("history"), sent.get("branch", "refs/heads/main")
     base = _add_history(sent["head"], history) if history else _first_commit(sent.get("base", ()))
@@ -183,7 +186,11 @@ def _import_commits(commits: list[Record], base: str) -> dict[str, str]:
 
 
 def _content(path: str, mode: str, file: str) -> str:
-    """Return a changed file's content: from the git data if `file` is set, or from the working tree if not."""
+    """Return the content of the changed file `path`.
+
+    If `file` is not empty, the content is read from the file with that name in `.git/zenmesh`. Otherwise, it is read
+    from the working tree.
+    """
     if not file and mode == _LINK:
         return os.readlink(path.encode("latin-1")).decode("latin-1")
     return (DATA / file if file else _on_disk(path)).read_bytes().decode("latin-1")
@@ -201,9 +208,10 @@ def _quoted(path: str) -> str:
 
 
 def _update() -> None:
-    """Apply `update.json` to the repository. The working tree already contains the new files.
+    """Update a reused repository for a new turn, as described by `update.json`.
 
-    The `changes` field of `update.json` is the diff from the commit in its `commit` field to the new files.
+    The working tree must already contain the new files. In `update.json`, `commit` is the commit to start from, and
+    `changes` is the diff from that commit to the new files.
     """
     orders, top, packs = _read("update.json"), Path(".git"), Path(".git/objects/pack")
     used = [path for path in top.iterdir() if path.name not in ("objects", "index", DATA.name)]
@@ -231,7 +239,7 @@ def _update() -> None:
 
 
 def _collect() -> None:
-    """Rewrite `work.json`, and keep only the blobs that it refers to."""
+    """Save the agent's commits and refs to `work.json`, and delete the saved blobs that it no longer refers to."""
     with tempfile.TemporaryDirectory() as scratch:
         os.environ["GIT_ALTERNATE_OBJECT_DIRECTORIES"] = os.path.abspath(".git/objects")
         os.environ["GIT_OBJECT_DIRECTORY"] = scratch

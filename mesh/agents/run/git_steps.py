@@ -61,7 +61,10 @@ class GitSteps:
         self._lock = trio.Lock()
 
     async def restore(self, sent: bytes, changes: bytes | None) -> bool:
-        """Build the repository from the git data. Return True if it includes the history. Raises ZenmeshError."""
+        """Rebuild the task's git repository from the data that the borrower sent. Raises ZenmeshError.
+
+        Return True if the repository includes the borrower's commit history.
+        """
         space, task, store = self._context.workspace, self._context.workspace.task, self._context.host.chunks
         history = await in_thread(has_history, sent, store)
         if not self._may_run:
@@ -109,7 +112,10 @@ class GitSteps:
         self._collected, self._repository = last._collected, last._repository
 
     async def collect(self) -> None:
-        """Update the git data that `pack_changes` reads. This is safe while the agent runs, and never raises."""
+        """Record the agent's commits and refs, so that `pack_changes` can include them in the result.
+
+        This is safe to call while the agent is running, and never raises.
+        """
         task = self._context.workspace.task
         async with self._lock:
             # A borrower on an older version neither sends nor fetches git data.

@@ -86,7 +86,10 @@ class LinesAgent:
     # orders
 
     def expect(self, order: ExpectRun) -> None:
-        """Record that a run is expected, so that a process is started for it, or withdraw that expectation."""
+        """Record that a run is about to arrive, so that a process can be started for it in advance.
+
+        If `order.comes` is False, the run has been withdrawn and is no longer expected.
+        """
         if order.comes:
             self._expected = order
         elif self._expected is not None and self._expected.run == order.run:
@@ -105,7 +108,11 @@ class LinesAgent:
         self._nursery.start_soon(self._copy_early, self.run)
 
     def freeze(self) -> None:
-        """Let the process finish its step and exit, copy its files, and wait for the outcome of the move."""
+        """Freeze the current run so that it can move to another node.
+
+        The process finishes its current step and exits. The run's files are then copied, and the agent waits to learn
+        whether the move succeeded.
+        """
         if self._move is Move.NONE:
             self._set_move(Move.FREEZING)
 
@@ -188,10 +195,10 @@ class LinesAgent:
         return self.run is not None or not context.retired
 
     async def _needs_process(self) -> bool:
-        """Return True if a new process should be started now.
+        """Return True if the agent should start a new process now.
 
-        Return False if the run's files must be restored first, or if the run has already failed. For a coding agent,
-        this also switches to the run's image.
+        Return False if the current run has just moved here and its files must be restored first, or if the run has
+        already failed. As a side effect, a coding agent is switched to the run's container image.
         """
         if self.run is None or self._proof is None:
             return True
@@ -311,7 +318,7 @@ class LinesAgent:
             await self._drain(dialogue)
 
     async def _serve_behind_services(self, dialogue: Dialogue, run: Run, value: bytes) -> None:
-        """Serve a run that has services, using a process started for that run alone.
+        """Serve a run whose project needs services, such as a database, using a process started for that run alone.
 
         The task is sent before the process reports that it is ready, so that the run's limits apply while the
         services start.
@@ -322,9 +329,9 @@ class LinesAgent:
             run.fail(self.context.log.last.removeprefix("[zenmesh] "))
 
     async def _settle_paused(self, run: Run, dialogue: Dialogue) -> None:
-        """Finish the run, but keep its paused process for the next turn.
+        """Run the project's check and finish the run, keeping the agent's paused process for the next turn.
 
-        If the project's check fails and the agent must fix the problem, the run stays open.
+        If the check fails and the agent gets another round to fix the problem, the run is not finished yet.
         """
         dialogue.take_back()
         await run.close()
@@ -336,9 +343,9 @@ class LinesAgent:
                 self._standbys.ask(image)  # so that another task does not wait for a process to start
 
     async def _load_beside_files(self, dialogue: Dialogue) -> None:
-        """Wait for the process to load, as `_load` does, and write the run's repository in the meantime.
+        """Wait for the agent's process to finish loading, and write the run's repository to disk in the meantime.
 
-        If the process does not become ready, it is paused.
+        If the wait ends before the process has reported that it is ready, the process is paused.
         """
         context = self.context
 

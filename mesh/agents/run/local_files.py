@@ -51,10 +51,11 @@ class LocalFiles:
         return fingerprints(space.task, self._files.ignored) | installed
 
     def _others_in_home(self) -> list[bytes]:
-        """Return the paths in the home that a check may use, excluding any that may contain the agent's history.
+        """Return the paths of the settings and tools in the agent's home that could affect the project's check.
 
-        Non-hidden paths are included only if the preset declares that its history is in hidden directories, because
-        other agents may store their history under any name.
+        Paths that may contain the agent's conversation history are excluded. If the preset declares that the history
+        is stored in hidden directories, all non-hidden paths are included. For other agents, only known settings
+        paths are included, because the history could have any name.
         """
         with opened(self._space.state) as top:
             names = [name for name in names_in(top) if name != b"attachments"]  # the user sent these
@@ -82,10 +83,10 @@ class LocalFiles:
         return found
 
     def put_back(self, paths: Collection[bytes], *, replace: bool) -> list[bytes]:
-        """Restore `paths` from the files that `set_aside` moved, and discard the rest of those files.
+        """Restore `paths` from the files that `set_aside` moved away, and discard the other files that it moved.
 
-        Return the paths that were recreated in the meantime. A recreated path is overwritten only if `replace` is
-        True.
+        If a path has been recreated in the meantime, it is overwritten only if `replace` is True. Return the paths
+        that had been recreated.
         """
         space = self._space
         taken = {path for path in paths if os.path.lexists(self._place(path))}
@@ -99,11 +100,10 @@ class LocalFiles:
     # before and after a check
 
     def clear_for_check(self) -> tuple[Fingerprints, set[bytes], list[bytes]]:
-        """Remove what a fresh checkout would lack: bytecode, the last check's output, and empty directories.
+        """Prepare the workspace for the project's check, by removing what a fresh checkout would not have.
 
-        Return a tuple of:
-
-        - the fingerprints of the remaining local files
+        This removes Python bytecode, the previous check's output, and empty directories. Return a tuple of:
+        - the fingerprints of the remaining local files, which are the files that are not returned to the borrower
         - the remaining paths that git does not ignore
         - the removed empty directories that the agent had created
         """

@@ -113,10 +113,10 @@ class OnceAgent:
                 run.live.write("stdout", part)
 
     async def _conclude(self, run: Run, ended: Ended, output: IO[bytes]) -> None:
-        """Set the run's outcome.
+        """Set the run's outcome from the program's exit status and output.
 
-        If the borrower requested the exact output, it is attached unless it can be reconstructed from the result
-        value.
+        If the borrower requested the exact output bytes, they are attached to the outcome, unless the borrower can
+        reconstruct them from the JSON result.
         """
         output.seek(0)
         head = output.read(MAX_VALUE + 1)

@@ -74,9 +74,9 @@ class _Inputs(NamedTuple):
 
 
 class ProjectSteps:
-    """Runs the project's setup and check for one run. `note` sends notes to the borrower.
+    """Runs the project's setup and check commands for one run. The callback `note` sends messages to the borrower.
 
-    The agent must not be running while the methods are called. They raise OSError and ZenmeshError.
+    Call the methods only while the agent is not running. They raise OSError and ZenmeshError.
     """
 
     def __init__(
@@ -195,9 +195,9 @@ class ProjectSteps:
         return (await in_thread(self._inputs, self._order.changes)).key if self.commands.setup else ""
 
     def name_hidden_changes(self, tell: Tell) -> None:
-        """Warn about the agent's changes to files that the setup created, since those changes are not returned.
+        """Warn if the agent changed files that the setup command created, since those changes are not returned.
 
-        Call this after packing. This blocks.
+        Call this after the agent's changes have been packed. This blocks.
         """
         if changed := self._local.changed_in_result():
             tell(left_out(f"changes in {_some(changed)}, which the setup created"))
@@ -224,7 +224,7 @@ class ProjectSteps:
         return paths.difference(map(os.path.dirname, paths)) | setup_git.refs_in(space.task)
 
     def _changed_reads(self, about: EntryInfo, changes: bytes | None) -> set[bytes]:
-        """Return the paths that a setup read and that have since changed. This blocks."""
+        """Return the paths that the setup command read when it last ran, and that have changed since. This blocks."""
         paths = self._readable(changes) if any(path.endswith(b"/") for path in about.reads) else ()
         now = state_of(self._context.workspace.task, about.reads, paths)
         return {path for path, _ in now.items() - about.reads.items()}
@@ -274,9 +274,10 @@ class ProjectSteps:
         return None if inputs is None else await self._set_up_afresh(inputs)
 
     async def _reuse(self, key: Key) -> bool:
-        """Restore the cached setup result, and return True on success.
+        """Restore the files from a cached run of the setup command, and return True on success.
 
-        The result is not used if it is outdated, or if it would hide files that an earlier task added.
+        The cached files are not used if the setup's inputs have changed, or if any of their paths already exists in
+        the repository, for example because an earlier task added it.
         """
         space = self._context.workspace
         if (about := await self._context.host.workspaces.take_copy(key, space.kept)) is None:
@@ -290,7 +291,10 @@ class ProjectSteps:
         return True
 
     async def _set_up_afresh(self, inputs: _Inputs) -> Check | None:
-        """Run the setup as on a fresh checkout, with all local files moved aside. Return its outcome if it fails."""
+        """Run the setup command as if in a fresh checkout. Return its outcome if it fails, and None otherwise.
+
+        Git-ignored files and the tools installed in the agent's home are moved aside while the command runs.
+        """
         files, local, space, about = self._files, self._local, self._context.workspace, self._files.about
         await in_thread(files.changes)
         aside = await in_thread(local.set_aside)
@@ -395,9 +399,10 @@ class ProjectSteps:
         return outcome
 
     def _remove_new_files(self, before: set[bytes], ignored: set[bytes]) -> None:
-        """Remove the files that the check created.
+        """Remove the files that the project's check command created.
 
-        If a previously existing file is missing, nothing is removed, because a new file may be that file renamed.
+        `before` lists the paths that existed before the check ran. If any of them is now missing, nothing is removed,
+        because the check may have renamed that file.
         """
         space = self._context.workspace
         found = paths_in(space.task, space.baseline)
@@ -459,9 +464,10 @@ def _named(paths: Sequence[bytes]) -> tuple[str, ...]:
 
 
 def _made(found: Mapping[bytes, bool], before: set[bytes]) -> dict[bytes, bool]:
-    """Find the paths in `found` that are not in `before`, omitting those inside a new directory.
+    """Return the new paths: those that are in `found` but not in `before`.
 
-    Map each path to True if it is, or contains, a file that git does not ignore.
+    A new directory is listed once, without its contents. The result maps each path to True if it is, or contains, a
+    file that git does not ignore.
     """
     new = {path: is_file for path, is_file in found.items() if path not in before}
     with_files = {one for path, is_file in new.items() if is_file for one in (path, *parents(path))}

@@ -169,7 +169,10 @@ class Run:
         self._context.changes.notify()
 
     def fail(self, error: str, *, lost: bool = False, retry_after_s: float = 0) -> None:
-        """Fail the run with `error`. If the node had already stopped the run, the node's reason is reported."""
+        """Fail the run with `error`.
+
+        If the run was already being stopped, the reason for stopping is reported instead.
+        """
         if self.reason:
             error, lost = self.reason, self.aborted
         self.end(RunEnded(run=self.order.run, error=error[:MAX_ERROR], lost=lost, retry_after_s=retry_after_s))
@@ -272,9 +275,10 @@ class Run:
         self.live.flush()
 
     async def take_over(self, last: Run) -> bool:
-        """If this run is the next turn after the warm run `last`, reuse the files that `last` left in place.
+        """Try to reuse the files of `last`, the previous turn, which are still in the agent's directories.
 
-        Return True on success. If this returns False, the caller must call `last.put_away`.
+        This works only if this run is the next turn of the same conversation. Return True on success. If this returns
+        False, the caller must call `last.put_away` to move those files to the cache.
         """
         try:
             await self._complete_order()
@@ -288,7 +292,7 @@ class Run:
         return True
 
     async def put_away(self, next_run: Run | None = None) -> None:
-        """Cache the files that this warm run left in the agent's directories.
+        """Move the files that this finished run left in the agent's directories to the cache.
 
         The agent's process must have exited.
         """
@@ -302,9 +306,10 @@ class Run:
         self._files.release()
 
     async def fill_early(self) -> None:
-        """Populate the directories while the agent's process is still loading.
+        """Write the run's files to the agent's directories early, while the agent's process is still loading.
 
-        This does nothing if the run needs a different process, or if its files need additional preparation.
+        This does nothing if the project sets an image or environment variables, which require a new process. It also
+        does nothing if the files come from a checkpoint or from the lender's own project.
         """
         order = self.order
         project = self._project.commands
@@ -408,9 +413,10 @@ class Run:
         self.live.flush()
 
     async def finish(self, *, in_place: bool = False) -> None:
-        """Report the run's outcome with its files and state.
+        """End the run, and report its outcome to the node along with its files and saved state.
 
-        If `in_place` is true, the files remain in the agent's directories for its paused process.
+        Set `in_place` if the agent's process is paused and kept for the next turn. The files then remain in the
+        agent's directories.
         """
         await self.close()
         assert self.outcome is not None, "the run's outcome must be set before the run finishes"
@@ -470,7 +476,10 @@ class Run:
         return order
 
     async def _receive(self) -> Start:
-        """Populate the directories from the borrower's files and the cache. Return FRESH or INTERRUPTED."""
+        """Populate the agent's directories from the borrower's files and the cache.
+
+        Return `Start.INTERRUPTED` if the run resumes an interrupted attempt, and `Start.FRESH` otherwise.
+        """
         order = self.order
         await self._files.receive()
         if order.repo and order.files and not await self._git.restore(order.files, order.changes):
@@ -560,9 +569,10 @@ class Run:
         return RunSaved(run=run, files=await self._pack_changes(LOGGER.debug), state=state)
 
     async def _save_changes(self, tell: Callable[[str], None]) -> bytes | None:
-        """Pack the changes so far.
+        """Pack the agent's file changes so far for a checkpoint, and return their root chunk ID.
 
-        In plan mode new changes are discarded, since not every agent enforces that mode.
+        In plan mode, return only the changes that the run started with. The agent must not edit files in that mode,
+        but not every agent enforces this.
         """
         return self.order.changes if self.talk.planning else await self._pack_changes(tell)
 
@@ -729,8 +739,8 @@ class Run:
     def _failed_upstream(self, ended: RunEnded, failure: UpstreamError) -> RunEnded:
         """Return the run's outcome after an error from the model server.
 
-        If the model is permanently unavailable and the task may have selected that model, the task is considered at
-        fault. The task fails, but the error does not count against the lender, so the pool is not paused.
+        If the model is permanently unavailable, and the task rather than the lender may have selected it, the error
+        is attributed to the task. The task then fails, but the lender's pool is not paused.
         """
         ended = replace(ended, value=None, error=failure.reason)
         if failure.never_passes and self._may_have_chosen_model():
@@ -739,7 +749,10 @@ class Run:
         return replace(ended, lost=not failure.limit, trouble=not failure.limit, out_of_tokens=failure.limit)
 
     def _may_have_chosen_model(self) -> bool:
-        """Whether the model may have been selected by the task, its program, an earlier turn or the project."""
+        """Return True if the model may have been chosen by someone other than the lender.
+
+        The choice can come from the task's options, the agent program, an earlier turn or the project's settings.
+        """
         order, pool = self.order, self._context.pool
         if order.model or pool.models:
             return bool(order.model)

@@ -1,10 +1,11 @@
 """The files of one run: its input, its results, and the workspace that is kept for the next turn.
 
-    task/    the borrower's files, then the changes of an earlier attempt, then the workspace's ignored files
-    state/   the history, then what was installed into it
+    task/    the borrower's files, overlaid with an earlier attempt's changes and the cached git-ignored files
+    state/   the agent's conversation history, plus the cached packages that were installed there
 
-Unchanged files come from `kept_trees.py`, and the rest of the workspace from `kept_workspaces.py`. Both are only
-caches. A turn reuses the previous turn's directories in place only with a warm process (`warm.py`).
+Unchanged repository files come from `kept_trees.py`, and the rest of the workspace from `kept_workspaces.py`. Both
+are only caches. A turn reuses the previous turn's directories in place only if the agent's process was kept alive
+between the turns (`warm.py`).
 
 Methods raise OSError and ZenmeshError.
 """
@@ -91,7 +92,10 @@ class RunFiles:
 
     @property
     def continues_conversation(self) -> bool:
-        """Whether a lent agent has worked on this conversation before."""
+        """Whether this run continues a conversation that an agent has already worked on through zenmesh.
+
+        The first turn of an imported conversation does not count, even though it has a history.
+        """
         order = self._order
         if order.repo and order.changes is None and order.conversation == order.task:
             return False  # the first turn's history was imported
@@ -141,10 +145,10 @@ class RunFiles:
             await in_thread(self.add_kept)
 
     async def take_over(self, last: RunFiles, git: GitSteps | None = None) -> bool:
-        """Reuse the files of the warm run `last`, updating them in place and updating its repository through `git`.
+        """Try to reuse the files of `last`, the previous turn, which are still in the agent's directories.
 
-        Return False if they cannot be reused, for example if this run does not continue from the exact checkpoint of
-        `last`.
+        The files are updated in place, and `git` is used to update the repository. Return False if they cannot be
+        reused, for example if this run does not continue from exactly the state in which `last` ended.
         """
         order, ended, hold = self._order, last._ended, last.hold
         if ended is None or ended.files is None or hold is None or hold.is_recalled:
@@ -184,7 +188,7 @@ class RunFiles:
         await in_thread(partial(self._space.receive, sent, order.state, repo=order.repo))
 
     async def _tree_key(self) -> TreeKey | None:
-        """Return the cache key under which this run may reuse a repository tree, or None if it may not reuse one."""
+        """Return the cache key for this run's repository, or None if the run must not reuse cached files."""
         order = self._order
         # Never reuse files if the process outlives the task: it could keep a file open and modify it after
         # verification.
@@ -193,7 +197,7 @@ class RunFiles:
         return order.borrower, read_root(await in_thread(self._store.get, order.files)).origin
 
     async def reuses_tree_of(self, last: RunFiles) -> bool:
-        """Return True if this run can reuse the unchanged files of `last`, with enough disk space to keep them."""
+        """Return True if this run can reuse the repository files of `last`, and there is enough disk space."""
         with suppress(OSError, ZenmeshError, ManifestError):  # `receive` reports it
             if last._tree is not None and last._tree[0] == await self._tree_key():
                 await in_thread(self.check_room, self._order.files, self._order.state, self._order.changes)
@@ -201,9 +205,9 @@ class RunFiles:
         return False
 
     def _drop_installs(self) -> None:
-        """Remove installed programs from the agent's state.
+        """Remove installed programs and packages from the agent's restored `state` directory.
 
-        The state may come from a malicious node, and the agent would run those programs.
+        That directory may have come from a malicious node, and the agent would execute any programs in it.
         """
         with opened(self._space.state) as home:
             for found in walk(home):
@@ -212,13 +216,16 @@ class RunFiles:
                     self._context.host.trash.take(self._space.state / os.fsdecode(found.path))
 
     def add_result(self, about: EntryInfo) -> None:
-        """Move a cached setup result from the `kept` directory into the workspace. This blocks."""
+        """Move the cached files of a setup command from the staging directory `kept` into the workspace. This blocks.
+
+        `about` is the metadata of their cache entry.
+        """
         self.about = about
         self._date_sources()
         self.add_kept()
 
     def add_kept(self) -> None:
-        """Move the contents of the `kept` directory into the workspace. This blocks.
+        """Move cached files from the staging directory `kept` into the workspace. This blocks.
 
         Files that the borrower sent are not overwritten.
         """
@@ -236,7 +243,8 @@ class RunFiles:
     def _date_sources(self) -> None:
         """Set each changed file's mtime to the time when its new contents arrived on this node.
 
-        The borrower's original mtime may be older than stale build output, so build tools would miss the change.
+        With the borrower's original mtime, a changed file could look older than the cached build output, and build
+        tools would not rebuild it.
         """
         self._note_times()
         self._space.touch(self.about.times, self.about.times)
@@ -324,9 +332,10 @@ class RunFiles:
         return self.about
 
     def pack_state(self, tell: Tell) -> bytes | None:
-        """Pack the `state` directory, excluding installed packages. This blocks.
+        """Pack the agent's `state` directory, excluding installed packages. This blocks.
 
-        Return the root chunk ID, or None if it holds only installed packages and the agent is not a coding agent.
+        Return its root chunk ID, or None if the directory contains nothing but installed packages. For a coding
+        agent, a root chunk ID is returned even then.
         """
         installed: list[bytes] = []
 
@@ -371,8 +380,8 @@ class RunFiles:
     async def put_away(self, is_awaited: Callable[[], bool] | None = None) -> None:
         """Move the reusable files from the agent's directories to the cache. The agent's process must have exited.
 
-        The unchanged files are not evicted while `is_awaited` returns True, which means that a run is about to use
-        them.
+        The callback `is_awaited` returns True while another run is about to use the cached repository files. They are
+        not evicted during that time.
         """
         left, tree, self._left, self._tree = self._left, self._tree, None, None
         if self.hold is not None:
@@ -390,9 +399,10 @@ class RunFiles:
             self.hold = None
 
     def _note_sources(self, changes: bytes | None) -> None:
-        """Record the files that this turn changed.
+        """Record the files that this turn changed, in the workspace's cache metadata.
 
-        If the next turn does not include these changes, any git-ignored build output that depends on them is stale.
+        The next turn may start without these changes. Cached build output that depends on them would then be stale,
+        so the files must be treated as modified.
         """
         entries = () if changes is None else files.entries_of(changes, self._store)
         deleted = () if changes is None else map(os.fsencode, files.deleted(changes, self._store))

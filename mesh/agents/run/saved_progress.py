@@ -1,10 +1,13 @@
-"""The checkpoints of a `lines` agent, for the next attempt at another lender.
+"""Saves checkpoints of a `lines` agent, so that the task's next attempt can resume at another lender.
 
-    ROOT/state/  ROOT/out/    one root, if `out` is returned
-    state, and changes        two roots, as for a coding agent, if it works on a repository
+The contents of a checkpoint depend on the task:
 
-A checkpoint is crash-consistent: it is what a crash at one instant would leave. Its cost does not depend on how often
-the agent saves.
+- If the task returns the files in `out`, the checkpoint is one directory tree that contains `state/` and `out/`.
+- If the task works on a repository, the checkpoint is two trees, as for a coding agent: the `state` directory, and
+  the changes to the repository.
+
+A checkpoint is crash-consistent: it contains what a crash at one instant would leave on disk. Its cost does not
+depend on how often the agent saves.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""Finds a setup's input files: files that match its patterns or appear in its command, and files they include."""
+"""Finds the files that a project's setup command depends on.
+
+These are the files that match the project's setup patterns or are named in the command, and any files that they
+include.
+"""
 
 from __future__ import annotations
 
@@ -90,9 +94,10 @@ def _by_name(paths: Iterable[bytes]) -> dict[bytes, list[bytes]]:
 
 
 def _named(words: Iterable[str], by_name: Mapping[bytes, list[bytes]]) -> set[bytes]:
-    """Return the paths that end with one of `words`, which come from a command.
+    """Return the repository paths that any of `words` may refer to. The words come from a command or a script.
 
-    A suffix match is enough, because the command may change to any directory before it uses a relative path.
+    A path matches if it ends with the word, because the command may change to any directory before it uses a relative
+    path.
     """
     names = {os.fsencode(name) for word in words for name in (word, _START.sub("", word), *_RECIPES.get(word, ()))}
     paths = (path for name in {os.path.basename(name) for name in names} for path in by_name.get(name, ()))

@@ -45,5 +45,5 @@ PREFIX = ("sh", "-c", _AROUND, "sh", _SHIM)  # for a command in a closed sandbox
 
 
 def failed_download(output: str) -> str:
-    """Return the command of a download that failed under `PREFIX`, or ""."""
+    """Return the download command that the curl or wget shim reported as failed in a setup's `output`, or ""."""
     return found[1] if (found := re.search(r"(?m)^\[zenmesh\] failed-download: (.*)", output)) else ""

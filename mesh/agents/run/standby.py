@@ -74,18 +74,19 @@ class Standbys:
         self._changes.notify()
 
     def ask_early(self) -> None:
-        """Request a standby for a task that may never arrive.
+        """Request a standby process speculatively, for a task that may never arrive.
 
-        This does nothing while a request for a standby in an image is still in effect.
+        This does nothing if a standby for a container image is currently requested, so that it does not replace that
+        request.
         """
         if self._image is None or trio.current_time() >= self._asked_until:
             self.ask()
 
     async def take(self, workspace: Workspace, image: Root | None = None, *, loaded: bool = False) -> Standby | None:
-        """Take a standby for `image`, and move the files of `workspace` into it. Return None if there is none.
+        """Claim a waiting standby process for `image`, and move the files of `workspace` into its directories.
 
-        A standby that has finished loading is preferred. If `loaded` is True, one that is still loading is never
-        used.
+        Return the standby, or None if none is available. A standby that has finished loading is preferred. If
+        `loaded` is True, one that is still loading is never used.
         """
         self._is_asked = False
         self._drop_others(image)
@@ -116,9 +117,9 @@ class Standbys:
                 standby.drop()
 
     async def _await_start(self, standby: Standby) -> None:
-        """Wait for the standby's first output or its exit.
+        """Wait until the standby process produces its first output or exits.
 
-        Until then, its sandbox may not have mounted its directories yet, so they must not be moved.
+        Its directories must not be moved before then, because its sandbox may not have mounted them yet.
         """
         if not standby.heard:
             async with trio.open_nursery() as nursery:
@@ -191,7 +192,11 @@ class Standbys:
         return ended
 
     async def _until_ended(self, standby: Standby) -> Ended:
-        """Wait for a standby to exit. Kill an on-demand standby when its time is up."""
+        """Wait for a standby process to exit, and return how it ended.
+
+        If the pool has no permanent standbys, the process was started on request, and is killed when that request
+        expires.
+        """
         while not self._shared.setup.pool.standby:
             if trio.current_time() >= self._asked_until:
                 standby.drop()

@@ -94,7 +94,11 @@ class BorrowerInput:
             self.heard.append(id_)
 
     async def prepare(self, tell: Callable[[str], None] = lambda sentence: None) -> None:
-        """Unpack the files for the next process, and set `members`. Raises OSError and ZenmeshError."""
+        """Prepare the borrower's input for the agent's next process. Raises OSError and ZenmeshError.
+
+        This unpacks the attachments and personal files, and sets `members` to the extra JSON fields that are sent to
+        the agent with the task.
+        """
         order, attended, all_words = self._order, self._attended, list(self._words.values())
         self._due.clear()
         self.members = {

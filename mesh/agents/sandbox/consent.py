@@ -22,7 +22,10 @@ from zenmesh.project.needs import lend_options
 
 
 class Consent(msgspec.Struct, frozen=True):
-    """The programs that a project may use, and the paths outside the system directories that they need mounted."""
+    """The programs that the user has allowed a project to use.
+
+    `places` lists the paths outside the system directories that must be mounted for those programs to run.
+    """
 
     programs: tuple[str, ...]
     places: tuple[str, ...]

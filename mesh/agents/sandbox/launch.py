@@ -72,7 +72,10 @@ def launch_of(pool: Pool, *, on_image: bool = False) -> Launch:
 
 
 def is_bridged(loopback: str) -> bool:
-    """Return True if the bridge can listen inside the sandbox on the port of this loopback address."""
+    """Return True if the sandbox can forward the port of `loopback`, a HOST:PORT address on the lender's machine.
+
+    Privileged ports and the gateway's own port cannot be forwarded.
+    """
     port = urlsplit(f"//{loopback}").port or 0
     return port >= FIRST_FREE_PORT and port != GATEWAY_PORT
 

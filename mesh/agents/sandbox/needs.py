@@ -61,11 +61,13 @@ def explained(type_: str, lack: Lack, awaits_consent: bool = False) -> str:
 
 
 def equipped(pool: Pool, project: Project, programs: Sequence[str] = ()) -> Pool:
-    """Return a copy of the local check `pool` with `programs`, the project's hosts and the user's mirrors added.
+    """Return a copy of the local check pool that provides what `project` requires. This blocks.
 
-    This blocks. A cloned project must not be able to reach the user's machine or local network. Hosts given as IP
-    addresses are therefore dropped, and the gateway rejects names that resolve to private addresses. If the gateway
-    serves a mirror transparently, direct access to the mirror's host stays blocked.
+    The copy adds `programs` as tools, allows the project's hosts, and uses the user's package mirrors.
+
+    A cloned project must not be able to reach the user's machine or local network. Hosts given as IP addresses are
+    therefore dropped, and the gateway rejects names that resolve to private addresses. If the gateway serves a mirror
+    under the public registry's address, the mirror's own host stays blocked.
     """
     tools = [*pool.tools, *programs]
     wanted = set(_closed_hosts(pool, project))

@@ -61,8 +61,8 @@ _SHARED = {"uv", "pipx", "pnpm", "mise", "rustup", "virtualenv", "man", "doc"} |
 def is_installed(path: bytes) -> bool:
     """Return True if `path`, relative to an agent's home, is a top-level location for packages or caches.
 
-    Agents also store their sessions in `.local/share` and `.local/state`. Only known package directories in
-    `.local/share` therefore match.
+    In `.local/share`, only known package directories match, and `.local/state` never does. Agents store their
+    sessions in those two directories, and sessions must not be mistaken for packages.
     """
     match os.fsdecode(path).split("/"):
         case [".cache"]:

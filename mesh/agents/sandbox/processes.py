@@ -223,9 +223,10 @@ class Process:
             await self._order(supervisor.RESUME)
 
     async def until_active(self) -> None:
-        """Wait until the process has used CPU time since the last call.
+        """Wait until the process has used CPU time since the previous call.
 
-        This works only if the process has a resource limit, and while another task is running `wait`.
+        This requires that the process was started with a resource limit, and that another trio task is waiting in
+        `wait`.
         """
         if not self._has_run.is_set():
             await self._order(supervisor.WATCH)
@@ -233,7 +234,7 @@ class Process:
         self.forget_activity()
 
     def forget_activity(self) -> None:
-        """Make `until_active` ignore all activity so far. Do not call this while a task is waiting in it."""
+        """Make `until_active` ignore all CPU activity so far. Do not call this while `until_active` is waiting."""
         self._has_run = trio.Event()
 
     async def _order(self, word: bytes) -> None:

@@ -136,9 +136,9 @@ class Setup:
 
     @property
     def stays_warm(self) -> bool:
-        """Whether a process may stay alive for the next turn.
+        """Whether an agent's process may be kept alive between the turns of a conversation.
 
-        This requires a closed sandbox, because nothing else prevents the process from replacing its directories.
+        This requires a closed sandbox. Without one, the process could replace its own directories.
         """
         return bool(self.pool.coding_agent and self.pool.warm_s) and self._closed
 
@@ -230,7 +230,11 @@ class Setup:
 
     @property
     def _search_path(self) -> list[str]:
-        """The directories of the PATH: the lender's tools, then a coding agent's Node.js, then the node's own."""
+        """Return the directories for the agent's PATH.
+
+        The order is: the pool's tools, the directory of a coding agent's executable (such as Node.js), and then the
+        node's own PATH.
+        """
         beside = os.path.dirname(self.pool.command[0]) if self.pool.mode is Mode.ACP else ""
         return [*self._tools.path, *filter(None, [beside]), *(closed_path() if self._closed else os.get_exec_path())]
 
@@ -312,7 +316,10 @@ class Setup:
         return environment | launch_of(self.pool).environment
 
     def _chosen(self, own: Mapping[str, str]) -> dict[str, str]:
-        """Return the project's environment variables. They cannot override the agent's model and proxy settings."""
+        """Return the environment variables that the project configures.
+
+        If one conflicts with a variable that configures the agent's model or proxy, the project's value is ignored.
+        """
         chosen = dict(entry.split("=", 1) for entry in self.env)
         if "PYTHONPATH" in chosen:
             chosen["PYTHONPATH"] += os.pathsep + own["PYTHONPATH"]

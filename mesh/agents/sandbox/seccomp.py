@@ -77,7 +77,10 @@ def _step(code: int, value: int) -> bytes:
 
 
 def _when(value: int, *steps: bytes, test: int = _IF_EQUAL) -> bytes:
-    """Return BPF instructions that run `steps` only if the loaded word passes `test` against `value`."""
+    """Return BPF instructions for a conditional block: `steps` run only if the accumulator matches `value`.
+
+    `test` is the opcode of the comparison, which is equality by default.
+    """
     body = b"".join(steps)
     return _STEP.pack(test, 0, len(body) // _STEP.size, value) + body
 

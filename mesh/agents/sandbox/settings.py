@@ -50,7 +50,10 @@ _TARBALL = re.compile(rf'resolved(?:":)? "({_URL}?/)(?:(@[\w.-]+)/)?[\w.-]+/-/',
 
 
 def settings_variables(beside: str) -> dict[str, str]:
-    """Return the environment variables that point to the settings files, given the sandbox's socket directory."""
+    """Return the environment variables that point package managers and git at their generated settings files.
+
+    `beside` is the path of the socket directory inside the sandbox, under which those files are stored.
+    """
     top = f"{beside}/{DIRECTORY}"
     return {
         "XDG_CONFIG_DIRS": f"{top}:/etc/xdg",

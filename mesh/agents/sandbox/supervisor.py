@@ -159,7 +159,10 @@ class _Tree:
         return ready, is_due
 
     def status(self) -> int | None:
-        """Return the agent's exit status if it has just exited. Call it when `wake` is readable."""
+        """Return the agent's exit status if it has just exited, or None.
+
+        Call this when the file descriptor `wake` is readable, which signals that a child process has exited.
+        """
         _drain(self.wake)
         return _reap()[0].get(self.agent)
 

@@ -135,7 +135,10 @@ def _leads_to(program: Path) -> Iterator[Path]:
 
 
 def _installation(program: Path) -> Iterator[Path]:
-    """Yield the parts of the installation that contains `program`, if it has a dedicated one."""
+    """Yield the paths that the sandbox must expose from the installation that contains `program`.
+
+    Nothing is yielded if the program is in a shared directory such as ~/.local/bin.
+    """
     if packages := [folder for folder in program.parents if folder.name == "node_modules"]:
         yield packages[-1]
         return

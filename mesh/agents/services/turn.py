@@ -24,7 +24,10 @@ class Started(NamedTuple):
 
 @asynccontextmanager
 async def running(prefix: Sequence[str], directory: str) -> AsyncIterator[Started]:
-    """Run the services during this block, which starts once they are ready. `prefix` comes from `script.around`."""
+    """Start the project's services, wait until they are ready, and stop them when the block exits.
+
+    `prefix` is the command prefix that `script.around` returned.
+    """
     pipe = asyncio.subprocess.PIPE
     process = await asyncio.create_subprocess_exec(
         *prefix, *_UNTIL_CLOSED, stdin=pipe, stdout=pipe, stderr=pipe, cwd=directory, start_new_session=True
@@ -44,7 +47,10 @@ async def running(prefix: Sequence[str], directory: str) -> AsyncIterator[Starte
 
 
 async def _pass_on(reports: asyncio.StreamReader) -> str:
-    """Copy the script's reports to standard error, which the borrower sees. Return the end of that output."""
+    """Copy the output of the script that runs the services to standard error, which the borrower sees.
+
+    Return the last part of that output.
+    """
     tail = b""
     while part := await reports.read(MAX_OUTPUT):
         sys.stderr.buffer.write(part)

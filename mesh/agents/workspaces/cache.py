@@ -172,7 +172,7 @@ class Cache:
 
     @asynccontextmanager
     async def using(self, entry: Entry) -> AsyncIterator[bool]:
-        """Lock an entry for in-place use, and yield whether it still exists. It is not evicted while locked."""
+        """Lock a cache entry so that it is not evicted during the block. Yield True if the entry still exists."""
         try:
             async with entry.lock:
                 yield self.get(entry.path) is entry

@@ -1,4 +1,7 @@
-"""Provides the files for a pool with `knows` and `follow`, from the last fetched commit, not the working tree."""
+"""Provides the project files for a pool that follows a git branch (the `knows` and `follow` settings).
+
+The files come from the last fetched commit of that branch, not from the lender's working tree.
+"""
 
 from __future__ import annotations
 
@@ -47,7 +50,10 @@ class FollowedFiles:
 
 
 def _own_exclusion(top: Path) -> Callable[[bytes], bool]:
-    """Return a predicate that is true for paths excluded by the owner's settings or working tree ignore rules."""
+    """Return a predicate that is true for the paths that the project's owner has excluded from sharing.
+
+    It applies the owner's own exclusion settings, and the ignore rules in the working tree at `top`.
+    """
     rules = Rules(own_excludes())
     if os.path.lexists(top / ".git"):  # else it is a bare repository
         rules = DirectoryScan(top.resolve(), repo=True, note=False).rules.joined(rules)

@@ -26,7 +26,10 @@ _DIGITS = 32  # an attempt's name begins with a digest of this length, and ends 
 
 
 def attempt_name(order: RunTask, type_: str, version: str) -> str:
-    """Return an attempt's cache name. Attempts share a name only if they have the same borrower and work."""
+    """Return the name under which an interrupted attempt is cached.
+
+    Two attempts have the same name only if they have the same borrower, agent type, agent version and inputs.
+    """
     work = order.key, order.input, order.raw, order.input_files, order.files, order.state
     digest = sha256(msgspec.msgpack.encode((order.borrower, type_, version, work))).hexdigest()[:_DIGITS]
     return f"{digest}{order.borrower}"
@@ -63,7 +66,10 @@ class Interrupted:
                 self._cache.drop(entry)
 
     def keep(self, agent: str, attempt: str, directories: Iterable[Path], owner: str = "") -> None:
-        """Move the contents of an agent's directories into the cache, so that `take` restores all or nothing."""
+        """Save an interrupted attempt by moving the contents of the agent's `directories` into the cache.
+
+        The entry is added atomically, so `take` never restores a partial attempt.
+        """
         for entry in self._cache.all(_Attempt):
             if entry.path.stem == agent or entry.path.suffix == f".{attempt}":
                 self._cache.drop(entry)

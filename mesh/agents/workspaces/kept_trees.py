@@ -100,9 +100,10 @@ class KeptTrees:
         self._cache.later(partial(self._check_ahead, tree))
 
     def expect(self, order: ExpectRun, store: ChunkStore) -> None:
-        """Start writing a repository to disk while it is still downloading, ahead of an expected run.
+        """Start writing a repository to disk while it is still downloading, for a run that is about to arrive.
 
-        If `order` withdraws the run, stop writing. Only one repository is written this way at a time.
+        If `order` says that the run has been withdrawn, stop writing. Only one repository is written this way at a
+        time.
         """
         with suppress(OSError):
             if not order.comes and self._expected == order.run:
@@ -115,10 +116,13 @@ class KeptTrees:
 
     @asynccontextmanager
     async def take(self, key: Key, root: bytes | None = None) -> AsyncIterator[Path | None]:
-        """Yield the most recently cached tree for `key`, or None. The tree is removed when the block exits.
+        """Yield the path of the most recently cached repository tree for `key`, or None if there is none.
 
-        A tree that is still being downloaded is used only if it is for `root`. The tree may not have been checked for
-        modifications yet, so only `trees.write` may take files from it.
+        The tree is removed when the block exits. A tree that is still being downloaded is used only if its root chunk
+        ID is `root`.
+
+        The tree may still contain files that the previous agent modified. Pass it only to `trees.write`, which checks
+        for such files.
         """
         own = (tree for tree in reversed(self._cache.all(_Tree)) if tree.path.parent == self._directory)
         if (tree := next((tree for tree in own if tree.key == key and tree.arriving in (None, root)), None)) is None:
@@ -181,7 +185,10 @@ class KeptTrees:
         return False
 
     async def _check_ahead(self, tree: _Tree) -> None:
-        """Remove the modified files from a tree in the background. If that fails, drop the whole tree."""
+        """In the background, remove the files that the agent modified from a cached repository tree.
+
+        If that fails, the whole tree is dropped from the cache.
+        """
         if tree.is_awaited is not None:
             await trio.sleep(AWAITED_S)
         async with self._in_background, self._cache.using(tree) as is_here:

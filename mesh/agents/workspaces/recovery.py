@@ -27,7 +27,7 @@ RUNNING, ENDED, LEFT, PLANNING = "running", "ended", "left", "planning"
 
 
 class Running(msgspec.Struct):
-    """The recovery note for a run that an agent is working on."""
+    """Saved on disk while an agent works on a run, so that the work can be recovered after a crash."""
 
     order: RunTask
     baseline: Baseline
@@ -35,7 +35,10 @@ class Running(msgspec.Struct):
 
 
 class KeptPaths(msgspec.Struct):
-    """The recovery note for a finished turn's workspace: the paths in `task` and `state` to cache."""
+    """Lists the paths in a finished turn's `task` and `state` directories that should be cached.
+
+    The list is saved on disk, so that the paths can still be cached after a crash.
+    """
 
     key: Key
     about: EntryInfo
@@ -51,9 +54,9 @@ _NOTES = {  # the file of each note, then the files that it replaces
 
 
 def note(side: Path, fact: Running | RunEnded | KeptPaths) -> None:
-    """Write a recovery note, replacing the notes that it supersedes. This blocks.
+    """Write `fact` to a crash recovery file in the directory `side`, and delete outdated ones. This blocks.
 
-    Errors are ignored: without a note, the borrower falls back to its last checkpoint.
+    Errors are ignored. If the file is missing after a crash, the borrower falls back to its last checkpoint.
     """
     name, *others = _NOTES[type(fact)]
     with suppress(OSError, UnicodeError):
@@ -79,9 +82,10 @@ def was_planning(side: Path) -> bool:
 
 
 def take_left(side: Path) -> KeptPaths | None:
-    """Return the note about a warm workspace, if any, and delete the note. This blocks.
+    """Read and delete the recovery file for a workspace that was left in place between turns. This blocks.
 
-    Deleting the note first ensures that a half-moved workspace is never reused after a crash.
+    Return None if there is no such file. It is deleted before the workspace is moved, so that a half-moved workspace
+    is never reused after a crash.
     """
     with suppress(OSError, msgspec.DecodeError):
         text = (side / LEFT).read_bytes()

@@ -38,10 +38,12 @@ def write(
     inventory: Path | None = None,
     was_filtered: bool = False,
 ) -> tuple[Baseline, int | None]:
-    """Write a repository to `directory`, reusing files from the `kept` tree. Raises OSError and ZenmeshError.
+    """Write a repository to `directory`, reusing files from the cached tree `kept`. Raises OSError and ZenmeshError.
 
-    Return the repository's baseline and size. The size is None unless `inventory` was written and the tree can be
-    cached. If `kept` has not been through `check` yet, it is checked first.
+    If `check` has not yet removed the modified files from `kept`, that is done first.
+
+    Return the repository's baseline, which is used to detect later changes, and its size. The size is None unless the
+    `inventory` file was written and the tree can be cached.
     """
     with as_directory_error(directory):
         entries = sum(listing.entries for listing in read_root(store.get(root)).listings)
@@ -71,7 +73,10 @@ def still_to_come(root: bytes, chunks: ArrivingChunks) -> tuple[bytes, int] | No
 
 
 def write_ahead(root: bytes, chunks: ArrivingChunks, kept: Path) -> None:
-    """Write a repository to `kept` while it downloads. The tree needs no `check`. Raises OSError and ZenmeshError."""
+    """Write a repository to the cache directory `kept` while its chunks are still downloading.
+
+    No agent has touched these files, so there is no need to call `check` on them. Raises OSError and ZenmeshError.
+    """
     in_process(partial(_write_ahead, root, chunks, kept))
 
 
@@ -126,7 +131,10 @@ def _write_ahead(root: bytes, chunks: ArrivingChunks, kept: Path) -> None:
 
 
 def _used(kept: Path, was_filtered: bool) -> UsedTree | None:
-    """Return a kept tree with its modified files removed, or None if it cannot be used."""
+    """Return the cached repository tree at `kept`, without the files that an agent modified.
+
+    Return None if the tree cannot be used.
+    """
     with suppress(OSError, ZenmeshError, msgspec.DecodeError):
         if (kept / "inventory").exists():
             return UsedTree(kept / "tree", Inventory.load(kept / "inventory"))

@@ -19,7 +19,10 @@ from mesh.agents.workspaces.kept_workspaces import Key
 
 @dataclass(eq=False)
 class Hold:
-    """Records that a warm agent is keeping a workspace in its directories. Calling `wake` asks it to release it."""
+    """Records that an agent is keeping a conversation's workspace in its directories between turns.
+
+    The callback `wake` wakes the agent when it must release the workspace.
+    """
 
     key: Key
     wake: Callable[[], None]

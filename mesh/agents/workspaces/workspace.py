@@ -113,7 +113,7 @@ class Workspace:
             _make(directory)
 
     def adopt(self, standby: Workspace) -> None:
-        """Take over a standby's directories, and move this agent's files into them."""
+        """Take over the directories of a preloaded standby process, and move this agent's files into them."""
         self._trash.take(self._scratch)
         self._use(standby._scratch)
         standby._use(standby.side / "scratch")
@@ -121,7 +121,10 @@ class Workspace:
         self._move_in()
 
     def _move_in(self) -> None:
-        """Finish `adopt`. This is idempotent, so it can be repeated after a crash."""
+        """Move this agent's files into the directories taken from a standby process, which completes `adopt`.
+
+        This is idempotent, so it can be repeated after a crash.
+        """
         for directory in (self.work, *self._of_task, self.top):
             _make(directory)
             _make(there := self._next / directory.relative_to(self.top))
@@ -132,7 +135,11 @@ class Workspace:
         self._next.rename(self.top)
 
     def restore(self, root: bytes, *, with_work: bool) -> None:
-        """Restore a checkpoint from another node. If it includes `work`, this agent's own `work` is set aside."""
+        """Restore a checkpoint from another node.
+
+        If `with_work` is true and the checkpoint has a `work` directory, this agent's own `work` directory is moved
+        aside to make room for it.
+        """
         self.reset()
         _make(self._arriving)
         files.restore(root, self._store, self._arriving)
@@ -213,7 +220,10 @@ class Workspace:
             move_contents(self._arriving / directory.name, directory)
 
     def keep_guest(self) -> None:
-        """Keep the `work` directory of a run that moved to this node, if this agent's own `work` was empty."""
+        """Permanently keep the `work` directory that arrived with a run from another node.
+
+        This has no effect unless this agent's own `work` directory, which was moved aside for the run, is empty.
+        """
         with suppress(OSError):
             self._host.rmdir()
             self.has_guest = False
@@ -225,9 +235,9 @@ class Workspace:
 
     @property
     def is_small(self) -> bool:
-        """Whether the workspace is too small to exceed any disk limit. This is fast.
+        """Return True if a quick check shows that the workspace is too small to exceed any disk limit.
 
-        It is always False if the agent received files from the borrower.
+        The result is always False if the agent received files from the borrower.
         """
         if self.baseline.stamps or os.path.lexists(self._other_tmp):
             return False
@@ -282,7 +292,7 @@ class Workspace:
                 stamps[path] = stamp(file.lstat())
 
     def apply(self, changes: bytes, as_new: bool = False) -> None:
-        """Apply an earlier attempt's changes to the `task` directory. They count as this attempt's changes too.
+        """Apply an earlier attempt's changes to the `task` directory. They are included in this attempt's result.
 
         If `as_new` is true, the changed files' mtimes are set to the current time.
         """

@@ -1,7 +1,8 @@
-"""The public registry hosts that a lender's index replaces.
+"""Determines the host names of the public package registries (PyPI and npm) that a lender's mirror replaces.
 
-The source does not name either registry (`tests/code/rules.py`), so their hosts come from libraries. Only pip
-provides PyPI's file host. It is queried on demand, so that everything else works without pip.
+A project rule (`tests/code/rules.py`) forbids hard-coding these host names, so they are read from libraries. The host
+that serves PyPI's files is only available from pip. It is looked up on demand, so that everything else works without
+pip.
 """
 
 from __future__ import annotations
@@ -28,9 +29,10 @@ _NOT_ASKED = {"npm": ("repo.yarnpkg.com",), "go": ("sum.golang.org",)}
 
 @cache
 def pypi_files() -> str:
-    """Return the host that serves PyPI's files. Raises ZenmeshError.
+    """Return the host name that serves PyPI's files, as defined by pip. Raises ZenmeshError.
 
-    This runs a single pip module. Importing the whole package would alter this process's logging and setuptools.
+    Only the one pip module that defines it is executed. Importing pip as a whole would change this process's logging
+    configuration and affect setuptools.
     """
     pip = PathFinder.find_spec("pip")
     if pip is None or pip.origin is None:
@@ -59,7 +61,11 @@ def is_public(kind: str, url: str) -> bool:
 
 
 def mirrors_in(indexes: Iterable[str]) -> dict[str, str]:
-    """Return the URL of each of a pool's `indexes` that the gateway serves as a transparent mirror, by kind."""
+    """Return a dict of index kind to URL for those `indexes` that are mirrors of PyPI or npm.
+
+    Each entry of `indexes` has the form "KIND=URL". The gateway serves these mirrors under the public registry's
+    address.
+    """
     urls = dict(index.split("=", 1) for index in indexes)
     return {kind: url for kind, url in urls.items() if kind in _HIDDEN and not is_public(kind, url)}
 

@@ -18,9 +18,10 @@ _Table = dict[str, msgspec.Raw]  # a page can be 100 MB, so only the parts that 
 
 
 async def answers(source: Source, url: httpx.URL, accept: str) -> Answers:
-    """Yield possible ways to answer a request for `url` from the mirror: a page, or a file URL to try.
+    """Yield candidate responses from the mirror to an npm registry request for `url`.
 
-    Raises msgspec.DecodeError.
+    Each candidate is either a complete page, or the URL of a file that the mirror may have. Raises
+    msgspec.DecodeError.
     """
     path = url.path[1:]
     if asked := NPM_TARBALL.fullmatch(path):

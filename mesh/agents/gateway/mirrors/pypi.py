@@ -73,9 +73,10 @@ class _Links(HTMLParser):
 
 
 async def answers(source: Source, url: httpx.URL, accept: str) -> Answers:
-    """Yield possible ways to answer a request for `url` from the mirror: a page, or a file URL to try.
+    """Yield candidate responses from the mirror to a PyPI request for `url`.
 
-    Raises msgspec.DecodeError.
+    Each candidate is either a complete page, or the URL of a file that the mirror may have. Raises
+    msgspec.DecodeError.
     """
     if url.host == pypi_files():
         path = url.path.removesuffix(".metadata")
@@ -111,9 +112,10 @@ async def _files(source: Source, name: str, only: str = "") -> list[_File]:
 
 
 def _public(name: str, file: _File) -> _File:
-    """Rewrite a file's mirror URL to its PyPI URL.
+    """Return `file` with its mirror URL replaced by the equivalent PyPI URL.
 
-    PyPI's paths contain a hash. If the mirror's path lacks that hash, use the PyPI URL that redirects to the file.
+    PyPI's file paths contain a hash. If the mirror's path lacks that hash, the result is PyPI's hashless URL for the
+    file, which redirects to the real one.
     """
     wheel = re.search(r"-([^-]+)-[^-]+-[^-]+\.whl\Z", file.filename)
     by_hash = _BY_HASH.search(file.url.partition("?")[0])

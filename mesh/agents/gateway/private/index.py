@@ -83,10 +83,10 @@ class Index:
         return bool(pattern and (base := self.closeness(url)) and pattern.fullmatch(url.raw_path.decode(), base))
 
     async def allowed(self, url: httpx.URL, indexes: Sequence[Index]) -> httpx.URL | None:
-        """Return the URL to request with this index's token, or None if `url` is neither a package page nor a file.
+        """Return the URL to request with this index's token, or None if the token must not be sent for `url`.
 
-        A file qualifies if a package page links to it. The pages of the lender's other `indexes` are also searched,
-        because they may link to files stored under this index's URL.
+        The token may be sent for a package page, and for a file that a package page links to. The pages of the
+        lender's other `indexes` are also searched, because they may link to files stored under this index's URL.
         """
         if self.is_page(url) or self._matches(self._kind.file, url):
             return url
@@ -113,10 +113,10 @@ class Index:
         return self.url.copy_with(raw_path=(path + ".metadata" * (file != target) + mark + query).encode())
 
     def note(self, page: httpx.URL, link: str) -> httpx.URL | None:
-        """Record a link found on `page`, so that requests for it may carry the token. Return the link's URL.
+        """Record a link found on a package page, so that the index's token may be sent when it is requested.
 
-        The link is rejected, and None is returned, if it is not on this index's host. If `page` is on another host,
-        the link must also be under this index's URL.
+        Return the link's absolute URL, or None if the link is rejected. A link is accepted only if it points to this
+        index's host. If `page` is on another host, the link must also be under this index's URL.
         """
         with suppress(httpx.InvalidURL, ValueError):
             if self.is_here(url := page.join(link)) and (address_of(page) == self.address or self.closeness(url)):

@@ -47,16 +47,20 @@ def restored(url: str, indexes: Iterable[str]) -> str:
 
 
 def with_tokens(indexes: Iterable[str], hosts: Collection[str]) -> tuple[str, ...]:
-    """Return the index URLs that contain a token.
+    """Return the package index URLs that have a token embedded in their path.
 
-    This checks a pool's `indexes`, and the lender's extra and scoped indexes whose host is allowed by `hosts`.
+    The candidates are the pool's `indexes`, plus any of the lender's extra pip indexes and scoped npm registries
+    whose host is allowed by `hosts`.
     """
     own = [url for url in (*extra_indexes(), *scoped_indexes().values()) if allows_url(url, hosts)] if hosts else []
     return tuple(dict.fromkeys(filter(tokens_in, (*(index.partition("=")[2] for index in indexes), *own))))
 
 
 def _is_random(part: str) -> bool:
-    """Return True if `part` looks like a token: unlike a name, it alternates between letters, digits or cases."""
+    """Return True if the URL path segment `part` looks like a random token rather than a name.
+
+    A token is recognized by its mix of letters and digits, or by frequent changes between upper and lower case.
+    """
     if len(part) < _SHORTEST_RANDOM or _UUID.fullmatch(part):
         return False
     pieces = re.split(r"[.~_-]", part)

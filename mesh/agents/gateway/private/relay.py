@@ -157,7 +157,11 @@ class Relay:
         raise Refused("too many redirects from the lender's mirror", 502)
 
     async def _refer(self, request: h11.Request, url: httpx.URL, connection: Connection) -> None:
-        """Handle a request for a file that a mirror stores on another host, which must be in `allow_hosts`."""
+        """Handle a request for a file that a mirror stores on another host, which must be in `allow_hosts`.
+
+        The agent is normally redirected to `url`. If the gateway intercepts that host too, a redirect would loop, so
+        the gateway fetches the file itself.
+        """
         if address_of(url) in self._mirrors:  # a redirect would loop back to this mirror
             self._proxy.demand(url.host, 443)
             await self._from_index(request, url, connection)

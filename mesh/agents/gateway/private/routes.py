@@ -57,9 +57,10 @@ class Kind(NamedTuple):
 
 
 def _python_pages(path: str) -> Iterator[str]:
-    """Yield the possible package pages for a Python file.
+    """Yield the index pages that might list the wheel or source distribution at `path`.
 
-    There may be several, because the version's start can be ambiguous, as in `a-2b-1.0.tar.gz`.
+    There may be several, because a file name such as `a-2b-1.0.tar.gz` does not show where the package name ends and
+    the version begins.
     """
     if found := _PYTHON_FILE.search(unquote(path)):
         ends = [version.start() for version in re.finditer(r"-v?\d", found[1])]

@@ -99,9 +99,8 @@ def trust_variables(
 ) -> dict[str, str]:
     """Return the environment variables that point programs at the CA bundle in `directory`, if it is needed.
 
-    The bundle contains the lender's and the gateway's CA certificates. If the gateway `is_remote`, this machine's
-    settings do not show whether the lender has custom certificates, so the bundle is used whenever `hosts` is not
-    empty.
+    The bundle contains the lender's and the gateway's CA certificates. Set `is_remote` if the gateway runs on another
+    machine. The lender's certificate settings are then unknown, so the bundle is used whenever `hosts` is not empty.
     """
     private = *(IndexToken.parse(entry).url for entry in entries), *with_tokens(indexes, hosts)
     has_tls = mirrors_in(indexes) or any(url.startswith("https:") for url in private)

@@ -33,7 +33,7 @@ class Say:
 
 @dataclass(frozen=True)
 class Call:
-    """Answer with a call of one of the agent's tools."""
+    """A scripted response in which the model calls one of the agent's tools."""
 
     tool: str
     arguments: Mapping[str, object]
@@ -61,7 +61,8 @@ class Request:
     def is_work(self) -> bool:
         """Whether this request is part of the agent's main loop, so that the response may be a tool call.
 
-        Offering tools is not enough, because some agents also offer them when they ask for a title in a fixed format.
+        Such a request offers tools and does not require a fixed output format. The second condition is needed because
+        some agents also offer tools when they only ask for a session title.
         """
         return bool(self.tools) and "format" not in self.body.get("text", {})
 

@@ -188,9 +188,10 @@ class Pull:
         return bytes(output), (reason_in(bytes(errors[-4000:])) or str(ended)) if ended.status else ""
 
     async def _watch(self, progress: Callable[[int], str] | None) -> None:
-        """Measure the pull's size periodically, to enforce its limit and report progress.
+        """Periodically measure how much disk space the image pull uses, to enforce its limit and report progress.
 
-        The next measurement happens early if free disk space drops by as much as the pull's remaining allowance.
+        Between measurements, free disk space is polled. If it drops far enough that the pull may have reached its
+        limit, the next measurement starts early.
         """
         while True:
             began, free, left = trio.current_time(), shutil.disk_usage(self._directory).free, 0
