@@ -46,7 +46,7 @@ def command_of(blocks: list[object]) -> tuple[str, str] | None:
 async def run(
     name: str, argument: str, editor: Editor, conversation: Conversation, directory: Path
 ) -> UserMessage | None:
-    """Run a slash command that the editor shares with the chat.
+    """Run one of the slash commands that are available in both editors and the terminal chat.
 
     Return the prompt for the next turn, if the command produces one. Raises ZenmeshError.
     """

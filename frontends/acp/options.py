@@ -59,10 +59,10 @@ class Options:
         return self.chosen.get("lender", "").partition("@")[2]
 
     def look(self, client: Client) -> None:
-        """Fetch the available coding agent offers.
+        """Fetch the offers of coding agents from the node, and store them in `offers`.
 
-        Lenders on older releases do not mark their offers as coding agents, so offers of the selected type are also
-        fetched by name.
+        Lenders that run an older release do not mark their offers as coding agents. To find their offers too, the
+        selected agent type is looked up by name if it is missing from the first result.
         """
         if (name := self.chosen.get("project")) and self.fixed_type is None:
             project = client.project(name)

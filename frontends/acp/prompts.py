@@ -102,9 +102,9 @@ async def _may_send(editor: Editor, path: Path) -> bool:
 
 
 def _sends(block: object, path: Path) -> bool:
-    """Return whether the contents of a path that the prompt mentions should be sent.
+    """Return True if a path that the prompt mentions has contents that can be sent.
 
-    A directory is only mentioned by name, unless the editor has embedded its text in the prompt.
+    This is true for any file. For a directory, it is true only if the editor has embedded text for it in `block`.
     """
     return isinstance(block, schema.EmbeddedResourceContentBlock) or not os.path.isdir(path)
 

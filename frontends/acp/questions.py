@@ -42,9 +42,10 @@ def consent_parts(event: TaskEvent) -> tuple[str, str]:
 
 
 async def _consents(editor: Editor, question: str, words: str) -> bool:
-    """Ask a yes/no question.
+    """Ask the user a yes/no question, and return True if the answer is yes.
 
-    A form is used if possible, because the editor may be configured to approve all permission requests automatically.
+    The question is shown as a form if the editor supports forms. A permission request is only the fallback, because
+    the editor may be configured to approve all permission requests automatically.
     """
     if editor.has_forms:
         choices = [{"const": "no", "title": "No"}, {"const": "yes", "title": "Yes"}]
@@ -77,7 +78,11 @@ async def _plan_permission(editor: Editor) -> Answer:
 
 
 async def _question_form(editor: Editor, event: TaskEvent) -> Answer:
-    """Ask a question in a form. Fields and options are identified by number, since their labels are escaped."""
+    """Show the agent's question as a form, and return the user's answer.
+
+    The form identifies fields and options by index. Their labels cannot serve as keys, because they are escaped for
+    display.
+    """
     properties: dict[str, object] = {}
     for number, part in enumerate(event["fields"]):
         title = label(part["text"])

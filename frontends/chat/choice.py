@@ -25,9 +25,11 @@ class Option(NamedTuple):
 class Choice:
     """A selection menu.
 
-    `answer` is a future that resolves to the selected indexes or to the typed text. To accept free text, set `other`
-    to the hint that should be shown for it. `of_agent` is true if the menu was opened by the conversation rather than
-    by a slash command. The user can run slash commands while such a menu is open.
+    `answer` is a future that resolves to the selected indexes or to the typed text. If `other` is set, the menu also
+    accepts free text, and shows `other` as the hint for it.
+
+    If `of_agent` is true, the user can still run slash commands while the menu is open. It is set for the agent's
+    questions and plans, for example, so that the user can look at the diff before answering.
     """
 
     def __init__(
@@ -86,9 +88,9 @@ class Choice:
         return " · ".join(filter(None, [*keys, self.other and f"{'or ' * bool(keys)}type {self.other}"]))
 
     def parts(self, most: int) -> Iterator[RenderableType]:
-        """Yield the menu's title and the options around the highlighted one. `most` limits the number of options.
+        """Yield the menu's title and up to `most` options, scrolled so that the highlighted option is visible.
 
-        Only the highlighted option wraps. The other options are truncated to one line.
+        The highlighted option is shown in full. The other options are truncated to one line.
         """
         yield BLANK
         if self.title:

@@ -82,9 +82,10 @@ def _paths(completer: Completer, beginning: str, event: CompleteEvent) -> Iterat
 
 
 def _matches(files: list[str], part: str, listed: str) -> Iterator[Completion]:
-    """Yield the paths that contain the substring `part`, except for paths that start with the prefix `listed`.
+    """Yield completions for the paths in `files` that contain `part`, ignoring case.
 
-    Paths that match in the file name come first.
+    If `listed` is not empty, paths that start with it are skipped. Matches in the file name rank above matches in a
+    directory name.
     """
     wanted = part.lower()
     found = (path for path in files if wanted in path.lower() and not (listed and path.startswith(listed)))

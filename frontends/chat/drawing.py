@@ -105,7 +105,10 @@ def prompt(text: str, most: int = 30) -> Marked:
 
 
 def of_row(row: Row) -> RenderableType:
-    """Convert an `EventView` row to a renderable. In a row with two pieces, the first piece is the leading marker."""
+    """Convert a row from `EventView`, which is a sequence of (text, style) pairs, to a rich renderable.
+
+    If the row has exactly two pairs, the first is treated as a bullet, and the second wraps with a hanging indent.
+    """
     if len(row) != 2:
         return Text.assemble(*(plain(text, style) for text, style in row), overflow="fold")
     (mark, mark_style), (text, style) = row

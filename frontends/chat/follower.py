@@ -157,10 +157,10 @@ class Follower:
                 await self._read(turn["id"], self.transcript)
 
     async def _poll_turns(self) -> list[Turn]:
-        """Return the conversation's new turns.
+        """Fetch and return the conversation's new turns.
 
-        If the project's owner has decided on a pending review, that decision is shown first, because it may have
-        started one of the new turns.
+        If an earlier turn's change is under review, this also displays any new decision by the project's owner. The
+        decision must appear before the new turns, because it may have started one of them.
         """
         turns = await self._later_turns()
         if (asked := self._in_review) is not None:
@@ -285,10 +285,10 @@ class Follower:
         self._spent.setdefault(turn["id"], (0, None))
 
     def _show_end(self, turn: TaskInfo, *, with_result: bool, ran: bool = True) -> None:
-        """Show a turn's outcome.
+        """Show a finished turn's outcome: its result, its check, its review and any error.
 
-        `ran` is false if the turn reused a passing check result from an earlier turn with the same files. A reused
-        result is not shown.
+        Pass `ran=False` if the check was not run for this turn, because it had already passed on the same files. The
+        "passed" line is then omitted.
         """
         view, result, check = self._view, turn["result"], turn.get("check")
         if is_rewind(turn):  # the result comes from the node, and the check from an earlier turn

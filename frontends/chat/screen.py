@@ -53,7 +53,10 @@ Parts = Callable[[], Sequence[RenderableType]]
 
 
 class _Output(Vt100_Output):
-    """Writes each frame in one flush, so that it does not flicker. Bracketed paste stays on during the frame."""
+    """Terminal output that buffers each frame and flushes it once, to avoid flicker.
+
+    While a frame is being drawn, requests to disable bracketed paste mode are ignored.
+    """
 
     in_frame = False
 

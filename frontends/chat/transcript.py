@@ -117,7 +117,9 @@ class Transcript:
         return parts
 
     def _interrupt_view(self) -> None:
-        """Reset the `EventView` grouping, so that its next rows start with a blank row and a title."""
+        """Tell the `EventView` that other output has been printed, so that it starts a new block with a blank row and
+        title.
+        """
         self._view.take({"seq": 0, "kind": "text", "text": "…"})
 
 

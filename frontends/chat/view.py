@@ -78,9 +78,10 @@ class View:
         self.tell(clean(warning), "dim" if warning.code == Code.IGNORED_FILES else "yellow")
 
     def warn_of_files_again(self) -> None:
-        """Allow warnings about files to be shown again.
+        """Forget which warnings about files have been shown, so that they are shown again if they recur.
 
-        If these warnings stayed suppressed, the user could mistake a partial diff or apply for a complete one.
+        Repeated warnings are normally suppressed. Without these warnings, the user could mistake a partial diff or
+        apply for a complete one.
         """
         self._of_files.clear()
 

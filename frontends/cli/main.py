@@ -242,7 +242,7 @@ def build(paths: Iterable[str] = COMMANDS) -> typer.Typer:
 
 
 def _no_command() -> None:
-    """The empty callback for the top level and for command groups, which have no options of their own."""
+    """Do nothing. This is the callback for `zenmesh` and its command groups, which have no options of their own."""
 
 
 def _asked(given: Sequence[str]) -> str | None:

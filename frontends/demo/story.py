@@ -96,9 +96,9 @@ def _prepare_plan(story: Story, swarms: list[Swarm]) -> bool:
 
 
 def _follow_plan(story: Story, bob: Swarm, alice: Swarm) -> Iterator[None]:
-    """Poll the demo's plan once per iteration, and rerun the plan if it fails or is cancelled.
+    """A generator that checks the demo's plan each time it is advanced, and ends when the plan is done.
 
-    When the plan has finished, show its branches.
+    If the plan fails or is cancelled, it is run again. Once it is done, the resulting branches are shown.
     """
     while (state := bob.ask("plan/show", name=projects.PLAN).get("state")) != "DONE":
         if state in ("FAILED", "CANCELLED"):

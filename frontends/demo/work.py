@@ -33,7 +33,11 @@ def lend(swarms: list[Swarm]) -> None:
 
 
 def turns(swarms: list[Swarm], directory: Path) -> Iterator[None]:
-    """Submit a few tasks per iteration, forever. Errors are ignored, because the user may drain or kill a node."""
+    """An endless generator that submits a few demo tasks each time it is advanced, and occasionally migrates an
+    agent.
+
+    Submission errors are ignored, because the user may drain or kill a node during the demo.
+    """
     for name in PACKAGES:
         subprocess.run(["git", "init", "--quiet", directory / name], check=True)
         for path in (Path(os.__file__).parent / name).glob("*.py"):

@@ -45,10 +45,11 @@ class Journal:
         self._execute("INSERT OR REPLACE INTO answers VALUES (?, ?)", id_, json.dumps(answer))
 
     def prune(self, stored: Iterable[str], now: float) -> None:
-        """Delete the responses to requests that the hive has not stored for at least `KEEP_S` seconds.
+        """Delete the responses to requests that have been absent from the hive's memory for at least `KEEP_S`
+        seconds.
 
-        `stored` lists the requests that are still in the hive's memory. Their responses are kept, because those
-        requests would otherwise be executed again.
+        `stored` lists the requests that are still in the hive's memory. Their responses must be kept, because the
+        bridge would treat a request without a response as new and execute it again.
         """
         self._execute("INSERT OR IGNORE INTO deleted SELECT id, ? FROM answers", now)
         self._execute("DELETE FROM deleted WHERE id IN (SELECT value FROM json_each(?))", json.dumps(list(stored)))

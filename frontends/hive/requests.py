@@ -57,7 +57,10 @@ class Submit(_Request):
 
 
 class Step(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):
-    """One step in a hive's plan request. Unlike a step in a plan file, it can send only the hive's own repository."""
+    """One step in a plan that the hive has requested.
+
+    A step in a plan file can name any repository, but this step can only send the hive's own repository.
+    """
 
     text: str
     type: str | None = None

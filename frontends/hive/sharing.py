@@ -46,7 +46,10 @@ class Sharing:
                 self._put(key, value, shared=False)
 
     def publish_global(self, entries: Sequence[Entry]) -> set[Entry]:
-        """Publish the entries in the hive's global namespace. Return the entries that the federation now stores."""
+        """Write the entries of the hive's global namespace to the federation's shared memory.
+
+        Return the entries whose keys were written successfully.
+        """
         stored = [entry for entry in entries if entry.namespace == GLOBAL]
         newest = {entry.key: entry.value for entry in stored}
         done = {key for key, value in newest.items() if self._fits(key, value) and self._put(key, value, shared=True)}

@@ -1,9 +1,13 @@
 """The stores in which a hive keeps its memory. They are independent, so the bridge syncs all of them.
 
-    claude-flow 2   `memory store`, `query`    `patterns` in .swarm/memory.db (ReasoningBank)
-                    the same with `--basic`    memory/memory-store.json, also when a native addon is missing
-                    the tool `memory_usage`    `memory_entries` in .swarm/memory.db
-    ruflo 3         commands; tools            `memory_entries` in .swarm/memory.db; in .swarm/agentdb-memory.db
+claude-flow 2 has three stores:
+
+- The commands `memory store` and `memory query` use the `patterns` table in .swarm/memory.db (ReasoningBank).
+- With `--basic`, or if a native addon is missing, those commands use memory/memory-store.json instead.
+- The `memory_usage` tool uses the `memory_entries` table in .swarm/memory.db.
+
+ruflo 3 has two. Its commands use the `memory_entries` table in .swarm/memory.db, and its tools use the table of the
+same name in .swarm/agentdb-memory.db.
 
 Entries written by the bridge are marked with the hash of their value. All other entries belong to the hive.
 """
@@ -97,9 +101,9 @@ class Store(ABC):
         return self._entries
 
     def mirror(self, wanted: Values, taken: Collection[Entry] = ()) -> None:
-        """Update the entries that the bridge has written to this store, so that they match `wanted`.
+        """Add, update and delete the entries that the bridge manages in this store, so that they match `wanted`.
 
-        Entries that the hive wrote are kept, unless they are listed in `taken`.
+        Entries that the hive itself wrote are left alone, unless they are listed in `taken`.
         """
         entries = self.entries()
         if entries is not None and any(_changes(entries, wanted, taken)):

@@ -15,10 +15,11 @@ CANCEL_AFTER_S = 15  # the node cancels a question this long after its last hear
 
 
 class QuestionHeartbeat:
-    """Wraps the API calls of the project tools, and sends heartbeats for each question that is still running.
+    """Wraps API calls, so that questions to other projects are cancelled if this MCP server dies.
 
-    MCP clients often kill their servers, so cancelling at exit is not enough. Each heartbeat therefore asks the node
-    to cancel the question after a delay, which the next heartbeat postpones.
+    MCP clients often kill their servers, so cleanup at exit is not reliable. Instead, while a question is unanswered,
+    a thread repeatedly asks the node to cancel it after a delay. Each request resets the delay, so the question is
+    cancelled only when the requests stop.
     """
 
     def __init__(self, call: Callable[[str, Json], Json]) -> None:

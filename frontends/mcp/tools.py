@@ -197,7 +197,11 @@ class Tools:
         return f"{head} Call wait_task again.\n{quoted(_only(info, 'swarm', 'reason', 'progress', 'note'))}"
 
     def _request(self, task: str) -> dict[str, Any] | None:
-        """Return the change request of a task, if any. Its outcome leaves the inbox, since the model now has it."""
+        """Return the change request that a task belongs to, or None if there is none.
+
+        If the request's outcome is waiting in the user's inbox and no conversation is waiting for it, the outcome is
+        dismissed, because the model is about to receive it.
+        """
         try:
             (row,) = self._node.call("request/sent", {"request": task})["requests"]
         except UsageError:  # the task is a question, or the node is older
@@ -307,10 +311,10 @@ class Tools:
         return "Done."
 
     def _own_turn(self, name: str) -> Task:
-        """Return the task `name`, after checking that it was sent from this directory.
+        """Return the task `name`, after checking that any files it sent came from within the MCP server's directory.
 
-        The last turn of the task's conversation is checked too. A new turn would resend the same repository, and the
-        tools must not send repositories from outside this directory.
+        The same check is applied to the last turn of the task's conversation. Continuing the conversation would send
+        that turn's repository again, and the MCP tools must never send files from outside their directory.
         """
         task = self._node.task(name)
         turns = [task]

@@ -14,7 +14,7 @@ BRIEF = 60  # characters of a request's text
 
 
 def request_line(row: ChangeRequest) -> str:
-    """Return a request's ID, text, state and cost, and whose turn it is."""
+    """Describe a change request in one line: its ID, project, text, state and cost, and who has to act next."""
     is_sent = "in_inbox" in row
     route = f"to {row['project']}" if is_sent else f"from {row['requester']} to {row['project']}"
     cost = f", {cost_text(row['cost'])} so far" if row["cost"] and row["cost"]["usd"] else ""

@@ -31,10 +31,10 @@ _OF_A_TURN = ("max_usd", "max_tokens")
 
 
 def limits_after(last: TaskInfo) -> dict[str, Any]:
-    """Return the spending limits for a chat's next turn.
+    """Return the spending limits for the turn that follows `last` in a chat.
 
-    The last turn may have been sent by another client with different limits. For each limit, the lower of that turn's
-    value and the chat's own value is used.
+    Another client may have sent `last` with limits that differ from those that the chat's user set. For each limit,
+    the lower of the two values is used.
     """
     limits: dict[str, Any] = dict(last.get("limits", {}))
     return limits | {name: min(own, limits.get(name, own)) for name, own in notes.recall(last).limits.items()}
@@ -403,10 +403,10 @@ class Conversation:
         self.task = self._client.task(row["id"])
 
     def _begin_again(self, *, dismiss: bool = True) -> None:
-        """Discard all turns, so that the next `send` starts a new conversation with the same settings.
+        """Forget the current conversation, so that the next `send` starts a new one with the same settings.
 
-        The node carries most settings over by itself. The settings that select which files to send are copied into
-        `options`.
+        The node copies most settings from the old conversation's last turn. The settings that select which files to
+        send are only known to the client, so this method copies them into `options`.
         """
         from zenmesh.files import has_history
         from zenmesh.files.borrower import origins
@@ -428,7 +428,10 @@ class Conversation:
             raise UsageError(f"a turn is running, so {why}: wait for task {turn['id'][:8]} to finish, or cancel it")
 
     def _place(self, sent: str) -> Path:
-        """Return the local directory that currently corresponds to a turn's files. Raises DirectoryError."""
+        """Return the local directory that a turn's changes apply to. Raises DirectoryError.
+
+        `sent` is the root hash of the files that were sent with the turn.
+        """
         from zenmesh.common.manifest import read_root
         from zenmesh.files.borrower import origins
         from zenmesh.files.borrower.conversation import place_of
@@ -481,9 +484,10 @@ class Conversation:
                     self._client._session.warn(Coded(Code.OTHER_FILES, text))
 
     def _tell_taken_away(self, work: Task) -> None:
-        """Warn if a git operation has removed changes that were applied from earlier turns.
+        """Warn if changes that were applied from earlier turns are no longer in the user's files.
 
-        The latest turn's patch does not contain those changes, so applying it does not restore them.
+        A git operation may have removed them. Applying `work` does not bring them back, because its patch does not
+        include changes that were already applied.
         """
         from zenmesh.common.manifest import shown
         from zenmesh.files.borrower.pending import reverted_applies

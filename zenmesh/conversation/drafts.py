@@ -1,8 +1,8 @@
 """Ask a conversation's agent to draft a commit message, or a pull request's title and description.
 
-Each draft is a small separate task, with the same lender and limits. It changes no files, runs no check and is not a
-turn. Its cost is added to the turn that it describes. It is based on the user's actual diff, which omits any rejected
-changes.
+Each draft is written by a small separate task, with the same lender and limits as the conversation. That task changes
+no files, runs no check and does not count as a turn, but its cost is added to the turn that it describes. The agent
+is given the diff that the user is actually committing or pushing, so the draft does not mention rejected changes.
 """
 
 from __future__ import annotations

@@ -103,9 +103,9 @@ def prepare(
 ) -> FixMessage:
     """Check out the pull request, and return the message that asks the agent to fix it. Raises ZenmeshError.
 
-    A turn also receives the unapplied changes of earlier turns, and those changes must not be pushed to the pull
-    request. So `conversation` is continued only if it belongs to the pull request and has no unapplied changes. In
-    all other cases, it is reset to start a new conversation with the same settings.
+    `conversation` is continued only if it has already worked on this pull request and has no unapplied changes.
+    Otherwise, it is reset, so that the fix starts a new conversation with the same settings. This keeps unrelated
+    changes out of the pull request, since each turn builds on the unapplied changes of earlier turns.
     """
     status, to = fix.status, fix.status.to
     status.checkout.check(fix.merges)

@@ -48,7 +48,11 @@ class Hooks:
 
 
 def _files_of_hooks(top: Path) -> dict[str, str]:
-    """Hash the hooks in the working tree, their config files, and the files that they refer to."""
+    """Return hashes of the repository's commit hooks, so that later changes to them can be detected.
+
+    This covers the hook commands in git's configuration, the hook scripts and hook configuration files in the working
+    tree, and any files that those mention.
+    """
     commands = configured_hooks(top, OF_A_COMMIT)
     known = git.known_in(top)
     paths = set(map(os.fsdecode, known.tracked | known.untracked))

@@ -90,12 +90,13 @@ def last_of_branch(session: Session, directory: StrPath | None) -> ConversationI
 
 
 def turn_to_continue(session: Session, name: str, directory: StrPath | None, key: str | None = None) -> Task:
-    """Return the turn that a task submitted with `continues=name` should follow. The turn's result may be omitted.
+    """Return the turn that a task submitted with `continues=name` should follow.
 
-    Retrying with the same idempotency `key` returns the same turn.
+    If `name` is a conversation ID, this is normally the conversation's last turn. However, a conversation has the
+    same ID as its first turn, and that first turn is returned if all later turns failed or were cancelled.
 
-    `name` may be a conversation ID, which is also the ID of the conversation's first turn. It normally resolves to
-    the conversation's last turn. It resolves to the first turn only if all later turns failed or were cancelled.
+    Retrying with the same idempotency `key` returns the same turn. The returned `Task` may not have its result
+    loaded.
     """
     id_ = last_in(session, directory)["last_turn"]["id"] if name == LAST else name
     with suppress(UsageError, Rejected):  # an older node, a task socket, or a task outside any conversation
@@ -112,7 +113,10 @@ def turn_to_continue(session: Session, name: str, directory: StrPath | None, key
 
 
 def show(session: Session, id_: str, **fields: object) -> dict[str, Any]:
-    """Send `conversation/show`, and record the features that newer nodes report in the response."""
+    """Send a `conversation/show` request, and return the response.
+
+    Newer nodes also list the features that they support in the response. That list is moved to `session.features`.
+    """
     found = session.retry("conversation/show", without_none(conversation=id_, **fields))
     session.features = found.pop("features", ())
     return found

@@ -82,8 +82,9 @@ def missing_files(
 ) -> dict[Path, bool]:
     """Find the files that a prompt mentions but that the agent would not receive.
 
-    Each file maps to True if the user must confirm before it is attached. A screenshot that the user dropped in needs
-    no confirmation, unless its path was part of a longer text in `pastes`, such as a log.
+    Return a mapping from each file to whether the user must confirm before it is attached. A screenshot that the user
+    dragged into the terminal needs no confirmation. However, a path that merely appears in a longer pasted text
+    (`pastes`), such as a log, is not treated as dragged in.
     """
     if not (named := dict(named_files(text, directory / conversation.start_in))):
         return {}

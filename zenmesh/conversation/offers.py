@@ -68,7 +68,10 @@ def _whom_to_ask(agents: Mapping[str, Any], status: Mapping[str, Any], type_: st
 
 
 def who_pays(client: Client, offers: Sequence[Offer]) -> str:
-    """Explain whose API key is billed if both the user and a teammate offer the agent. `offers` share one type."""
+    """Return a note that explains whose API key is billed, if both the user and a teammate offer the same agent.
+
+    Otherwise, return "". All `offers` must have the same agent type.
+    """
     if len(offers) < 2:
         return ""
     me = client.status()["swarm"]
@@ -80,7 +83,10 @@ def who_pays(client: Client, offers: Sequence[Offer]) -> str:
 def _withdrawn(
     client: Client, status: Mapping[str, Any], offers: list[Offer], type_: str | None, to: Sequence[str]
 ) -> str:
-    """Return a message if a recent conversation's lender is online but no longer offers its agent."""
+    """Return a message that explains that a lender has stopped offering an agent that the user recently used.
+
+    This only applies to a lender that is online.
+    """
     others = (row for row in status["members"] if row["swarm_id"] != status["swarm_id"] and row["connected"])
     online = {row["swarm"] for row in others if not to or row["swarm"] in to}
     offered = {(offer.swarm, offer.type) for offer in offers}
@@ -136,9 +142,10 @@ def _nothing(others: list[Offer], type_: str | None, to: Sequence[str], status: 
 
 
 def _ask_anybody(status: Mapping[str, Any]) -> str:
-    """Return a hint that suggests asking the online members to lend an agent.
+    """Return a hint that tells the user to ask an online member to lend an agent.
 
-    The hint cannot be more specific, because this node does not see pools that are not lent to anyone.
+    The hint cannot say which member has a suitable agent, because a pool that is not lent to anyone is invisible to
+    this node.
     """
     me = status["swarm"]
     online = sorted(row["swarm"] for row in status["members"] if row["connected"] and row["swarm"] != me)

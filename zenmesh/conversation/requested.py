@@ -15,9 +15,11 @@ OPEN = ("working", "waiting", "revising")
 
 
 def current_requests(client: Client) -> list[ChangeRequest]:
-    """Return the change requests that a node has sent or received, and that are open or in its inbox.
+    """Return the node's sent and received change requests that are still open, or whose outcome is still in the
+    inbox.
 
-    A list that the node cannot provide is omitted, for example because the node is older or the login lacks a scope.
+    Sent and received requests are fetched separately. If either call fails, for example on an older node or without
+    the required scope, those requests are left out.
     """
     rows: list[ChangeRequest] = []
     for operation in ("request/sent", "request/received"):
@@ -50,7 +52,10 @@ class RequestWatch:
 
 
 def progress_of(turn: TaskInfo) -> tuple[str, int]:
-    """Return a turn's stage and how often its change was sent back. Together they change with every update."""
+    """Return a turn's stage and the number of times that its change was sent back for revision.
+
+    Callers compare this pair with an earlier value to detect progress.
+    """
     review = turn.get("review")
     return stage_of(turn), len(review.get("sent_back", ())) if review else 0
 

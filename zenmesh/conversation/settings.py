@@ -84,9 +84,10 @@ def restricted(
     *,
     keep_limits: bool = False,
 ) -> TaskOptions:
-    """Apply the user's restrictions to a task's options, if the client enables them. Raises UsageError.
+    """Apply the restrictions from the user's settings file to a task's options. Raises UsageError.
 
-    They apply to any task that sends files, continues a conversation or uses a coding agent.
+    Restrictions apply only if they are enabled for this client, and only to a task that sends files, continues a
+    conversation or uses a coding agent.
     """
     if not (rules := restrictions(ignored=session.restrictions is None)):
         return options
@@ -136,7 +137,7 @@ def restricted_request(session: Session, fields: Mapping[str, Any]) -> dict[str,
 def has_coding_agent(agents: Mapping[str, Any], types: Sequence[str]) -> bool:
     """Return True if any of `types` is a coding agent that works on the borrower's files.
 
-    Agents that work on a lender's project are not counted, since they are already tied to one lender.
+    An agent that works on its lender's own project does not count.
     """
     rows = (*agents["offers"], *agents["agents"])
     return any(row["type"] in types and row.get("coding_agent") and not row.get("works_on") for row in rows)

@@ -15,7 +15,10 @@ from zenmesh.project.project_file import NEEDS
 
 
 def submit_trial(session: Session, type_: str, title: str, options: TaskOptions) -> Task:
-    """Submit a trial of the project in `options["repo"]` to a pool of this type. Raises UsageError or Rejected."""
+    """Submit a task that runs a project's setup and check commands without starting an agent.
+
+    The project is `options["repo"]`, and the task runs in a pool of type `type_`. Raises UsageError or Rejected.
+    """
     fields = {"key": new_key(), "type": type_} | data_fields(session, title)
     options = restricted(session, [type_], options)
     if type_ == CHECKER:

@@ -96,7 +96,7 @@ def _items(client: Client, row: ConversationInfo) -> Iterator[Waiting]:
 def _is_left(client: Client, work: TaskInfo) -> bool:
     """Return True if a turn's changes were never applied or saved to a branch.
 
-    Only the machine that sent the turn records this, so other machines return False.
+    Only the machine that sent the turn knows this. On any other machine, the result is False.
     """
     from zenmesh.files.borrower import origins
 

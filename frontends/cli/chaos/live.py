@@ -258,7 +258,7 @@ def _faults(result: Result) -> list[str]:
 
 
 def _disturbed(tasks: list[dict[str, Any]]) -> str:
-    """Return the clause that lists the tasks that a fault disturbed."""
+    """Format the tasks that a fault affected, as a suffix such as "; disturbed task 3cc76095 (retried)"."""
     if len(tasks) > MAX_TASKS:
         return f"; disturbed {len(tasks)} tasks ({sum(task['retried'] for task in tasks)} retried)"
     names = [f"task {task['task'][:8]} ({'retried' if task['retried'] else 'not retried'})" for task in tasks]

@@ -142,7 +142,11 @@ def _run(
     written: list[AnyAction] | None = None,
     strict: bool = True,
 ) -> dict[str, Any]:
-    """Simulate a scenario, and return the result. `written` contains the actions that a person wrote, if any."""
+    """Run a scenario in the simulator, and return the result as a JSON object.
+
+    `written` lists the scenario's hand-written actions, as opposed to randomly generated ones. They are used to
+    decide whether the run is inconclusive.
+    """
     from chaos.simulator.runner import run as run_in_world
 
     if trace is not None and not trace.parent.is_dir():

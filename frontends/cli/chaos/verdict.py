@@ -35,7 +35,10 @@ def inconclusive_reasons(result: Result) -> list[str]:
 
 
 def happened_facts(result: Result) -> dict[str, object]:
-    """Return the summary to print for a run. An inconclusive run lists its skipped actions with its verdict."""
+    """Return the summary of a chaos run as names and values to print.
+
+    For an inconclusive run, the skipped actions are left out, because they are printed with the verdict.
+    """
     return summary_facts(result["happened"]) | ({"skipped": None} if inconclusive_reasons(result) else {})
 
 

@@ -200,8 +200,9 @@ def up_for_chat(home: str | None, listen: list[str] | None, swarm: str | None = 
 def _pair_or_found(home: Home, name: str | None, listen: list[str] | None, mdns: bool | None, as_json: bool) -> None:
     """Join or create a federation if the home does not belong to one yet.
 
-    If `name` is not given, send a join request to the members listed in config.toml. If none are listed, let the user
-    select a member on the LAN.
+    If `name` is given, a federation with that name is created. Otherwise, a join request is sent to the members
+    listed in config.toml, or to a member on the LAN that the user selects. If there is no member to ask, a federation
+    is created with a default name.
     """
     from bootstrap.identity.founding import found_federation, genesis_of
 
@@ -229,9 +230,9 @@ def _pair_or_found(home: Home, name: str | None, listen: list[str] | None, mdns:
 
 
 def _configured_members(home: Home) -> list[str]:
-    """Return the members listed under `bootstrap` in config.toml.
+    """Return the addresses of the members listed under `bootstrap` in config.toml.
 
-    Returns [] if the list includes this node, because this node then creates the federation.
+    Return [] if this node itself is on the list. Such a node is expected to create the federation, not to join one.
     """
     from bootstrap.home.keyfiles import NODE, read_key
     from bootstrap.home.multiaddrs import parse_typed

@@ -78,7 +78,9 @@ def members(
 
 
 def _has_laptops(status: Result) -> bool:
-    """Return True if this swarm has no vote, or if another member was deliberately left without a vote."""
+    """Return True if this swarm is a non-voting member, or if another member is non-voting by design, such as a
+    laptop.
+    """
     return has_no_vote(status) or any(one.get("intended") for one in status.get("without_vote", ()))
 
 

@@ -77,9 +77,9 @@ def _change(option: str | None, swarm: str, *, blocks: bool) -> Blocked:
 
 
 def _lift_inherited(option: str | None, swarm: str, members: Members) -> bool:
-    """Unblock a swarm that a previous queen blocked.
+    """Unblock a swarm whose block this node inherited from the previous queen. Return True if there was such a block.
 
-    Such a block is stored in the node's state, not in config.toml.
+    An inherited block is stored in the node's state, so editing config.toml does not remove it.
     """
     return members.name(swarm) in members.blocked and ask(option, "lent/unblock", {"swarm": swarm})["lifted"]
 

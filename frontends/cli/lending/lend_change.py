@@ -262,9 +262,10 @@ def _checked(file: ConfigFile, table: Mapping[str, Any]) -> tuple[Config, Pool]:
 
 
 def _check_models(pool: Pool, names: Iterable[str]) -> None:
-    """Reject model aliases that only the preset's coding agent understands, if the pool uses the vendor's API.
+    """Raise UsageError if a model name is an alias that the vendor's API would not accept.
 
-    These names are accepted for other model servers, which may use them as real model IDs.
+    A coding agent may define its own aliases for the vendor's models. The check is skipped if the pool uses a
+    different model server, where the same names may be real model IDs.
     """
     if pool.preset and APIS[pool.model_api].is_vendor(pool.model_url):
         for name in names:

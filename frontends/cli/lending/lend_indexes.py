@@ -35,9 +35,9 @@ def token_entry(given: str, indexes: Iterable[str]) -> str:
 
 
 def allowed_indexes(hosts: Collection[str], indexes: Collection[str]) -> list[str]:
-    """Return the user's configured package indexes that are hosted on one of `hosts`.
+    """Return the package indexes from the user's own configuration whose host is in `hosts`, as `KIND=URL` strings.
 
-    An index is skipped if `indexes` already contains one of the same kind.
+    `indexes` lists the indexes that are already chosen, in the same format. Their kinds are left out of the result.
     """
     named = {index.partition("=")[0] for index in indexes}
     return [f"{kind}={url}" for kind, url in own_indexes().items() if kind not in named and allows_url(url, hosts)]

@@ -27,9 +27,10 @@ from zenmesh.project.project_file import FILE
 
 
 def project_fields(table: Mapping[str, Any], given: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the pool's derived `base` and `notify` fields.
+    """Compute the `base` and `notify` settings to save in a pool's config.toml table.
 
-    The base branch is saved explicitly, so that it does not change when the repository's default branch changes.
+    If the pool needs a base branch and has none, the repository's current default branch is saved. The pool then
+    keeps using that branch even if the repository's default changes.
     """
     fields: dict[str, Any] = {}
     source = "works_on" if table.get("works_on") else "knows" if table.get("follow") else ""
@@ -114,9 +115,10 @@ def name_warnings(pool: Pool, pools: Iterable[Pool]) -> list[str]:
 
 
 def _excluded_on_disk(top: Path, paths: list[bytes]) -> str:
-    """List the `paths` that are excluded by the ignore files in the working tree.
+    """Return, as text for a warning, those `paths` that the ignore files in the working tree exclude.
 
-    A pool only applies the ignore files committed on its base branch, so these paths are not hidden from borrowers.
+    The owner may assume that these paths are private. However, a pool only applies the ignore files that are
+    committed on its base branch, so borrowers can still read them.
     """
     with suppress(DirectoryError, OSError):  # a bare repository has no working tree
         is_excluded = DirectoryScan(top.resolve(), repo=True, note=False).rules.exclusion()

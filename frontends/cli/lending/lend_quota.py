@@ -18,9 +18,10 @@ _GIVE_A_MODEL = ("preset", "model_api", "model_url")
 
 
 def with_quota(table: dict[str, Any], before: Mapping[str, Any], given: Mapping[str, Any]) -> dict[str, Any]:
-    """Return `table`, with the default quota added if the pool has just been given a model.
+    """Return the pool's config.toml `table` with the default quota added or removed.
 
-    An explicit limit replaces the default quota.
+    The default quota is added when a pool first gets a model, unless the pool has an explicit limit. It is removed
+    when the user sets an explicit limit, or when the pool no longer has a model.
     """
     had_model, has_model = (any(map(one.get, _GIVE_A_MODEL)) for one in (before, table))
     has_default = all(before.get(name) == value for name, value in DEFAULT_QUOTA.items())

@@ -175,10 +175,10 @@ def _join_advice(subject: _Subject) -> str:
 
 
 def _secret(subject: _Subject) -> Iterator[Check]:
-    """Check the fleet's secret file.
+    """Check the file that contains the fleet's shared secret.
 
-    If the node is running, its own report is used, because it may have been started with --secret-file or as another
-    user.
+    If the node is running, the result is taken from its status. Reading the file here could give the wrong answer,
+    because the node may use a different --secret-file or run as another user.
     """
     if subject.status is None:
         warnings = SecretFile(subject.home.config().secret_file).warnings()
@@ -361,9 +361,9 @@ def _pool(subject: _Subject, pool: Pool) -> Check:
 
 
 def _images(subject: _Subject) -> Iterator[Check]:
-    """Check the pools that allow container images.
+    """Check that each pool that allows container images is able to run them.
 
-    If the node is running, this relies on the node's own report of whether the required programs are installed.
+    If the node is running, its status is used to tell whether the required programs are installed.
     """
     running = {row["type"]: row["images"] for row in (subject.status or {}).get("pools", ()) if "images" in row}
     stored = stored_in(subject.home.agents / ".private" / IMAGES).values()

@@ -115,10 +115,13 @@ def create(
 
 
 def _default_rules(home: Home, leaving: MembershipStatus | None) -> int:
-    """Return the rules version for a new federation: the oldest one, unless the swarm may depend on autopilot.
+    """Return the version of the protocol rules that a new federation should use.
 
-    A fleet that passes `--autopilot` on the command line has no such setting in its homes. After a lost quorum, the
-    abandoned federation's rules show that all of its members support the newer version.
+    This is the oldest version, except in two cases that select the version that supports autopilot:
+
+    - The home's configuration enables autopilot.
+    - The swarm is abandoning a federation whose rules already supported autopilot. Its members are known to support
+      those rules, and may be enabling autopilot on the command line, which leaves no trace in the configuration.
     """
     from consensus.genesis import VERSION
     from consensus.governance.state import AUTOPILOT

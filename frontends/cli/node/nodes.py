@@ -78,8 +78,8 @@ def run(
 def _join_by_address(home: Home, addresses: list[str]) -> None:
     """Save a pending request to join through one of `addresses`, as `join --peer` does.
 
-    Pairing is not attempted, because it would delay the node's startup, and a script may be about to pass the node a
-    ticket.
+    This does not pair with the member to obtain a ticket. Pairing would delay the node's startup, and may be
+    unnecessary, since a script may provide a ticket once the node is running.
     """
     from bootstrap.home.config import override
     from bootstrap.identity.founding import save_pending_join
@@ -221,7 +221,10 @@ def _details(status: Result) -> dict[str, object]:
 
 
 def _government(status: Result) -> str | None:
-    """Describe who governs the federation. Under queen governance, also describe the state of consensus."""
+    """Describe who governs the federation: its creator alone, or its queens.
+
+    If the queens govern, the text also includes the consensus leader and the number of open proposals.
+    """
     consensus = status.get("consensus")
     if consensus is None:
         return None

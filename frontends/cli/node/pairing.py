@@ -113,10 +113,10 @@ def find_member(home: Home, whom: str) -> tuple[PeerId, tuple[str, ...]]:
 
 
 def join_at(home: Home, members: Sequence[str]) -> Join:
-    """Return an API operation that joins through the first member in `members` that responds.
+    """Contact `members` in order, and return a `Join` command for the federation of the first one that responds.
 
-    If that member's federation requires a ticket, pair with the member first to obtain one. If no member responds,
-    the returned operation tells the node to perform these steps itself, retrying indefinitely.
+    If that federation requires a ticket, this function first pairs with the member to obtain one. If no member
+    responds, the returned command tells the node to keep contacting the members in the background.
     """
     from bootstrap.client.visits import federation_of
 

@@ -144,9 +144,10 @@ def _announced(hosts: list[str], port: str) -> tuple[str, ...]:
 
 
 def _show(result: Result, relays: list[RelayAddress]) -> None:
-    """Print the relay's address.
+    """Print the relay's status and where to find its address.
 
-    The token is printed only to a terminal, because redirected output ends up in logs.
+    The full address contains a secret token, so it is printed only to a terminal. Redirected output could end up in
+    logs.
     """
     from mesh.protocol.peers.reach import Reach, widest
 

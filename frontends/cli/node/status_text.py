@@ -212,10 +212,12 @@ def _agents(activity: Activity) -> list[str]:
 
 
 def _terms(status: Result, activity: Activity) -> Iterator[str]:
-    """Yield notes about borrowing agents.
+    """Yield the notes about borrowing agents that `zenmesh status` prints.
 
-    The notes say whose API key is billed if several swarms offer the same agent type, and whom to ask for access to
-    an agent.
+    There are two kinds of note:
+
+    - whose API key is billed, if both this swarm and a teammate offer the same coding agent
+    - whom to ask for access, if teammates have agents but offer none of them to this swarm
     """
     for type_ in dict.fromkeys(row["type"] for row in activity.agents if row.get("coding_agent")):
         if lenders := [offer["swarm"] for offer in activity.offers if offer["type"] == type_]:

@@ -146,9 +146,9 @@ def _variables(env: dict[str, str]) -> str:
 
 
 def _image(container: Container, tools: list[str], is_chosen: bool) -> str:
-    """Return the lines of `.zenmesh.toml` that set `image` for the dev container, with explanatory comments.
+    """Return the `image = …` line for a generated `.zenmesh.toml`, preceded by comments about the dev container.
 
-    The setting is left empty unless `is_chosen` is true.
+    If `is_chosen` is true, the value is the dev container's image. Otherwise the value is empty.
     """
     if not container.file:
         return ""

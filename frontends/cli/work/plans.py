@@ -177,7 +177,10 @@ def _keeps_base(bar: Bar, change: str) -> bool:
 
 
 def _checked_here(file: PlanFile, plan: Result) -> list[tuple[Path, Result]]:
-    """Return the repository and fields of each plan step whose check has yet to run in this node's sandbox."""
+    """Return the repository and task fields of each plan step that still needs to be checked in this node's sandbox.
+
+    These are the unfinished best-of-N steps, and the steps whose changes an unfinished step will merge.
+    """
     open_ = [step for step in plan["steps"] if step["state"] != "DONE"]
     names = {step["name"] for step in open_}
     merged = {need for step in open_ if step["merge"] for need in step["needs"]}
@@ -297,10 +300,10 @@ def _show_with_advice(plan: Result, file: str = "FILE") -> None:
 
 
 def _advise(plan: Result, file: str) -> None:
-    """Print the command that the user should run next for this plan.
+    """Suggest the command that the user should run next for this plan.
 
-    It is the same command in every case, because `plan run` follows the plan, creates its branches and reruns failed
-    steps.
+    The suggestion is always `zenmesh plan run --wait`, and only the explanation varies. That one command waits for a
+    running plan, retries failed steps and creates the branches.
     """
     sys.stdout.flush()
     has_files, counts = any(step["origin"] for step in plan["steps"]), plan["counts"]

@@ -77,7 +77,8 @@ class Publisher:
     def check_task(self, turn: Task | None, repo: StrPath | None, *, may_exist: bool = False) -> None:
         """Check that a pull request can be opened for a task's result.
 
-        If `may_exist` is true, the task and its branch may already exist, so the branch name is not checked.
+        Pass `may_exist=True` if the task may have been submitted before. The requested branch name is then not
+        validated, because the earlier run may have created that branch.
         """
         from zenmesh.conversation.pulls import sources
         from zenmesh.conversation.pulls.destination import PullRequestOptions

@@ -63,10 +63,10 @@ def _tests(one: Result) -> str | None:
 
 
 def _why(one: Result, has_logs: bool) -> str:
-    """Explain the verdict on one attempt.
+    """Explain why one attempt of a best-of-N task passed or failed.
 
-    The wording does not accuse the lender, because a check that passed on the lender can fail locally if it is flaky
-    or needs the lender's tools.
+    If the lender reported a pass but the check failed locally, the text says so without accusing the lender of lying.
+    The check may be flaky, or may need tools that only the lender has.
     """
     is_refuted = one["verdict"] == "failed" and one["lender_says_passed"]
     parts = ["its lender reported that it passed" * bool(is_refuted), one["why"]]

@@ -470,9 +470,10 @@ def _id_of(node: Client, task: str) -> str:
 
 
 def _unless_logged(events: list[TaskEvent], task: Task) -> list[TaskEvent]:
-    """Return `events`, or [] if the task's log should be shown in their place.
+    """Return the `events` that `task logs` should show, or [] if it should show the task's log instead.
 
-    The log is preferred for a plain program, because it also includes the lender's notes.
+    The log is used if it is not empty and the events contain only plain output, with no tool calls, to-do lists,
+    steering messages, questions or plans. Unlike the events, the log also includes the lender's notes.
     """
     return (
         events

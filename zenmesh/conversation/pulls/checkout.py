@@ -213,10 +213,11 @@ class Checkout:
         return self._ask("merge-base", self._local, *commits) or self._head
 
     def _fetched_heads(self) -> Iterator[str]:
-        """Yield the earlier heads of the pull request that the local branch's reflog shows.
+        """Yield commits that used to be the pull request's head, according to the local branch's reflog.
 
-        A fetched commit that the user committed may be unpushed work from another clone, so it counts only if it came
-        from the forge's own ref for the pull request.
+        The reflog entries of pulls and fetches are used. If the fetched commit is the user's own, it could be
+        unpushed work from another clone. Such a commit is only yielded if it was fetched from the forge's ref for the
+        pull request, such as `refs/pull/12/head`.
         """
         assert self._to.open is not None
         forge_ref = re.compile(rf" \+?refs/(pull|merge-requests)/{self._to.open.number}/head:")

@@ -104,11 +104,12 @@ def concerns_of(push: Push, base: str, work: Work) -> Iterator[Concern]:
 
 
 def _new_secrets(push: Push, work: Work, named: Collection[str]) -> Iterator[bytes]:
-    """Yield the files that look like they contain secrets and that the push would publish.
+    """Yield the files in the push that appear to contain secrets.
 
     A file is reported if a commit creates it, or adds lines to it that the agent did not write. Every commit is
-    inspected, because a push publishes a file even if a later commit deletes or empties it. Added lines are ignored
-    for the files in `named`, which the "uncommitted" concern already reports.
+    inspected, because a push publishes a file even if a later commit deletes or empties it.
+
+    The user is already being warned about the files in `named`, so those are reported only if a commit creates them.
     """
     for commit in push.new:
         for path, change in changes_of(push.repository.top, commit).items():
@@ -121,7 +122,10 @@ def _new_secrets(push: Push, work: Work, named: Collection[str]) -> Iterator[byt
 
 
 def _private(push: Push, work: Work, paths: Collection[str], named: Collection[str]) -> list[str]:
-    """Return the files with new secrets, and the changed files that the current rules exclude."""
+    """Return the files in the push that should probably stay private.
+
+    These are the files that appear to contain new secrets, and any of `paths` that the user's ignore rules exclude.
+    """
     found = set(_new_secrets(push, work, named))
     if work.drafts:
         prefix, is_excluded = work.drafts.files.sent.prefix, work.drafts.files.rules.exclusion()

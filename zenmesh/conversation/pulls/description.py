@@ -77,10 +77,11 @@ def description_of(text: str) -> str:
 
 
 def review_description(review: Review, secrets: Secrets) -> str:
-    """Build a pull request description for a review.
+    """Build the pull request description for a change that was accepted in a review.
 
-    The title is the first sentence of the request. The body contains the borrower's messages, the agent's answer to
-    them, and the agent's answer after each revision, since such an answer only describes that revision.
+    The title is the first sentence of the borrower's request. The body quotes the borrower's messages, followed by
+    the agent's first reply and its reply for each revision. All replies are included, because a later reply only
+    describes its own revision.
     """
     asked = [secrets.mask(one["text"]).strip() for one in review["requests"] if one["by"] == "borrower"]
     if not (asked := list(filter(None, asked))):

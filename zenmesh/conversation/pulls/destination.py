@@ -207,9 +207,10 @@ class Destination:
         return None
 
     def _choose_base(self, chosen: str, noted: dict[str, PushRecord]) -> None:
-        """Choose the base branch.
+        """Choose the pull request's base branch.
 
-        This also sets `earlier` to the owner's pushes to other branches, which may have been merged since.
+        This also sets `earlier` to the records of what this conversation, plan or review has pushed to other
+        branches. Those commits may have been merged in the meantime.
         """
         earlier = {name: one for name, one in list(noted.items())[-_EARLIER:] if one.tips}
         merged = {name: one for name, one in earlier.items() if one.merged_in or self._is_merged(name, one)}

@@ -93,7 +93,11 @@ class Finder:
         return own or self._new()
 
     def for_push(self) -> Destination:
-        """Return the destination to push to. If the previous pull request has been merged, this is a new branch."""
+        """Return the `Destination` to push to.
+
+        If the branch's pull request has already been merged, a new branch is chosen. Raises PullRequestEnded if the
+        pull request was closed without merging, or if the user explicitly specified the merged branch.
+        """
         to = self._find()
         if to.ended and (self._options.branch or to.ended.state != "merged"):
             raise PullRequestEnded(to.ended)

@@ -122,7 +122,7 @@ class Fix:
         }
 
     def record(self, turn: str, conversation: str) -> None:
-        """Record that a turn has received the comments, and that its conversation now belongs to the pull request."""
+        """Record that the comments were sent in `turn`, and associate `conversation` with the pull request."""
         status = self.status
         sent = _sent_comments(status) | {comment.id: turn for comment in self.comments}
         origins.write_note(_comments_file(status), msgspec.json.encode(sent))

@@ -29,11 +29,13 @@ def has_hook(top: Path) -> bool:
 
 
 def applied_files(top: Path, base: str, commits: Sequence[str], uncommitted: Collection[str]) -> list[str]:
-    """Return the files that `commits` changed, if those changes also appear to be in the working tree.
+    """Return the files that `commits` changed and whose changes appear to be present in the working tree.
 
-    A file qualifies if it is untracked, or if it differs both from `base` and from its version before `commits`.
-    `commits` is ordered oldest first. The first commit is skipped if it changes only the files in `uncommitted`,
-    because it then contains the user's own changes.
+    A change counts as present if the file is untracked, or if the file differs both from `base` and from its version
+    before `commits`.
+
+    `commits` is ordered oldest first. The first commit may only be a snapshot of the user's uncommitted edits, so it
+    is ignored if all of the files that it changes are in `uncommitted`.
     """
 
     def listed(*arguments: str) -> set[str]:

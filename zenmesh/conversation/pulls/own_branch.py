@@ -132,7 +132,10 @@ class OwnBranch:
             )
 
     def _removed(self, edited: set[bytes]) -> list[str]:
-        """Return the files whose committed changes are gone from the working tree, for example after a rewind."""
+        """Return the files in `edited` whose changes on this branch have been reverted in the working tree.
+
+        For example, `/rewind` reverts the working tree but leaves the commits in place.
+        """
         paths = sorted(edited.intersection(changed_between(self._top, self._fork, self._tip)))
         old, new = (versions_in(self._top, commit, paths) for commit in (self._fork, self._tip))
         with working_tree(self._top) as disk:

@@ -131,7 +131,10 @@ class Pull:
         self._push.run()
 
     def describe(self, links: Sequence[str] = ()) -> PullRequest:
-        """Open the pull request for the pushed branch, or update zenmesh's section in its description."""
+        """Open a pull request for the pushed branch.
+
+        If one is already open, update the part of its description that zenmesh maintains.
+        """
         to, commit, text = self.to, self._push.commit, self._facts(links)
         title, description = split(self._work.secrets.mask(self.description) or to.branch)
         try:

@@ -79,7 +79,10 @@ class Push:
         return applied_files(self._to.top, self._to.base_commit, commits, uncommitted)
 
     def prepare(self) -> None:
-        """Record the commits, and run the user's pre-push hook in a dry run, before anything is uploaded."""
+        """Prepare for the push without uploading anything.
+
+        This saves the commits in the push record, and runs the user's pre-push hook through `git push --dry-run`.
+        """
         to = self._to
         to.pushed.tips += [self._tip] * (to.pushed.tips[-1:] != [self._tip])
         if not self._is_user_branch:
@@ -133,14 +136,18 @@ class Push:
             )
 
     def _continues(self, remote: str) -> bool:
-        """Return True if the work started on the branch being pushed, and only adds commits after `remote`."""
+        """Return True if the work was started on the branch that is being pushed, and is a fast-forward of
+        `remote`.
+        """
         return self._to.is_start and self.repository.is_ancestor(remote, self._tip)
 
     def _may_replace(self, remote: str) -> bool:
         return set(self.between(remote, self._tip, self._to.base_commit)) <= set(self._to.pushed.commits)
 
     def _joined(self, remote: str) -> str:
-        """Return a commit that merges the work added since the last push into the commit `remote`."""
+        """Merge the work that is new since the last push into `remote`, the remote branch's tip, and return the
+        commit.
+        """
         to, repository = self._to, self.repository
         advice = f"Check out {to.source.name}/{to.branch} and continue from there, or specify a new branch"
         there = (one for one in reversed(to.pushed.tips) if repository.commit_of(one))

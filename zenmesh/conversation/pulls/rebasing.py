@@ -5,8 +5,9 @@ This works for any merge method, including squash merges:
     fork - merged work - new work          the local commits
         \\- others - the squash - new work  the commits that are pushed
 
-The new work is the difference between the last commit and `fork` plus the merged work. That difference is merged into
-the base. The same inputs always produce the same commits, so a later update of the pull request only appends commits.
+To isolate the new work, the merged work is applied to the fork point, and the result is compared with the last local
+commit. That difference is then merged into the base branch. The same inputs always produce the same commits, so a
+later update of the pull request only appends commits.
 """
 
 from __future__ import annotations
@@ -117,7 +118,11 @@ class _Rebase:
         )
 
     def _noted(self, pushed: PushRecord) -> _Merged | None:
-        """Return the range of commits from an earlier push if the forge or git shows it as merged, otherwise None."""
+        """Return the range of commits in an earlier push, if those commits have since been merged into the base
+        branch.
+
+        Return None if neither the git history nor the forge shows that they were merged.
+        """
         repository = self._repository
         base = self._to.base_commit
         last = repository.commit_of(pushed.last or pushed.tips[-1])
@@ -151,7 +156,10 @@ class _Rebase:
         return None
 
     def _fork_with(self, merged: list[_Merged]) -> str:
-        """Return the tree from which the new work starts."""
+        """Return the tree of the fork point, with the already merged changes applied to it.
+
+        The new work is the difference between this tree and the last commit.
+        """
         tree = self._writer.tree_of(self._fork)
         files = CommitFiles(self._repository, self._work.tip)
         for one in merged:
@@ -164,9 +172,10 @@ class _Rebase:
         return tree
 
     def _has_had(self, files: CommitFiles, path: bytes, edit: Edit) -> bool:
-        """Return True if the work contains the already merged `edit`, or contained it until the agent reverted it.
+        """Return True if the branch being rebased contains `edit`, or contained it until the agent reverted it.
 
-        If the work never contained the edit, the missing edit must not be mistaken for a revert.
+        `edit` is a change to `path` that was merged in an earlier pull request. If the branch never had that change,
+        the rebase must not interpret its absence as a revert.
         """
         change = Change([edit.base], edit.result)
         authorship = self._work.authorship
@@ -191,10 +200,11 @@ class _Rebase:
         return new
 
     def _places(self, merged: list[_Merged]) -> list[str]:
-        """Return the base commits onto which the new work can be rebased, in order of preference.
+        """Return the commits of the base branch that the new work can be rebased onto, in order of preference.
 
-        An open pull request keeps its current fork point. The next choice is the tip of the base branch. The last
-        resort, for work that conflicts with newer commits, is the commit at which the earlier work was merged.
+        1. The commit on which the open pull request is currently based, if there is one.
+        2. The tip of the base branch.
+        3. The commit that merged the earlier work. This is the fallback if the new work conflicts with later commits.
         """
         base = self._to.base_commit
         places = [self._to.pushed.fork if self._to.open else "", base, merged[-1].landed]
@@ -208,9 +218,10 @@ class _Rebase:
         ]
 
     def _replay(self, commits: list[str], onto: str, final: str) -> Rebased:
-        """Copy `commits` onto the commit `onto`.
+        """Cherry-pick `commits` onto the commit `onto`, and return the result.
 
-        A commit that conflicts is squashed into the last commit, whose tree is always `final`.
+        The last commit always gets the tree `final`. A commit that conflicts is skipped, so its changes end up in the
+        last commit.
         """
         paths = set(changed_between(self._to.top, onto, final))
         steps: dict[str, str] = {}

@@ -73,7 +73,8 @@ class Remotes:
     def source(self, earlier: str = "") -> Remote:
         """Return the remote to push to. Raises UsageError.
 
-        This is normally the remote that `git push` uses, unless that remote is `upstream`.
+        This is normally the remote that a plain `git push` would use. However, if that remote is named `upstream` and
+        was not explicitly configured for pushing, `origin` is preferred.
         """
         choices = [earlier, "origin", self._tracked]
         if self._names_fork or self.fork_branch:

@@ -13,10 +13,11 @@ REFLOG_ENTRIES = 500  # how many reflog entries are read
 def is_shared(top: Path, branch: str, commit: str, base: str, *, is_open: bool) -> bool:
     """Return True if the remote `branch`, whose tip is `commit`, is shared with other people.
 
-    A branch is not shared if the user wrote all of its commits that are not in `base`. If the branch was pushed from
-    this clone, two exceptions apply. First, commits that are also on other branches are ignored, since the branch may
-    have started from one of those. Second, if `is_open` is true, meaning that the branch has an open pull request,
-    only the author of the first commit counts.
+    A branch is shared if somebody other than the user wrote any of its commits that are not in `base`. If the branch
+    was pushed from this clone, fewer commits are examined:
+
+    - Commits that are also on other remote branches are ignored, since this branch may have started from one of them.
+    - If the branch has an open pull request (`is_open`), only its first commit is examined.
 
     Raises DirectoryError.
     """

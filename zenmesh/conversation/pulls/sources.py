@@ -179,7 +179,10 @@ def review_destination(review: Review, base: str, options: PullRequestOptions) -
 
 
 def review_work(review: Review, to: Destination) -> Work:
-    """Return the work of an accepted review, with the commits that the owner has added to its branch."""
+    """Return the `Work` to publish for an accepted review.
+
+    It includes any commits that the project's owner has added to the review's branch since accepting it.
+    """
     repository, accepted = OwnRepository(to.top), review["commit"] or ""
     tip = repository.commit_of(f"refs/heads/{review['branch']}") or repository.commit_of(accepted)
     if not tip:

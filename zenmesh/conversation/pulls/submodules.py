@@ -56,10 +56,11 @@ def submodule_commits(place: Path, commit: str) -> dict[bytes, str]:
 def plan_updates(
     programs: Programs, before: Mapping[bytes, str], after: Mapping[bytes, str], prefix: bytes = b""
 ) -> Iterator[SubmoduleUpdate]:
-    """Yield the updates that put each submodule at its commit in `after`, and fetch those commits.
+    """Yield the updates needed to move each submodule to its commit in `after`, fetching that commit first.
 
-    `before` has the commits that HEAD records. A submodule with the user's own unpushed commits is left alone if its
-    recorded commit does not change. Raises ZenmeshError.
+    `before` and `after` map each submodule's path to the commit that the parent repository records for it, before and
+    after the checkout. If a submodule has unpushed commits, it is skipped when both values are the same, and
+    UsageError is raised when they differ. Other failures raise ZenmeshError.
     """
     for name, new in after.items():
         path = prefix + name

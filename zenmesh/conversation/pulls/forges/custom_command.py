@@ -38,10 +38,10 @@ class CustomCommand(Forge):
 
     @cached_property
     def _details(self) -> Any:
-        """The pull request's checks and comments, as reported by the command.
+        """The pull request's checks and comments, as reported by the user's custom forge command.
 
-        They are requested as an option of `find` rather than as a new action, because older commands treat any
-        unknown action as `save`.
+        They are requested with the `find` action and `details=True`. A new action would be unsafe, because commands
+        that were written for older releases treat any unknown action as `save`.
         """
         return self._call(action="find", details=True) or {}
 

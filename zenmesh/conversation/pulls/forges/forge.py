@@ -193,10 +193,9 @@ class Forge(ABC):
 
 
 def unexplained(parent: Check, jobs: Iterable[Check]) -> list[Check]:
-    """Report a failed workflow run or pipeline (`parent`) if none of its jobs accounts for the failure.
+    """Return `[parent]` if a workflow run or pipeline did not pass although all of its `jobs` passed or were skipped.
 
-    Return `[parent]` if it did not pass although all of its jobs passed or were skipped. In all other cases, return
-    an empty list.
+    Otherwise, return []. This ensures that a failure is reported even if no individual job shows it.
     """
     return [parent] if parent.state not in HARMLESS and all(job.state in HARMLESS for job in jobs) else []
 

@@ -91,20 +91,20 @@ class Gitea(Forge):
 
     @cached_property
     def _repositories(self) -> tuple[Any, Any]:
-        """The source and target repositories, as the API describes them.
+        """The API's JSON objects for the source and target repositories.
 
-        Other requests use the current repository names from this response. After a rename, the server would redirect
-        only GET requests that use the old name.
+        All other requests use the repository names from these objects, which are up to date. The names in the remote
+        URLs may be outdated after a rename, and the server redirects an old name only for GET requests.
         """
         names = _name_of(self._source), _name_of(self._target)
         rows = {name: self._login.request("GET", f"/api/v1/repos/{name}").json() for name in dict.fromkeys(names)}
         return rows[names[0]], rows[names[1]]
 
     def _list(self) -> list[PullRequestInfo]:
-        """Return the branch's pull request, if there is one.
+        """Return a list that contains the branch's pull request, or an empty list if it has none.
 
-        This uses the list endpoint, because only that reports the head commit at the time of a merge. Other endpoints
-        report the branch's current head.
+        This searches the repository's list of pull requests, because only that endpoint reports which commit a merged
+        pull request ended at. Other endpoints report the branch's current head instead.
         """
         closed = islice(self._pages("pulls?state=closed&sort=recentupdate"), _SEARCHED)
         ours = self._branch, self._repositories[0]["id"]
@@ -183,10 +183,10 @@ class Gitea(Forge):
                     yield from self._on_lines(found, review)
 
     def _on_lines(self, found: PullRequestInfo, review: Mapping[str, Any]) -> Iterator[Comment]:
-        """Yield a review's unresolved inline comments.
+        """Yield the inline comments of a review that have not been resolved.
 
-        The comments of one review on the same line form a thread. Resolving a thread sets `resolver` only on its
-        first comment, so the rest of the thread is matched by position.
+        Gitea treats a review's comments on the same line as one thread, but marks only the first comment when the
+        thread is resolved. The other comments in a resolved thread are therefore identified by their position.
         """
 
         def thread_of(row: Mapping[str, Any]) -> tuple[str, int, int]:

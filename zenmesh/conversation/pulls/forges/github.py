@@ -100,11 +100,12 @@ class GitHub(Forge):
         return PullRequestInfo(row["number"], row["html_url"], state, base, row["title"], row["body"] or "", head)
 
     def _checks(self, found: PullRequestInfo, head: str) -> Iterator[Check]:
-        """Yield the checks of the commit `head`.
+        """Yield the CI checks of the commit `head`.
 
-        Only the newest run of each job is used, because GitHub also lists the old run after an event restarts a
-        workflow. Check runs do not distinguish a repeated job from two jobs with the same name, so the jobs of a
-        workflow run that has not passed are listed directly.
+        If a workflow was restarted, GitHub lists both the old and the new run, and only the newest is used.
+
+        For a workflow run that has not passed, the jobs are fetched from the jobs endpoint. The check runs endpoint
+        is not precise enough, because it cannot tell a retried job from two different jobs with the same name.
         """
         runs, rows = list[Any](), list[Any]()
         with self._optional("the workflow runs"):
@@ -137,7 +138,10 @@ class GitHub(Forge):
                 yield Check(row["context"], state, row["target_url"] or "", row["description"] or "")
 
     def _unreported(self, found: PullRequestInfo, reported: set[str]) -> list[str]:
-        """Read the base's branch protection and its rulesets, from the endpoints that require only read access."""
+        """Return the names of the checks that the base branch requires and that are missing from `reported`.
+
+        The required checks come from the branch's protection settings and rulesets. Only read access is needed.
+        """
         branch = self._api("GET", f"repos/{self._names[1]}/branches/{quote(found.base)}")
         protection = (branch.get("protection") or {}).get("required_status_checks") or {}
         required = [] if protection.get("enforcement_level") == "off" else list(protection.get("contexts") or ())
