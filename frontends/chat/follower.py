@@ -54,6 +54,8 @@ class Follower:
         self.saves_since: float | None = None  # set while the agent of an interrupted turn is saving its work
         self.compares_since: list[float] = []  # start time of each running comparison with the user's files
         self._spent: dict[str, tuple[int, float | None]] = {}  # tokens and dollars, by turn
+        # What ended turns have cost since the chat read them, for example through a draft or a revision.
+        self._spent_later: tuple[int, float | None] = 0, None
         self._seq = 0
         self._in_review: str | None = None  # the turn whose change is awaiting the project owner's review
         self._review_shown = "", 0  # the progress of that turn when it was last shown
@@ -68,8 +70,7 @@ class Follower:
 
     def spent(self) -> tuple[int, float | None]:
         """Return the total number of tokens across all turns, and their cost in dollars if it is known."""
-        dollars = [usd for _, usd in self._spent.values() if usd is not None]
-        return sum(tokens for tokens, _ in self._spent.values()), sum(dollars) if dollars else None
+        return _total([*self._spent.values(), self._spent_later])
 
     def expect(self, task: Task, text: str) -> None:
         """Record that the user's message was sent to `task`, and poll for updates immediately."""
@@ -180,8 +181,12 @@ class Follower:
         fields = {"conversation": self._conversation.id} | ({"after": self.turn["id"]} if self.turn else {})
         found, spent = await in_thread(lambda: self._client.call("conversation/show", fields)), self.spent()
         turns: list[Turn] = found["turns"]
-        if (work := found["last_work"]) and work["id"] in self._spent:  # a draft adds to its cost
-            self._note_cost(work)
+        if turns and self._resumes:  # every turn is about to be counted with its current cost
+            self._spent_later = 0, None
+        elif not turns and (usage := found.get("usage")) and (cost := found.get("cost")):
+            tokens, usd = _total(list(self._spent.values()))
+            later_usd = None if cost["usd"] is None else cost["usd"] - (usd or 0)
+            self._spent_later = usage["input_tokens"] + usage["output_tokens"] - tokens, later_usd
         if self.offline or self.spent() != spent:
             self.offline = False
             self._view.screen.refresh()
@@ -324,3 +329,9 @@ def change_rows(changes: list[Change], most: int) -> list[Marked]:
         before = f"{change.old_path} → " if change.old_path else ""
         rows.append(Marked(f"  {letter} ", Text.assemble(plain(f"{before}{change.path}".replace("\n", "?"))), style))
     return rows + [note(f"… {len(changes) - most:,} more files")] * (len(changes) > most)
+
+
+def _total(amounts: list[tuple[int, float | None]]) -> tuple[int, float | None]:
+    """Add up pairs of tokens and dollars. The dollars are None if no amount has a known price."""
+    dollars = [usd for _, usd in amounts if usd is not None]
+    return sum(tokens for tokens, _ in amounts), sum(dollars) if dollars else None

@@ -17,7 +17,11 @@ def request_line(row: ChangeRequest) -> str:
     """Describe a change request in one line: its ID, project, text, state and cost, and who has to act next."""
     is_sent = "in_inbox" in row
     route = f"to {row['project']}" if is_sent else f"from {row['requester']} to {row['project']}"
-    cost = f", {cost_text(row['cost'])} so far" if row["cost"] and row["cost"]["usd"] else ""
+    cost = (
+        f", {cost_text(row['cost'])}{' so far' * bool(row['waits_for'])}"
+        if row["cost"] and row["cost"]["usd"]
+        else ""
+    )
     reason = f" ({' '.join(row['reason'].split())})" if row["reason"] else ""
     text = shortened(" ".join(row["text"].split()), BRIEF)
     return f'{row["id"][:8]} {route}, "{text}": {_state_text(row, is_sent)}{reason}{cost}'
@@ -27,7 +31,7 @@ def _state_text(row: ChangeRequest, is_sent: bool) -> str:
     state = {"waiting": "in review", "sent_back": "sent back"}.get(row["state"], row["state"])
     match row["waits_for"]:
         case "agent":
-            return f"{state}, waiting for the agent"
+            return state if state == "running" else f"{state}, waiting for the agent"
         case "owner":
             return f"{state}, waiting for {row['owner'] if is_sent else 'you'}"
         case "requester":
