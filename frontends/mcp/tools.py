@@ -183,7 +183,8 @@ class Tools:
         if info["state"] == "DONE":
             changes = " task_diff shows its changes." if info.get("repo") else ""
             if review := info.get("review"):
-                changes = " task_diff shows its change to the lender's project. Only the owner can accept it."
+                changes = " task_diff shows its change to the lender's project."
+                changes += " Only the owner can accept it." * (review["state"] == "waiting")
                 compared |= {"review": _only(review, "state", "comment", "branch"), **_only(info, "next_turn")}
             elif later := info.get("next_turn"):
                 changes += f" Your last message arrived too late for this turn, and became task {later}."
@@ -242,8 +243,17 @@ class Tools:
         return f"The branch has these commits. Review them before you check it out.\n{quoted(commits)}"
 
     def cancel_task(self, task: str) -> str:
-        """Cancel a task, wherever it is running."""
-        return "The task was cancelled." if self._node.task(task).cancel() else "The task had already finished."
+        """Cancel a task, wherever it is running, or withdraw a change request."""
+        found = self._node.task(task)
+        is_cancelled, info = found.cancel(), found.info
+        if not is_cancelled and info.get("works_on") and (request := self._request(found.id)):
+            return f"The request had already ended.\n{quoted(request)}"
+        if is_cancelled and info["state"] != "CANCELLED":
+            return (
+                "The project's owner was asked to withdraw the request. If the owner has already decided on it, that"
+                " decision stands. Call wait_task for the outcome."
+            )
+        return "The task was cancelled." if is_cancelled else "The task had already finished."
 
     def run_plan(self, file: str, dry_run: bool = False, keep_base: bool = False) -> str:
         """Run a plan: a TOML file of interdependent steps. Running it again repeats only failed or changed steps.

@@ -21,6 +21,7 @@ def test_request_needs_approval_and_a_later_session_gets_the_decision(tmp_path: 
     from mcp.types import ElicitResult
 
     from frontends.mcp.server import make_server
+    from frontends.mcp.tools import Tools
 
     api, asked = write(tmp_path / "api", {"fields": "id\n"}), []
     for command in ("init", "-b", "main"), ("add", "-A"), ("commit", "-m", "Add orders"):
@@ -64,3 +65,12 @@ def test_request_needs_approval_and_a_later_session_gets_the_decision(tmp_path: 
         assert not failed
         assert all(part in text for part in ('"accepted"', '"branch": "currency"', "+currency"))
         assert len(list(node.tasks())) == 1
+        tools = Tools(node, tmp_path)
+        assert '"state": "accepted"' in tools.cancel_task(task["id"])
+        unwanted = node.submit("api-dev", text="echo tax >> fields")
+        unwanted.wait(60)
+        assert "can accept" in tools.wait_task(unwanted.id)
+        assert "asked to withdraw" in tools.cancel_task(unwanted.id)
+        home.wait_until(lambda _: unwanted.refresh()["review"]["state"] == "withdrawn", "the withdrawal")
+        assert '"state": "cancelled"' in tools.cancel_task(unwanted.id)
+        assert "can accept" not in tools.wait_task(unwanted.id)

@@ -135,9 +135,14 @@ class SentRequests(Service):
     def cancel(self, task: Task, now: Instant, out: Outbox) -> bool:
         """Cancel the change request that `task` belongs to, which can still be open after the task has ended.
 
-        Return False if the task has no open request. Raises Refused.
+        Return False if the task is not part of a request. Raises Refused, for example if the request has ended.
         """
-        turns = [turn for turn in self._turns(task.conversation) if turn.is_open] if task.change.is_request else []
+        if not task.change.is_request:
+            return False
+        all_turns = self._turns(task.conversation) or [task]
+        if not (turns := [turn for turn in all_turns if turn.is_open]):
+            row = self.row(self._record(task), all_turns)
+            raise Refused(FailureKind.REJECTED, f"request {row['id'][:8]} {_why_closed(row)}")
         for turn in turns:
             owner = PeerId(turn.lender)
             if turn.ended and self._direct.reaches(owner) and not self._direct.knows(owner, Feature.REQUESTS):
@@ -147,7 +152,7 @@ class SentRequests(Service):
         for turn in turns:
             self.withdraw(turn, now, out)
             self._tasks.terminate(turn, TaskState.CANCELLED, "", now, out)
-        return bool(turns)
+        return True
 
     def withdraw(self, turn: Task, now: Instant, out: Outbox) -> None:
         """Tell the owner's node to stop working on a turn, and to withdraw the turn's change."""
@@ -357,6 +362,16 @@ class SentRequests(Service):
         self._requests[request.id] = request
         if len(self._requests) > MAX_REQUESTS:
             del self._requests[min(self._requests.values(), key=lambda one: (one.is_cancelling, not one.used)).id]
+
+
+def _why_closed(row: results.ChangeRequest) -> str:
+    """Explain why a request can no longer be cancelled."""
+    return {
+        "cancelled": "was already cancelled",
+        "accepted": f"cannot be cancelled: {row['owner']} has already accepted it as branch {row['branch']}",
+        "rejected": f"cannot be cancelled: {row['owner']} has already rejected it",
+        "unchanged": "has already ended without a change",
+    }.get(row["state"], f"has already ended: {row['state']}")
 
 
 def _reviewed(turns: list[Task]) -> Task | None:

@@ -154,6 +154,20 @@ def test_cancellation_that_crosses_a_decision(decision, state):
     assert len(scene.agents.workspaces["beta"].branches) == (state == "accepted")
 
 
+@pytest.mark.matrix
+@pytest.mark.parametrize(
+    ("decision", "outcome"), [(AcceptReview, "accepted"), (RejectReview, "rejected"), (None, "already cancelled")]
+)
+def test_cancelling_an_ended_request_reports_its_outcome(decision, outcome):
+    scene = Scene()
+    if decision:
+        scene.decide(decision)
+    else:
+        ask(scene.sim, "alpha", TaskStop(task=scene.id))
+        scene.wait()
+    assert outcome in refused(scene.sim, "alpha", TaskStop(task=scene.id)).message
+
+
 @pytest.mark.long
 def test_acceptance_stands_if_the_requester_cancelled_before_it_got_the_result():
     scene = Scene()

@@ -663,7 +663,7 @@ def _too_late(review: Review) -> Failure:
         ReviewState.ACCEPTING: "is being accepted",
         ReviewState.ACCEPTED: f"was already accepted as the branch {review.branch}",
         ReviewState.REJECTED: "was already rejected",
-        ReviewState.SENT_BACK: "was already sent back",
+        ReviewState.SENT_BACK: "was already sent back: its revision appears in `zenmesh review` as a new review",
         ReviewState.EXPIRED: "has expired",
         ReviewState.WITHDRAWN: f"was withdrawn, because {review.swarm} cancelled the request",
         ReviewState.REPLACED: f"was replaced by a later turn: {newer or 'that turn made no new change'}",
