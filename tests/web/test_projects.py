@@ -309,3 +309,9 @@ def test_the_projects_on_offer_are_listed_with_their_commits(scene: Scene) -> No
     for text in "alice/orders", MARKUP, "questions, changes", re.compile("|".join(one[:8] for one in commits)):
         expect(scene.bob.card("Projects")).to_contain_text(text)
     scene.bob.shows_text_and_fits_a_phone()
+
+
+def test_an_answer_names_its_commit(scene: Scene) -> None:
+    task = scene.bob.node.submit("api", text="cat orders.py", read_only=True)
+    scene.bob.open(f"conversations/{task.id}")
+    expect(scene.bob.page.locator("main")).to_contain_text(f"commit {git(scene.project, 'rev-parse', 'main')[:8]}")

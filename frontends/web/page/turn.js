@@ -10,6 +10,8 @@ import { notice } from "./widgets.js";
 const JOINED = { text: "text", thought: "thought", stdout: "output", stderr: "notice", tool: "output" };
 const IN_MARKDOWN = ["text", "thought", "plan"];
 
+const commitText = (commit) => `commit ${visible(commit).replace(/^(\w{8})\w*/, "$1")}`;
+
 /** Returns the parts of a turn in order. Lines are joined to messages, and tool calls to groups. */
 export function blocksOf({ task, events, result }) {
     const items = folded(events, task.state === "RUNNING");
@@ -119,7 +121,7 @@ function askedCard(event) {
     const { project, state, text, commit, usd } = event;
     const title = { asked: "Question to", answered: "Answer from" }[state] ?? "No answer from";
     const spent = usd === null ? tokens(event) > 0 && `${number(tokens(event))} tokens` : dollars(usd);
-    const details = [commit && `commit ${visible(commit).replace(/^(\w{8})\w*/, "$1")}`, spent].filter(Boolean);
+    const details = [commit && commitText(commit), spent].filter(Boolean);
     const name = h("strong", {}, `${title} ${visible(project)}`);
     const head = h("header", {}, name, h("small.muted", {}, details.join(" · ")));
     return h("div.panel", {}, head, h("p", {}, visible(plain(text))));
@@ -150,6 +152,7 @@ function ending(task) {
         state === "CANCELLED" && "Interrupted",
         check?.status === "passed" && "Check passed",
         task.swarm,
+        task.read_only && task.commit && commitText(task.commit),
         duration(task.ended_ms - task.submitted_ms),
         usage && `${number(tokens(usage))} tokens`,
         cost(task),
