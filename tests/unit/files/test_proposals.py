@@ -213,7 +213,7 @@ def test_a_change_cannot_replace_what_the_agent_never_had(repo, tmp_path):
     sh(repo, f"git add -A; git update-index --add --cacheinfo 160000,{'1' * 40},sub; git commit -qm more")
     lent = Lent(repo, tmp_path / "task")
     assert lent.propose("echo x > sub").paths() == []
-    with pytest.raises(files.DirectoryError, match="would replace private/a"):
+    with pytest.raises(files.DirectoryError, match="overwrite private/a"):
         lent.accept(lent.propose("echo x > private"))
     assert branches(repo) == ["main"]
 
