@@ -46,10 +46,7 @@ def test_an_old_request_is_finished_after_each_node_upgrades(release, tmp_path):
         alice.wait_until(lambda status: status["lifecycle"] == "OPERATIONAL", "the connection to bob", TURN_S)
         assert bob.stop() == 0
         alice.wait_until(lambda status: status["lifecycle"] != "OPERATIONAL", "the end of that connection", TURN_S)
-        assert (
-            "when the node of bob is online"
-            in typed(alice, "review", "send-back", first, "-m", "echo a >> fields").err
-        )
+        assert "when bob's node is online" in typed(alice, "review", "send-back", first, "-m", "echo a >> fields").err
         (row,) = alice.call("request/received")["requests"]
         assert (row["id"], row["state"], row["waits_for"]) == (first, "sent_back", "requester")
         bob.run().wait_ready(TURN_S)

@@ -131,7 +131,7 @@ def test_two_directories_of_one_repository_cannot_replace_each_others_branch(tmp
     repo = repository(tmp_path / "shop", {"api/a": "a", "web/b": "b"})
     text = "".join(f'[steps.{name}]\ntype = "t"\ntext = "x"\nrepo = "{name}"\n' for name in ("api", "web"))
     file = PlanFile(repo / "p", text)
-    with raises(UsageError, "p:8: step web: repo", "same as", "step api"):
+    with raises(UsageError, "p:8: step web: `repo`", "same as", "step api"):
         _check_branches(file, file.steps)
 
 

@@ -94,8 +94,8 @@ def find_member(home: Home, whom: str) -> tuple[PeerId, tuple[str, ...]]:
     if not named:
         others = ", ".join(one.swarm for one in nearby[:MAX_LISTED]) or "nobody"
         raise UsageError(
-            f"no member named {whom!r} responded on this LAN (found: {others}). Pass --ask an address from `zenmesh"
-            " status -v` on that member's machine"
+            f"no member named {whom!r} responded on this LAN (found: {others}). Run `zenmesh status -v` on that"
+            " member's machine, and pass one of its addresses to --ask"
         )
     able = [one for one in named if one.pairs]
     if not able:

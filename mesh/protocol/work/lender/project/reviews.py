@@ -674,7 +674,6 @@ def _too_late(review: Review) -> Failure:
 def waiting_for_requester(swarm: str) -> str:
     """Return the message that explains that a revision cannot start until the requester's node is online."""
     return (
-        f"the revision starts when the node of {swarm} is online. Your node cannot start it, because the request"
-        " reserves no budget for revisions. This usually means that the requester runs a version before"
-        f" {Feature.REQUESTS.since}"
+        f"the revision will start when {swarm}'s node is online. The request reserves no budget for your node to run"
+        f" revisions by itself, usually because {swarm} is running a version older than {Feature.REQUESTS.since}"
     )
