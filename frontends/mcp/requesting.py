@@ -6,8 +6,9 @@ import textwrap
 from collections.abc import Awaitable, Callable
 from typing import Annotated, Any
 
-from mcp.server.elicitation import AcceptedElicitation, ElicitationResult
+from mcp.server.elicitation import AcceptedElicitation, ElicitationResult, render_elicitation_schema
 from mcp.server.mcpserver import Context, Elicit, Resolve
+from mcp.types import ElicitResult
 from pydantic import BaseModel, Field, create_model
 from rich.cells import chop_cells
 
@@ -68,6 +69,23 @@ def _wrap(line: str) -> list[str]:
     return [piece for part in parts for piece in chop_cells(part, _FIELD_COLUMNS)] or [""]
 
 
+async def _ask(form: Elicit[Consent], context: Context) -> Elicit[Consent] | Consent:
+    """Return the user's answer to `form`, or the form itself if the `mcp` package has to present it.
+
+    MCP makes an answer's `content` optional, but the package rejects an Accept without it. Every field of the form
+    has a default, so such an answer means that the user accepted the form unchanged.
+    """
+    if context.session.can_send_request:  # before MCP 2026-07-28
+        answer = await context.session.elicit_form(
+            form.message, render_elicitation_schema(form.schema), context.request_id
+        )
+        return Consent(send=answer.action == "accept" and (answer.content or {}).get("send", True) is True)
+    for response in (context.input_responses or {}).values():  # the client repeats its call with the answer
+        if isinstance(response, ElicitResult) and response.content is None:
+            response.content = {}
+    return form
+
+
 def request_change(call: Call, as_tool: AsTool) -> Callable[..., Awaitable[str]]:
     """Build the `request_change` tool.
 
@@ -84,7 +102,7 @@ def request_change(call: Call, as_tool: AsTool) -> Callable[..., Awaitable[str]]
         if not question:
             return Consent(send=False)
         client = context.session.client_params
-        return consent_form(question, client.client_info.name if client else "")
+        return await _ask(consent_form(question, client.client_info.name if client else ""), context)
 
     def send(project: str, request: str, approved: bool) -> str:
         def with_answer(operation: str, fields: Json) -> Json:

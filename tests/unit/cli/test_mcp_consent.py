@@ -30,3 +30,43 @@ def test_form_fits_the_dialog_of_claude_code(text):
     assert max(map(cell_len, lines)) <= 72
     assert "".join("".join(lines).split()).replace(">", "") == "".join((QUESTION + text).split())
     assert form.schema.model_validate({}).send
+
+
+@pytest.mark.parametrize("mode", ["auto", "legacy"])
+@pytest.mark.parametrize(
+    ("action", "content", "approved"),
+    [
+        ("accept", None, True),
+        ("accept", {}, True),
+        ("accept", {"send": True}, True),
+        ("accept", {"send": False}, False),
+        ("decline", None, False),
+        ("cancel", None, False),
+    ],
+)
+def test_only_an_accepted_form_approves_the_request(mode, action, content, approved):
+    import anyio
+    from mcp import Client
+    from mcp.server.mcpserver import MCPServer
+    from mcp.types import ElicitResult
+
+    from frontends.mcp.requesting import request_change
+    from frontends.mcp.server import _tool
+
+    answers = []
+
+    def node(operation, fields):
+        answers.extend([fields["approved"]] if "approved" in fields else [])
+        return {"state": "unapproved", "question": QUESTION}
+
+    async def user(context, question):
+        return ElicitResult(action=action, content=content)
+
+    async def request():
+        server = MCPServer("test")
+        server.add_tool(request_change(node, _tool), "request_change", structured_output=False)
+        async with Client(server, elicitation_callback=user, mode=mode) as client:
+            await client.call_tool("request_change", {"project": "api", "request": "Add a field."})
+
+    anyio.run(request)
+    assert answers == [approved]
