@@ -3,7 +3,10 @@
 import pytest
 
 from tests.support.trees import sh
+from tests.unit.files.test_proposals import Lent
 from tests.unit.files.test_starting import MOVE, SQUASH, accepted, repo, start_of
+from zenmesh.files.project import proposal
+from zenmesh.files.project.starting import AcceptedChange
 
 __all__ = ["repo"]
 
@@ -108,3 +111,22 @@ def test_child_is_kept_if_the_branch_of_its_parent_is_deleted(repo):
     second = accepted(repo, "two", "sed -i s/cur/currency/ fields", "one")
     sh(repo, "git branch -qD one")
     assert start_of(repo, first, second) == second.commit
+
+
+def test_rebased_change_survives_garbage_collection(repo, tmp_path):
+    lent, start = Lent(repo, tmp_path / "task"), tip(repo)
+    change = AcceptedChange("ab" * 16, *lent.accept(lent.propose("echo currency >> fields")), start, optional=True)
+    sh(repo, f"{MOVE}; git rebase -q main change; git checkout -q main; rm -f .git/ORIG_HEAD")
+    sh(repo, "git reflog expire --expire=now --all; git gc -q --prune=now")
+    assert lines(repo, start_of(repo, change), "fields") == ["id", "currency"]
+    sh(repo, "git branch -qD change")
+    assert start_of(repo, change) == tip(repo)
+
+
+def test_number_of_protected_commits_is_limited(repo, tmp_path, monkeypatch):
+    monkeypatch.setattr(proposal, "MAX_PROTECTED", 2)
+    change = Lent(repo, tmp_path / "task").propose("echo currency >> fields")
+    for review in "abc":
+        change.make_branch(repo, review, request="Add a field", asker="bob", review=review)
+    kept = sh(repo, "git for-each-ref '--format=%(refname:lstrip=3)' refs/zenmesh/accepted").split()
+    assert (len(kept), kept[-1]) == (2, "c")

@@ -36,6 +36,8 @@ from zenmesh.files.trees.errors import DirectoryError, Report, Tell, as_director
 from zenmesh.files.trees.store import Chunks
 
 MARK = "Zenmesh-Review"  # the trailer of a branch's last commit
+PROTECTED = "refs/zenmesh/accepted"  # one ref per accepted review, which protects its commit from `git gc`
+MAX_PROTECTED = 200
 
 
 class Proposal:
@@ -145,7 +147,7 @@ class Proposal:
             tree = writer.tree(self.commit, {path: edit.result for path, edit in self._patch.edits.items()})
             self._check_tree(repository, tree)
             if made := self._made(repository, tree, mark):
-                return made
+                return _protect(writer, review, *made)
             message = "" if inert else _message(mask(request))
             written = (lambda text: made_inert(mask(text))) if inert else mask
             commit = self._write_commits(writer, tree, message, f"Requested-by: {asker}", mark, written)
@@ -157,9 +159,9 @@ class Proposal:
                 writer.ask("update-ref", *options, f"refs/heads/{name}", commit, "")
             except DirectoryError:
                 if made := self._made(repository, tree, mark):  # a git process from before a crash just created it
-                    return made
+                    return _protect(writer, review, *made)
                 raise
-        return name, commit
+            return _protect(writer, review, name, commit)
 
     def _write_commits(
         self, writer: CommitWriter, final: str, message: str, trailer: str, mark: str, written: Callable[[str], str]
@@ -212,6 +214,20 @@ class Proposal:
             if its_tree == tree:
                 return branch, commit
         return None
+
+
+def _protect(writer: CommitWriter, review: str, branch: str, commit: str) -> tuple[str, str]:
+    """Create a ref for an accepted commit, delete the oldest such refs, and return `branch` and `commit`.
+
+    Follow-ups need the commit exactly as it was accepted, even after the owner has rebased or amended its branch.
+    """
+    own = f"{PROTECTED}/{review}"
+    with suppress(DirectoryError):  # the branch already exists, so the acceptance must not fail
+        writer.ask("update-ref", "--no-deref", own, commit)
+        refs = writer.ask("for-each-ref", "--sort=-committerdate", "--format=%(refname)", PROTECTED).split()
+        for old in [ref for ref in refs if ref != own][MAX_PROTECTED - 1 :]:
+            writer.ask("update-ref", "--no-deref", "-d", old)
+    return branch, commit
 
 
 def _tell_other_work(data: GitData, tell: Tell) -> None:
