@@ -98,3 +98,10 @@ OPEN_STATES = ("queued", "running", "waiting", "sent_back")
 def state_after(review: ReviewState) -> RequestState:
     """Return the state of a request whose newest review is in the state `review`, while no turn is running."""
     return _OF_REVIEW[review]
+
+
+def with_earlier_branch(reason: str, state: RequestState, branch: str) -> str:
+    """Add the accepted `branch` to a request's `reason`, if the request has since ended without being accepted."""
+    if not branch or state in (*OPEN_STATES, "accepted"):
+        return reason
+    return "; ".join(filter(None, (reason, f"an earlier change of this request was accepted as the branch {branch}")))

@@ -46,7 +46,14 @@ from mesh.protocol.work.borrower.tasks import Tasks
 from mesh.protocol.work.borrower.views.review import Proposed
 from mesh.protocol.work.commands import TaskState
 from mesh.protocol.work.messages import MAX_FOLLOWS, ReviewState
-from mesh.protocol.work.request_messages import MAX_CANCELLED, OPEN_STATES, RequestCancel, RequestReport, state_after
+from mesh.protocol.work.request_messages import (
+    MAX_CANCELLED,
+    OPEN_STATES,
+    RequestCancel,
+    RequestReport,
+    state_after,
+    with_earlier_branch,
+)
 from mesh.protocol.work.review_commands import ListSentRequests
 from wire import cbor
 from wire.errors import StoreError
@@ -287,6 +294,8 @@ class SentRequests(Service):
         owner = next((turn.at for turn in turns if turn.at), first.requested.partition("/")[0])
         if reviewed and self.is_withdrawn(reviewed) and state in ("waiting", "sent_back"):
             waits_for, reason = "owner", f"you cancelled the request, but {owner}'s node has not withdrawn it yet"
+        reviews = (turn.review for turn in reversed(turns) if turn.review)
+        branch = next((one.branch for one in reviews if one.state is ReviewState.ACCEPTED), "")
         # A plan shows the outcomes of its own steps, and a user needs no reminder of their own decision.
         is_news = bool(
             first.requested or (review and review.lender != me.peer and not (first.in_plan or first.parent))
@@ -300,10 +309,10 @@ class SentRequests(Service):
             "text": escaped(first.turn.whole_prompt),
             "state": state,
             "waits_for": waits_for,
-            "reason": escaped(reason) or None,
+            "reason": escaped(with_earlier_branch(reason, state, branch)) or None,
             "review": review.id.hex() if review else None,
             "comment": (review and review.comment) or None,
-            "branch": (review and review.branch) or None,
+            "branch": branch or None,
             "usage": usage.tokens_shown() if usage.total else None,
             "cost": usage.cost_shown() if usage.total else None,
             "updated_ms": max(turns[-1].ended_ms, turns[-1].submitted_ms, review.updated_ms if review else 0),

@@ -14,6 +14,7 @@ from mesh.protocol.work.borrower.conversations.listing import DismissConversatio
 from mesh.protocol.work.commands import TaskSay, TaskStop
 from mesh.protocol.work.directory.asking import AskProject
 from mesh.protocol.work.directory.requesting import RequestChange
+from mesh.protocol.work.lender.project import drafts
 from mesh.protocol.work.messages import Proposal, ReviewDecision, ReviewState
 from mesh.protocol.work.request_messages import ReportedReview, RequestCancel, RequestReport
 from mesh.protocol.work.review_commands import (
@@ -264,3 +265,33 @@ def test_other_members_can_neither_cancel_nor_bill_a_request():
     says(sim, "gamma", MessageType.REQUEST_REPORT, RequestReport(scene.id, 99, review=forged))
     scene.wait()
     assert scene.agreed("state", "usd") == ("waiting", 0.1)
+
+
+@pytest.mark.long
+def test_accepted_branch_is_still_shown_after_an_amendment_is_rejected():
+    scene = Scene()
+    scene.decide(AcceptReview, branch="currency")
+    ask(scene.sim, "alpha", TaskSay(task=scene.id, text="And tax."))
+    scene.wait(10)
+    scene.decide(RejectReview)
+    assert scene.agreed("state", "branch") == ("rejected", "currency")
+    assert all("currency" in row["reason"] for row in (scene.sent(), scene.received()))
+
+
+@pytest.mark.long
+def test_abandoned_request_is_no_longer_listed_once_its_draft_expires(monkeypatch):
+    monkeypatch.setattr(drafts, "CONVERSATION_S", 30)
+    monkeypatch.setattr(drafts, "LOOK_FOR_OLD", 10 * SECOND)
+    scene = Scene()
+    scene.agents.takes = 1000 * SECOND
+    scene.request("Add tax.", conversation="other")
+    scene.sim.world.crash(scene.sim["alpha"])
+    scene.sim.world.crash(scene.sim["beta"])
+    scene.reconnect("beta")
+
+    def states():
+        return [row["state"] for row in ask(scene.sim, "beta", ListReceivedRequests())["requests"]]
+
+    assert states() == ["waiting", "queued"]
+    scene.wait(60)
+    assert states() == ["waiting"]

@@ -25,7 +25,14 @@ from mesh.protocol.work.lender.project.revisions import Revisions
 from mesh.protocol.work.lender.runs import Runs
 from mesh.protocol.work.lender.state import LenderState
 from mesh.protocol.work.messages import ReviewState
-from mesh.protocol.work.request_messages import OPEN_STATES, RequestAck, RequestCancel, RequestReport, state_after
+from mesh.protocol.work.request_messages import (
+    OPEN_STATES,
+    RequestAck,
+    RequestCancel,
+    RequestReport,
+    state_after,
+    with_earlier_branch,
+)
 from mesh.protocol.work.review_commands import ListReceivedRequests
 from mesh.protocol.work.senders import Sender, guarded
 from wire.ids import PeerId
@@ -120,7 +127,11 @@ class RequestReporting(Service):
     # the owner
 
     def _list(self, asked: ListReceivedRequests, now: Instant, out: Outbox) -> Outcome:
-        rows = [row for row in map(self.row, self._requests.all()) if asked.all or row["state"] in OPEN_STATES]
+        # A request's record can outlive its draft. Without a draft or a review, nothing is left of the request.
+        stored = (
+            one for one in self._requests.all() if self._lender.drafts.get(*one.key) or self._reviews.newest(one.key)
+        )
+        rows = [row for row in map(self.row, stored) if asked.all or row["state"] in OPEN_STATES]
         return Success(result=results.ChangeRequests(requests=rows))
 
     def row(self, request: ReceivedRequest) -> results.ChangeRequest:
@@ -128,7 +139,7 @@ class RequestReporting(Service):
         review, pool = self._reviews.newest(request.key), self._lender.roster.pools.get(request.type)
         state, waits_for, reason = self._state(request, review)
         draft = review.draft if review else self._lender.drafts.get(*request.key)
-        me = self._context.me.name
+        me, branch = self._context.me.name, self._reviews.accepted_branch(request.key)
         return {
             "id": request.id,
             "project": f"{me}/{(pool and pool.project) or request.type}",
@@ -137,10 +148,10 @@ class RequestReporting(Service):
             "text": escaped(draft.requests[0].text) if draft and draft.requests else "",
             "state": state,
             "waits_for": waits_for,
-            "reason": reason or None,
+            "reason": with_earlier_branch(reason, state, branch) or None,
             "review": review.id.hex() if review else None,
             "comment": (review and review.comment) or None,
-            "branch": (review and review.branch) or None,
+            "branch": branch or None,
             "usage": request.usage.tokens_shown() if request.usage.total else None,
             "cost": request.usage.cost_shown() if request.usage.total else None,
             "updated_ms": max(request.updated_ms, review.decided_ms if review else 0),

@@ -274,6 +274,11 @@ class Reviews(Service):
         """Return a request's newest review."""
         return next((one for one in reversed(self._reviews.values()) if one.draft.key == key), None)
 
+    def accepted_branch(self, key: Key) -> str:
+        """Return the branch of a request's most recently accepted change, or "" if none was accepted."""
+        own = (one for one in reversed(self._reviews.values()) if one.draft.key == key)
+        return next((one.branch for one in own if one.state is ReviewState.ACCEPTED), "")
+
     def being_revised(self) -> list[Review]:
         return [review for review in self._reviews.values() if review.revising]
 
