@@ -2113,6 +2113,8 @@ class Fleet(TypedDict):
     """The number of machines that are expected to vote; 0 if not specified."""
     admits: bool
     """Whether this node is a voter, and so admits machines that have the secret."""
+    autopilot: NotRequired[bool]
+    """Whether autopilot is enabled on this node. Only present on a node that runs 0.8 or later."""
 
 
 class Readiness(TypedDict):

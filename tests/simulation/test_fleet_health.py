@@ -9,6 +9,7 @@ import pytest
 
 from chaos.simulator.fleet_world import FleetProcess, member_node
 from consensus.certificates import YEAR_MS
+from frontends.cli.node.health_text import fleet_text
 from mesh.protocol.commands import Leave
 from mesh.protocol.events import CloneHeard, Notice, PeerFound
 from mesh.protocol.governance import expiry
@@ -140,6 +141,32 @@ def test_a_waiting_machine_names_the_copies_of_its_home(monkeypatch: pytest.Monk
     host.process.feed(by_name if source == "bootstrap" else Notice(body=CloneHeard(address=copy)))
     reason = fleet.status("s1")["lifecycle_reason"]
     assert copy in reason
-    assert "`mv '/var/lib/my node' '/var/lib/my node.copied'`" in reason
+    assert "`mv '/var/lib/my node' '/var/lib/my node.copied' && " in reason
     fleet.wait(200)
     assert "keys" not in fleet.status("s1")["lifecycle_reason"]
+
+
+def test_a_voter_is_not_ready_while_another_machine_has_its_keys() -> None:
+    fleet = Fleet(2, expect=1, founders=1)
+    fleet.settle(*fleet.hosts)
+
+    def ready() -> list[bool]:
+        return [fleet.status(name)["readiness"]["ready"] for name in fleet.hosts]
+
+    fleet.until(lambda: all(ready()))
+    for host in fleet.hosts.values():
+        host.process.feed(Notice(body=CloneHeard(address="/ip4/10.9.9.9/tcp/4150")))
+    assert ready() == [False, True]  # s2 is a worker
+    assert "keys of s1" in fleet.status("s1")["readiness"]["reason"]
+    fleet.wait(181)
+    assert all(ready())
+
+
+@pytest.mark.parametrize(("autopilot", "shown"), [(True, "autopilot is on"), (False, "autopilot is off")])
+def test_status_shows_whether_autopilot_is_on(monkeypatch: pytest.MonkeyPatch, autopilot: bool, shown: str) -> None:
+    configure(monkeypatch, autopilot=autopilot)
+    fleet = Fleet(1, expect=1, founders=1)
+    fleet.settle("s1")
+    assert fleet.status("s1")["fleet"]["autopilot"] is autopilot
+    assert shown in fleet_text(fleet.status("s1")["fleet"])
+    assert fleet_text({"expect": 1, "admits": True}) is None  # from an older node

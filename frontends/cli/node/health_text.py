@@ -47,6 +47,13 @@ def tolerance_text(quorum: Mapping[str, Any] | None) -> str | None:
     return f"failure tolerance {count}: {count or 'no'} more can fail without blocking decisions"
 
 
+def fleet_text(fleet: Mapping[str, Any] | None) -> str | None:
+    """Say whether autopilot is enabled on this node. Return None outside a fleet, or if the node is too old."""
+    if not fleet or "autopilot" not in fleet:
+        return None
+    return f"autopilot is {'on' if fleet['autopilot'] else 'off'} for this node"
+
+
 def quorum_facts(quorum: dict[str, Any], governed_by: str) -> dict[str, object]:
     """Return rows for `facts()` that show the quorum's state, its rule, and how to restore it.
 

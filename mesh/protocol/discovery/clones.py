@@ -4,8 +4,8 @@ A member keeps one link per peer ID, so the two nodes keep replacing each other'
 generates a new boot nonce for its HELLO. An earlier nonce can therefore reappear only if a second process is running.
 A member that sees this logs a warning and sends CLONED, so that both nodes warn too. mDNS can also reveal a clone.
 
-None of this is proof, so it only causes a warning. If CLONED stopped a node from writing, any member could use it to
-silence another.
+None of this is proof, so it only causes a warning and, for a voter's keys, fails the readiness check. If CLONED
+stopped a node from writing, any member could use it to silence another.
 """
 
 from __future__ import annotations
@@ -41,10 +41,13 @@ OTHER_CLONE_ADVICE = "run `zenmesh status` on those machines for the next steps"
 def fleet_clone_advice(home: str) -> str:
     """Return advice for a fleet machine whose home was copied. With a new home, it rejoins by using the secret."""
     home = home or "HOME"
+    new, old = shlex.quote(home), shlex.quote(f"{home}.copied")
+    keep_settings = f"sed '/^swarm *=/d' {old}/config.toml > {new}/config.toml"  # the name belongs to the original
     return (
         "leave the original machine as it is. If this machine is a copy, stop its node, run"
-        f" `{shlex.join(['mv', home, f'{home}.copied'])}`, and repeat its `zenmesh up --secret-file` command. The new"
-        " home has new keys and default settings. Create machine images before the first `zenmesh up`"
+        f" `mv {new} {old} && mkdir -m 700 {new} && {keep_settings}`, and repeat its `zenmesh up --secret-file`"
+        " command. The new home has new keys and keeps the settings in config.toml. Create machine images before the"
+        " first `zenmesh up`"
     )
 
 
@@ -104,6 +107,11 @@ class Clones(Service):
         for peer in [peer for peer in self._boots if self._context.swarm_of(peer) is None]:
             del self._boots[peer]
             self._signs.pop(peer, None)
+
+    def finding_about(self, peer: PeerId, now: Instant) -> str:
+        """Describe the recent evidence that two nodes are using this peer ID. Return "" if there is none."""
+        sign = self._signs.get(peer)
+        return sign.finding if sign is not None and sign in self._recent(now) else ""
 
     def status(self, now: Instant) -> Mapping[str, object]:
         return {"clones": [results.Clone(swarm=sign.swarm, reason=sign.finding) for sign in self._recent(now)]}

@@ -2,7 +2,8 @@
 
 Every node must be operational and able to write. That is all for a worker, so that the loss of a voter does not take
 the workers out of service. A node that has a vote or was started with `--expect` also requires that the fleet has all
-its voters, that one more of them can fail, and that it has a copy of each reachable voter's shared memory.
+its voters, that one more of them can fail, and that it has a copy of each reachable voter's shared memory. Such a
+node is also not ready while a second machine is using its keys, or those of a voter.
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ from consensus.quorum import SMALL_FEDERATION
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.reachability import failure_tolerance, reach
 from mesh.protocol.core.service import Service
+from mesh.protocol.discovery.clones import Clones
 from mesh.protocol.lifecycle import Lifecycle
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
@@ -26,10 +28,11 @@ from zenmesh import results
 class Readiness(Service):
     """Adds `readiness` to `status`."""
 
-    def __init__(self, context: Context, signing: Signing, sync: AntiEntropy) -> None:
+    def __init__(self, context: Context, signing: Signing, sync: AntiEntropy, clones: Clones) -> None:
         self._context = context
         self._signing = signing
         self._sync = sync
+        self._clones = clones
         # True until the node has a vote, or has found that no voter needs replacing.
         self._awaits_vote = context.config.autopilot and context.config.expect > 0
 
@@ -64,6 +67,9 @@ class Readiness(Service):
     def _voters_obstacle(self, me: Member, now: Instant) -> str:
         context, seen = self._context, reach(self._context, now)
         electorate, expect = context.chain.state.membership.electorate, context.config.expect
+        for member in me, *(m for m in context.chain.members() if m.certified_weight):
+            if finding := self._clones.finding_about(member.peer, now):
+                return finding
         if seen.has_vote and not me.weight:
             return "this node is waiting for its vote"
         if electorate < expect:

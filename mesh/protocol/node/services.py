@@ -96,7 +96,7 @@ def make_services(
     shared, polls = SharedMemory(context, writer), LongPolls(context)
     probes, relays = Probes(context), Relays(context)
     detector = Detector(context, driver, probes)
-    tickets = Tickets(context, signing, writer)
+    tickets, clones = Tickets(context, signing, writer), Clones(context)
     admission = Admission(context, signing, authority, secrets, tickets, relays)
     services = [
         Penalties(context),
@@ -106,7 +106,7 @@ def make_services(
         VoteRecovery(context, own_log, driver, voting),  # HEARD goes before HELLO
         FleetMeetings(context, fleet),  # so does FLEET_ANSWER
         handshake,
-        Clones(context),
+        clones,
         announcing,
         AddressQuery(context, announcing),
         Census(context),
@@ -149,7 +149,7 @@ def make_services(
         Watches(context, polls, shared),
         writer,  # after all services that write
         LifecycleTracker(context, signing, sync),
-        Readiness(context, signing, sync),
+        Readiness(context, signing, sync, clones),
         OwnEntries(context, writer, sync),  # after the lifecycle, which it waits for
         polls,  # after all services that change a log
     ]

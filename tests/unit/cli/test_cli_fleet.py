@@ -17,6 +17,7 @@ from frontends.cli.main import main
 from frontends.cli.maintenance.doctor_checks import State, _clones, _Subject, examine
 from frontends.cli.maintenance.service import save_options
 from frontends.cli.node.fleet import parse_fleet_options
+from tests.support.trees import sh
 
 
 def test_a_secret_is_private_and_is_replaced_only_on_request(tmp_path: Path, capsys) -> None:
@@ -148,8 +149,17 @@ def test_abandoning_a_federation_keeps_the_rules_that_autopilot_requires(
     assert (genesis.name, genesis.version) == ("new", after)
 
 
-@pytest.mark.parametrize(("cloned", "command"), [("web1", "`mv /data /data.copied`"), ("web2", "`zenmesh status`")])
+@pytest.mark.parametrize(("cloned", "command"), [("web1", "`mv /data /data.copied "), ("web2", "`zenmesh status`")])
 def test_doctor_does_not_send_a_copied_fleet_machine_for_a_ticket(cloned: str, command: str) -> None:
     status = {"swarm": "web1", "fleet": {"expect": 3}, "clones": [{"swarm": cloned, "reason": "two nodes"}]}
     (check,) = _clones(_Subject(home=Home(Path("/data")), status=status))
     assert command in check.advice
+
+
+def test_command_for_a_copied_home_keeps_the_settings_but_not_the_identity(tmp_path: Path) -> None:
+    home = Home.create(tmp_path / "my node", {"swarm": "web1", "project": "shop", "replace_voter_after_s": 7}, {})
+    status = {"swarm": "web1", "fleet": {"expect": 3}, "clones": [{"swarm": "web1", "reason": "two nodes"}]}
+    (check,) = _clones(_Subject(home=home, status=status))
+    sh(tmp_path, check.advice.split("`")[1])
+    config = Home.create(home.path, {"swarm": "web2"}, {}).config()
+    assert (config.swarm, config.project, config.replace_voter_after_s) == ("web2", "shop", 7)

@@ -65,7 +65,8 @@ class FleetAdmission(Service):
     def status(self, now: Instant) -> Mapping[str, object]:
         if self._holder.secret is None:
             return {}
-        return {"fleet": results.Fleet(expect=self._context.config.expect, admits=self._holder.votes)}
+        config = self._context.config
+        return {"fleet": results.Fleet(expect=config.expect, admits=self._holder.votes, autopilot=config.autopilot)}
 
     def warnings(self, now: Instant) -> Iterator[str]:
         """Warn about an offline member that may have been reinstalled: a machine with the same name is online.
