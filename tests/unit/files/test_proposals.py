@@ -128,9 +128,9 @@ def test_the_branch_is_the_diff_and_nothing_else_changes_or_runs(repo, tmp_path)
     after = exactly(repo)
     assert not (tmp_path / "ran").exists()
     assert all(after[path][::2] == was[::2] for path, was in before.items())
-    assert all(
-        path.startswith((".git/objects", ".git/refs/heads/change", ".git/logs")) for path in after.keys() - before
-    )
+    written = ".git/objects", ".git/refs/heads/change", ".git/refs/zenmesh", ".git/logs"
+    assert all(path.startswith(written) for path in after.keys() - before)
+    assert sh(repo, "git for-each-ref '--format=%(objectname)' refs/zenmesh").split() == [commit]
     assert sh(repo, f"git rev-parse {name} {name}^").split() == [commit, start]
     assert sh(repo, "git diff-tree -r -p --binary -M change^ change").encode() == proposal.diff()
     assert sh(repo, "git cat-file -s change:app.py") == "10\n"
