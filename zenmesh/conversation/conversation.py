@@ -33,17 +33,17 @@ _OF_A_TURN = ("max_usd", "max_tokens")
 def limits_after(last: TaskInfo) -> dict[str, Any]:
     """Return the spending limits for the turn that follows `last` in a chat.
 
-    Another client may have sent `last` with limits that differ from those that the chat's user set. For each limit,
-    the lower of the two values is used.
+    Each limit is the lower of two values: the one that the user set in the chat, and the one on the turn `last`. The
+    two can differ if `last` was sent from another client.
     """
     limits: dict[str, Any] = dict(last.get("limits", {}))
     return limits | {name: min(own, limits.get(name, own)) for name, own in notes.recall(last).limits.items()}
 
 
 def has_own_check(turn: TaskInfo) -> bool:
-    """Return True if the check ran for this turn.
+    """Return True if the project's check command ran during this turn.
 
-    A turn that changed no files only repeats an earlier check result.
+    If a turn changes no files, the check is not run again, and the turn reports an earlier turn's result.
     """
     from zenmesh.files.git.returned import tree_id
 
@@ -62,8 +62,8 @@ def next_turn(
 ) -> Task:
     """Submit the next turn of a chat, continuing from the turn `last`.
 
-    If there is no previous turn, this starts a new conversation. `replaced` may then name a turn whose settings the
-    new conversation inherits.
+    If `last` is None, a new conversation is started. In that case, `replaced` can be the ID of a turn from which to
+    copy the settings.
     """
     if isinstance(last, str):
         last = turn_to_continue(client._session, last, None)
@@ -468,7 +468,7 @@ class Conversation:
     def _tell_committed(self, place: Path, applied: Applied, undone: Sequence[Change]) -> None:
         """Warn if an undo has reverted changes that the user had already committed.
 
-        An undo only restores the working tree, so the user's commits still contain the changes.
+        An undo restores the working tree but does not modify commits, so the changes remain in the git history.
         """
         from zenmesh.files.borrower.git_sending import committed_between
         from zenmesh.files.git import git
@@ -486,8 +486,8 @@ class Conversation:
     def _tell_taken_away(self, work: Task) -> None:
         """Warn if changes that were applied from earlier turns are no longer in the user's files.
 
-        A git operation may have removed them. Applying `work` does not bring them back, because its patch does not
-        include changes that were already applied.
+        This can happen after a git operation. Applying the turn `work` will not restore those changes, because its
+        patch omits everything that was applied before.
         """
         from zenmesh.common.manifest import shown
         from zenmesh.files.borrower.pending import reverted_applies

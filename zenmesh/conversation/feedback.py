@@ -104,8 +104,8 @@ def prepare(
     """Check out the pull request, and return the message that asks the agent to fix it. Raises ZenmeshError.
 
     `conversation` is continued only if it has already worked on this pull request and has no unapplied changes.
-    Otherwise, it is reset, so that the fix starts a new conversation with the same settings. This keeps unrelated
-    changes out of the pull request, since each turn builds on the unapplied changes of earlier turns.
+    Otherwise, a new conversation is started with the same settings. Each turn builds on the unapplied changes of
+    earlier turns, so continuing could add unrelated changes to the pull request.
     """
     status, to = fix.status, fix.status.to
     status.checkout.check(fix.merges)

@@ -82,9 +82,11 @@ def missing_files(
 ) -> dict[Path, bool]:
     """Find the files that a prompt mentions but that the agent would not receive.
 
-    Return a mapping from each file to whether the user must confirm before it is attached. A screenshot that the user
-    dragged into the terminal needs no confirmation. However, a path that merely appears in a longer pasted text
-    (`pastes`), such as a log, is not treated as dragged in.
+    Return a mapping from each file to a flag that is True if the user must confirm attaching it. A screenshot that
+    the user dragged into the terminal needs no confirmation.
+
+    `pastes` holds the parts of the prompt that were pasted. A path inside a longer paste, such as a log, does not
+    count as a dragged file.
     """
     if not (named := dict(named_files(text, directory / conversation.start_in))):
         return {}

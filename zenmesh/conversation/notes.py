@@ -26,7 +26,7 @@ class Note:
 def recall(turn: Mapping[str, Any]) -> Note:
     """Return the stored choices for the conversation that `turn` belongs to.
 
-    The result is empty if all of the conversation's turns were sent from another machine.
+    The choices are stored on the machine that sent the turns. On any other machine, the result is an empty `Note`.
     """
     with suppress(OSError, ValueError, TypeError):
         return Note(**json.loads(_file(turn).read_bytes()))

@@ -83,9 +83,9 @@ def who_pays(client: Client, offers: Sequence[Offer]) -> str:
 def _withdrawn(
     client: Client, status: Mapping[str, Any], offers: list[Offer], type_: str | None, to: Sequence[str]
 ) -> str:
-    """Return a message that explains that a lender has stopped offering an agent that the user recently used.
+    """Return a message saying that a lender has stopped offering an agent that the user recently used.
 
-    This only applies to a lender that is online.
+    Offline lenders are not considered. Return "" if no online lender has withdrawn such an agent.
     """
     others = (row for row in status["members"] if row["swarm_id"] != status["swarm_id"] and row["connected"])
     online = {row["swarm"] for row in others if not to or row["swarm"] in to}

@@ -38,9 +38,9 @@ _UNSET: dict[str, object] = {
 class Project:
     """Computes the fields of a task request that come from `.zenmesh.toml`, and stores them in `fields`.
 
-    `parent` is the previous turn, if there is one. In a chat, a setup or check command that the user specified keeps
-    overriding the project file in later turns. Outside a chat, a later turn rereads the file only if the repository
-    is specified again. Raises UsageError.
+    `parent` is the previous turn, if there is one. In a chat, the file is read again for every turn, but a setup or
+    check command that the user specified earlier still takes precedence. Outside a chat, the file is read only if
+    `options` includes `repo`. Raises UsageError.
     """
 
     def __init__(

@@ -15,11 +15,11 @@ OPEN = ("working", "waiting", "revising")
 
 
 def current_requests(client: Client) -> list[ChangeRequest]:
-    """Return the node's sent and received change requests that are still open, or whose outcome is still in the
-    inbox.
+    """Return the change requests that this node has sent or received, and that are still current.
 
-    Sent and received requests are fetched separately. If either call fails, for example on an older node or without
-    the required scope, those requests are left out.
+    A request is current while it is open, or while its outcome is in the node's inbox. Sent and received requests are
+    fetched with separate API calls. If one call fails, for example because the node is too old or the client lacks
+    permission, only the other call's requests are returned.
     """
     rows: list[ChangeRequest] = []
     for operation in ("request/sent", "request/received"):
@@ -41,9 +41,9 @@ class RequestWatch:
         return any(stage in OPEN for stage, _ in self._stages.values())
 
     def news(self, turn: str) -> list[TaskInfo]:
-        """Return the turns of the change requests whose stage has changed since the last call.
+        """Return the turn of each change request that has progressed since the last call.
 
-        `turn` is the conversation's latest known turn.
+        `turn` is the ID of the latest known turn in the conversation that made the requests.
         """
         fields = {"conversation": turn, "after": turn, "results": False}
         rows: list[TaskInfo] = self._client.call("conversation/show", fields).get("requested", [])

@@ -86,8 +86,8 @@ def restricted(
 ) -> TaskOptions:
     """Apply the restrictions from the user's settings file to a task's options. Raises UsageError.
 
-    Restrictions apply only if they are enabled for this client, and only to a task that sends files, continues a
-    conversation or uses a coding agent.
+    The options are returned unchanged if restrictions are disabled for this client. They are also unchanged unless
+    the task sends files, continues a conversation or uses a coding agent.
     """
     if not (rules := restrictions(ignored=session.restrictions is None)):
         return options

@@ -117,7 +117,7 @@ class Authorship:
     def _user_edits(self, path: bytes) -> Iterator[Change]:
         """For each turn, yield the uncommitted change that the user had in `path` when the turn was sent.
 
-        Versions that came from applying the agent's work are skipped.
+        A version of the file that is identical to one that the agent wrote does not count as the user's change.
         """
         agents = [change.after for change in self._agents.get(path, ())]
         for sent in self._sent:

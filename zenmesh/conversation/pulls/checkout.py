@@ -215,9 +215,9 @@ class Checkout:
     def _fetched_heads(self) -> Iterator[str]:
         """Yield commits that used to be the pull request's head, according to the local branch's reflog.
 
-        The reflog entries of pulls and fetches are used. If the fetched commit is the user's own, it could be
-        unpushed work from another clone. Such a commit is only yielded if it was fetched from the forge's ref for the
-        pull request, such as `refs/pull/12/head`.
+        The commits come from reflog entries that `git pull` and `git fetch` wrote. A fetched commit whose committer
+        is the user might be unpushed work from another clone. It is therefore skipped, unless it was fetched from the
+        forge's pull request ref, such as `refs/pull/12/head`.
         """
         assert self._to.open is not None
         forge_ref = re.compile(rf" \+?refs/(pull|merge-requests)/{self._to.open.number}/head:")

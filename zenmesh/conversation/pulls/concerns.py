@@ -109,7 +109,7 @@ def _new_secrets(push: Push, work: Work, named: Collection[str]) -> Iterator[byt
     A file is reported if a commit creates it, or adds lines to it that the agent did not write. Every commit is
     inspected, because a push publishes a file even if a later commit deletes or empties it.
 
-    The user is already being warned about the files in `named`, so those are reported only if a commit creates them.
+    `named` lists files that another warning already covers. These are reported only if a commit creates them.
     """
     for commit in push.new:
         for path, change in changes_of(push.repository.top, commit).items():

@@ -165,7 +165,7 @@ class Destination:
     def _read_notes(self) -> dict[str, PushRecord]:
         """Return the push records of this conversation, plan or review, keyed by branch.
 
-        If another conversation has pushed the branch on which this work started, that branch's record is included
+        If the work started on a branch that `/pr` pushed from another conversation, that branch's record is included
         too.
         """
         noted = self._notes.read()
@@ -209,8 +209,8 @@ class Destination:
     def _choose_base(self, chosen: str, noted: dict[str, PushRecord]) -> None:
         """Choose the pull request's base branch.
 
-        This also sets `earlier` to the records of what this conversation, plan or review has pushed to other
-        branches. Those commits may have been merged in the meantime.
+        This also sets `self.earlier` to the records of this work's earlier pushes to other branches, since the
+        commits in those pushes may already have been merged.
         """
         earlier = {name: one for name, one in list(noted.items())[-_EARLIER:] if one.tips}
         merged = {name: one for name, one in earlier.items() if one.merged_in or self._is_merged(name, one)}

@@ -72,11 +72,16 @@ class Finder:
         self._current = git.branch_of(self._top)
 
     def _find(self) -> Destination:
-        """Choose the head branch.
+        """Choose the pull request's head branch, and return its `Destination`.
 
-        A branch that the user specified is always used. Otherwise the current branch or the conversation's last
-        pushed branch is preferred if it has a pull request. The fallback is the current branch, or a new one if the
-        current branch cannot be a head.
+        The order of preference is:
+
+        1. The branch that the user specified.
+        2. The current branch, if it has a pull request.
+        3. The branch that the conversation last pushed, if it has a pull request. If the current branch can be a head
+           too, that pull request must be open and must have been started from the current branch.
+        4. The current branch, if it can be used as a head.
+        5. A new branch.
         """
         if self._options.branch:
             return self._named(self._options.branch)

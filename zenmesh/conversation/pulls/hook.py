@@ -29,13 +29,13 @@ def has_hook(top: Path) -> bool:
 
 
 def applied_files(top: Path, base: str, commits: Sequence[str], uncommitted: Collection[str]) -> list[str]:
-    """Return the files that `commits` changed and whose changes appear to be present in the working tree.
+    """Return the files that `commits` changed, if those changes appear to be present in the working tree.
 
     A change counts as present if the file is untracked, or if the file differs both from `base` and from its version
     before `commits`.
 
-    `commits` is ordered oldest first. The first commit may only be a snapshot of the user's uncommitted edits, so it
-    is ignored if all of the files that it changes are in `uncommitted`.
+    `commits` is ordered oldest first. `uncommitted` lists the files in which the user had uncommitted edits. If the
+    first commit changes only those files, it is assumed to be a snapshot of the user's edits and is ignored.
     """
 
     def listed(*arguments: str) -> set[str]:

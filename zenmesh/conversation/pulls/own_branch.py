@@ -132,7 +132,7 @@ class OwnBranch:
             )
 
     def _removed(self, edited: set[bytes]) -> list[str]:
-        """Return the files in `edited` whose changes on this branch have been reverted in the working tree.
+        """Return the files in `edited` for which the working tree reverts a change that was committed on this branch.
 
         For example, `/rewind` reverts the working tree but leaves the commits in place.
         """

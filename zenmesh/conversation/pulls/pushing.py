@@ -29,10 +29,11 @@ def check_push(to: Destination) -> None:
 
 
 class Push:
-    """A push of the work that ends at the commit `tip`. `made` lists the commits that zenmesh created for the work.
+    """Pushes the commits up to `tip` to a pull request's branch. Raises ZenmeshError.
 
-    If other people have pushed to the remote branch, the work is merged with their commits. If `is_user_branch` is
-    true, no merge is made, and the branch is pushed as it is. Raises ZenmeshError.
+    `made` lists the commits that zenmesh created. If other people have pushed to the remote branch, their commits are
+    merged with `tip` before the push. That merge is skipped if `is_user_branch` is true: the user's own branch is
+    always pushed unchanged.
     """
 
     def __init__(
@@ -136,18 +137,14 @@ class Push:
             )
 
     def _continues(self, remote: str) -> bool:
-        """Return True if the work was started on the branch that is being pushed, and is a fast-forward of
-        `remote`.
-        """
+        """Return True if the work started on the branch being pushed, and descends from the commit `remote`."""
         return self._to.is_start and self.repository.is_ancestor(remote, self._tip)
 
     def _may_replace(self, remote: str) -> bool:
         return set(self.between(remote, self._tip, self._to.base_commit)) <= set(self._to.pushed.commits)
 
     def _joined(self, remote: str) -> str:
-        """Merge the work that is new since the last push into `remote`, the remote branch's tip, and return the
-        commit.
-        """
+        """Merge the unpushed work into `remote`, the tip of the remote branch, and return the resulting commit."""
         to, repository = self._to, self.repository
         advice = f"Check out {to.source.name}/{to.branch} and continue from there, or specify a new branch"
         there = (one for one in reversed(to.pushed.tips) if repository.commit_of(one))

@@ -156,9 +156,10 @@ class _Rebase:
         return None
 
     def _fork_with(self, merged: list[_Merged]) -> str:
-        """Return the tree of the fork point, with the already merged changes applied to it.
+        """Return the tree of the commit at which the work left the base branch, with the changes in `merged` applied.
 
-        The new work is the difference between this tree and the last commit.
+        `merged` lists the parts of the work that earlier pull requests have merged. Comparing the returned tree with
+        the work's last commit therefore gives the changes that are not merged yet.
         """
         tree = self._writer.tree_of(self._fork)
         files = CommitFiles(self._repository, self._work.tip)
@@ -187,9 +188,9 @@ class _Rebase:
         return files.get(path) != edit.base
 
     def _after(self, merged: list[_Merged], commits: list[str]) -> list[str]:
-        """Return the `commits` that come after the last merged commit.
+        """Return `commits` without the leading commits that an earlier pull request has already merged.
 
-        A commit that was recreated with a new ID is recognized by its tree.
+        Commits are compared by their trees, so a merged commit is recognized even if it was recreated with a new ID.
         """
         ends = [end for one in merged for end in (one.last, one.original) if end]
         options = "--ignore-missing", "--format=%T", *ends, f"^{self._fork}"

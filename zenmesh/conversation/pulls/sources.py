@@ -60,8 +60,8 @@ def task_destination(turn: Task | None, directory: Path | None, options: PullReq
 def local_name(to: Destination) -> str:
     """Return the name of the local branch to write a conversation's work to. Raises DirectoryError.
 
-    This is normally the pull request's head branch. If the user has checked that branch out or moved it since the
-    last push, a numbered variant of its name is used.
+    This normally has the same name as the pull request's head branch. If the user has checked that branch out or
+    moved it since the last push, a suffix such as `-2` is added to the name.
     """
     if to.pushed.tips or (to.is_start and to.open):
         for name in (to.branch, *(f"{to.branch}-{number}" for number in range(2, _SPARE_NAMES))):
@@ -283,9 +283,9 @@ def _agent(turn: TaskInfo) -> str:
 
 
 def _checker(turn: TaskInfo) -> str:
-    """Return the name of the lender that reported the check result.
+    """Return the name of the lender that ran this turn's check command.
 
-    Return "" if a best-of-N comparison ran the check in the user's own sandbox.
+    Return "" if the check ran in the user's own sandbox, as it can when several agents' results are compared.
     """
     comparison = turn.get("comparison")
     return "" if comparison and not comparison["no_sandbox"] else turn["swarm"] or ""

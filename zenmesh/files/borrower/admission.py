@@ -91,7 +91,7 @@ class ChangeFilter:
         return found if survey is None else found | survey.rule_paths()
 
     def _own_files(self, changes: Mapping[bytes, Blob | None]) -> set[bytes]:
-        """Return the paths whose on-disk version the agent has never seen."""
+        """Return the paths in `changes` where the user's file on disk has contents that the agent has never seen."""
         sent, survey, own = self._conversation.sent, self._conversation.survey, set[bytes]()
         if survey is not None:
             with working_tree(survey.place) as tree:

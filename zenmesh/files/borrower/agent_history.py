@@ -97,8 +97,8 @@ class AgentHistory:
     def step(self, commit: Commit, message: str, changes: Changes, moved: Container[bytes] = ()) -> Step:
         """Return a `Step` that describes how to recreate the agent's `commit` with the given `changes`.
 
-        `moved` contains the paths that the user has committed since the task was sent. If `commit` is a rebased copy
-        of one of the user's commits, the step keeps the original author and message.
+        `moved` contains the paths that the user's own commits have changed since the task was sent. If `commit` is a
+        rebased copy of one of the user's commits, the step keeps the original author and message.
         """
         entries = {path: entry for path, entry in self.entries_of(commit).items() if path not in moved}
         own = {path: blob for path, blob in changes.items() if path not in entries}

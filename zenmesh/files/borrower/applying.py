@@ -184,10 +184,10 @@ def _lacking_among(
 
 
 def _note_rules(sent: bytes, place: Path) -> None:
-    """Add the current ignore rules to the conversation's stored rules before undoing an apply.
+    """Before an undo, add the current ignore rules to the rules that are stored for the conversation.
 
-    The undo may remove a line that the agent added to `.gitignore`. Storing the rule first keeps the matching files
-    private in later turns.
+    The undo may remove a line that the agent added to `.gitignore`. Because the stored rules still contain that line,
+    the files that it matches will not be sent in later turns.
     """
     if _top_of(place) is not None:
         today, origin = DirectoryScan(place, repo=True).rules, origins.recall(sent)

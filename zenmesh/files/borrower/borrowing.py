@@ -130,7 +130,8 @@ def pack_allowed(
 def note(root: bytes, survey: DirectoryScan, rules: Rules, kept: Collection[bytes] = ()) -> None:
     """Record which directory the files with the hash `root` were sent from, and which ignore rules applied.
 
-    If `root` already has a record, the rules in that record are kept, because they are at least as strict as `rules`.
+    If the same files were sent before, the rules recorded at that time are not replaced, because they are at least as
+    strict as `rules`.
     """
     origin = origins.recall(root) or origins.Origin(str(survey.place), list(rules.exclude), rules=rules)
     origin.branch = None if survey.checkout is None else current_branch(survey.place)
@@ -259,8 +260,9 @@ def _check_not_excluded(place: Path, rules: Rules) -> None:
 def _with_own_rule(survey: DirectoryScan) -> set[bytes]:
     """Return the tracked files that match a git ignore rule, or are marked skip-worktree or assume-unchanged.
 
-    Git ties such a file's special status to its exact name. If the name on disk differs in case or Unicode form, a
-    branch created from the result could lose the file or expose its private contents.
+    Git matches these rules and flags by name. If such a file is spelled differently on disk (in case or Unicode
+    form), they may no longer apply to it. A branch created from the task's result could then omit the file, or
+    include contents that should stay private.
     """
     return {*survey.known.unwatched, *map(os.fsencode, survey.git.tracked if survey.git else ())}
 

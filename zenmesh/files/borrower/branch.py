@@ -74,7 +74,7 @@ def check_branch(
     """Check that a task in `conversation` may write the branch `name`.
 
     Return the branch's tip, or "" if the branch does not exist yet. Raises DirectoryError if the branch contains work
-    from anywhere else.
+    that did not come from this conversation.
 
     `whose` and `advice` only affect the error message. `whose` is the noun for the branch's owner, such as
     "conversation", and `advice` replaces the default suggestion.
@@ -310,11 +310,10 @@ class _Builder:
         return self._unless_empty(*self._commit_all(files, data, history, final))
 
     def _merged_with_start(self, patch: Patch) -> Changes:
-        """Merge the agent's edits with the branch's starting commit, for files that the agent had an outdated copy
-        of.
+        """Merge the agent's edits into the branch's starting commit, for files that changed after the agent got them.
 
-        The agent's copy is outdated if it was sent before the user pulled or switched branches. Return the merged
-        files. Raises DirectoryError on a conflict.
+        A file can change in this way if the user pulls or switches branches between turns. Return the merged files.
+        Raises DirectoryError on a conflict.
         """
         origin, tree = self._conversation.origin, self._tree
         paths = patch.edits.keys() & (map(os.fsencode, origin.kept) if origin else tree.tree.local)
@@ -332,9 +331,9 @@ class _Builder:
         return {path: merge.writes.get(path, start[path]) for path in edits}
 
     def _removed(self, final: Changes, applied: Collection[bytes]) -> list[bytes]:
-        """Return the files in which the branch contains changes that the user has since reverted.
+        """Return the files in which the user has reverted a change that the new branch still contains.
 
-        Only changes that were uncommitted, and that the user reverted after the last turn, are considered.
+        This covers only uncommitted changes that the user reverted in the working tree after the last turn.
         """
         with working_tree(self._place) as disk:
             had = {path: blob if path in applied else self._tree.own(path) for path, blob in final.items()}
@@ -403,7 +402,11 @@ class _Builder:
         return (self._describe and self._describe(*trees)) or summary_of(changed_between(self._place, *trees))
 
     def _commit_user_changes(self, all_uncommitted: Changes, commits: list[Changes]) -> str:
-        """Commit the user's uncommitted changes, except for changes that the agent was asked to commit itself."""
+        """Commit the user's uncommitted changes, and return the commit that the agent's commits should build on.
+
+        Changes that the agent has already committed unmodified are left out, so that they stay in the agent's
+        commits.
+        """
         uncommitted, final = (
             dict(all_uncommitted),
             {path: blob for changes in commits for path, blob in changes.items()},
@@ -434,11 +437,13 @@ class _Builder:
         return self._commit(final, [parent], f"{message}\n\n{LEFT}")
 
     def _to_add_to(self, tip: str, final: str) -> str:
-        """Return the commit on which to build the branch's new commits.
+        """Return the commit on which to build new commits when updating an existing branch.
 
-        This is normally the branch's previous tip. However, the unpushed commits are discarded if their messages may
-        contain the user's prompt, or if they add lines that have since been removed. In that case, return the parent
-        of the oldest unpushed commit.
+        This is normally the branch's previous tip. The branch's unpushed commits are discarded, by returning the
+        parent of the oldest one, in two cases:
+
+        - Commit messages must be safe to publish (`inert`), since the old messages may contain the user's prompt.
+        - The unpushed commits add lines that are no longer in the tree `final`.
         """
         old = self._old[-1].id
         unpushed = self._writer.ask("rev-list", old, "--not", "--remotes", *filter(None, [tip]), "--").split()

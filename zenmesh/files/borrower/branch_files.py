@@ -108,8 +108,8 @@ class BranchFiles:
     ) -> Changes:
         """Return the files in the agent's working tree that may differ from the agent's last commit.
 
-        `committed` are the paths that the agent's commits touched. `differing` are the paths that differ between the
-        agent's last commit and the user's commit.
+        `committed` lists the paths that the agent's commits changed. `differing` lists the paths that differ between
+        the agent's last commit and the commit that the user had checked out.
         """
 
         def final(path: bytes) -> Blob | None:
@@ -120,7 +120,7 @@ class BranchFiles:
         return self.taken({path: final(path) for path in committed}) | self.taken(others, include)
 
     def kept(self) -> Changes:
-        """Return the paths that keep the version from the user's commit, regardless of the agent's changes."""
+        """Return the paths that must stay as they are in the user's commit, even if the agent changed them."""
         others = self._tracked.keys() - self._submodules - {entry.path for entry in self._tree.tree.files()}
         paths = self._left_out | self._private | {path for path in others if not self._was_sent(path)}
         return {path: OWN_VERSION if path in self._tracked else None for path in paths - self._aside}

@@ -112,7 +112,7 @@ def combine(sent: bytes, parts: Sequence[Part], store: Chunks) -> Combined:
 
 
 def _for_later(patch: Patch, later: SentTree | None) -> dict[bytes, Edit]:
-    """Return the edits in `patch`, omitting edits to existing files that are not sent with the `later` task."""
+    """Return the edits in `patch`, except for edits to existing files that the `later` task does not receive."""
     edits = patch.edits.items()
     return {path: edit for path, edit in edits if later is None or edit.base is None or later.base(path) is not None}
 
@@ -268,8 +268,8 @@ class _History:
     ) -> str:
         """Add an agent's commits to the history, and return the last commit.
 
-        If the commits are corrupt or are not based on the conversation's starting files, return `BASE`, the
-        placeholder ID for those files.
+        If the commits are corrupt, or do not descend from the files that the conversation started with, return
+        `BASE`. That constant is the placeholder commit ID for those starting files.
         """
         names = {BASE: BASE}
         try:

@@ -42,10 +42,10 @@ class CommitNotes:
     def tell(
         self, made: Sequence[Made], tip: str, mixed: Collection[bytes], whole: Collection[bytes], report: Report
     ) -> None:
-        """Report the files that a hook changed, and any lines from the user that were committed.
+        """Tell the user which files a git hook changed, and which of the user's own edits ended up in the commits.
 
-        `mixed` are the files in which the user's edits overlap the agent's. `whole` are the files that were committed
-        as they are in the working tree.
+        `mixed` lists the files in which the user's edits overlap the agent's. `whole` lists the files that were
+        committed exactly as they are in the working tree.
         """
         top = git.top_of(self._place)
         by_hook = defaultdict[bytes, list[str]](list)  # the commits in which each file is not as planned

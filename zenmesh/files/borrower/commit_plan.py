@@ -59,8 +59,8 @@ class Turn(NamedTuple):
 class _Step(NamedTuple):
     """The edits that the agent made in one turn.
 
-    `moved` contains the paths that the user has committed since that turn. Those commits may already include some of
-    the edits.
+    `moved` contains the paths that the user's commits have changed since that turn. For those paths, the agent's
+    edits may already be committed.
     """
 
     message: str
@@ -192,9 +192,9 @@ class Plan:
         return _leading_to(self.history.last, steps), rest
 
     def lacking(self) -> set[bytes]:
-        """Return the files whose changes by the agent are missing from the planned commits.
+        """Return the files that the agent changed, but whose changes are missing from the planned commits.
 
-        Files that were rejected by a rule (`self.refused`) are not included.
+        Files that are not allowed to be committed (`self.refused`) are not included.
         """
         others = self._offered.keys() - self.final.keys() - set(self.merge.resolved if self.merge else ())
         edits = {path: edit for path in others if (edit := self._offered[path]).sent != edit.result}
@@ -278,9 +278,9 @@ class Plan:
     def _changes_of(self, commit: Commit) -> Changes:
         """Return the changes in one of the agent's commits that are allowed to be committed.
 
-        A change is allowed if its path is in the planned final changes (`self.final`). For a commit that is not on
-        the agent's first-parent chain, a change is also allowed if the same file version is already in the history
-        that was sent.
+        A change is allowed if its path is in `self.final`, the files that the plan changes overall. A commit on a
+        side branch (one that the agent merged) may also change a file to a version that is already in the user's git
+        history.
         """
         if (replayed := self._replayed.get(commit.id)) is not None:
             paths = replayed.keys() & self.final
@@ -296,8 +296,8 @@ class Plan:
     def _on_line(self, step: Step, commit: Commit, done: Changes) -> Step:
         """Return a copy of the planned commit `step`, without the changes that the branch already contains.
 
-        `done` maps each path to its version after the previous planned commits. This method updates `done` with the
-        files in `step`.
+        `commit` is the agent's commit that `step` recreates. `done` maps each path to its version after the preceding
+        steps, and is updated in place with the changes from this step.
         """
         new = {path: blob for path, blob in step.changes.items() if blob != done[path]}
         taken = {path: blob for path, blob in self._replayed[commit.id].items() if path in (step.entries or ())}
@@ -399,8 +399,8 @@ class Plan:
     ) -> dict[str, Changes]:
         """Replay the agent's first-parent commits onto the user's commit, and return their changes by commit ID.
 
-        If the agent did not modify a file after committing it, the replayed version also becomes that file's final
-        version in `self.final`.
+        This also updates `self.final`, the final version of each file: if the agent made no further edits to a file
+        after committing it, the replayed version is used.
         """
         files, stuck, last, found = dict(self._old), set[bytes](), Changes(), dict[str, Changes]()
         for commit, given in zip(self.line, line_edits, strict=True):

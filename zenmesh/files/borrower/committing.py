@@ -73,9 +73,9 @@ class Planned(NamedTuple):
 class Commits:
     """Creates git commits from the agent's changes, after they have been applied to the working tree.
 
-    `turns` lists the turns to commit, oldest first. If a check has passed, `checked` is the ID of the tree that it
-    ran on, or an empty string if that is unknown. A warning then lists any files that the check did not cover.
-    Methods raise DirectoryError.
+    `turns` lists the turns to commit, oldest first. `checked` is the ID of the tree on which the project's check
+    passed, "" if that tree is unknown, or None if no check passed. Unless it is None, the user is warned if the
+    committed files differ from the checked files. Methods raise DirectoryError.
     """
 
     turns: Sequence[Turn]
@@ -181,7 +181,8 @@ class _Maker:
     def make(self, steps: Sequence[Step], rest: Step, *, user_message: str) -> str:
         """Create a commit for each of `steps` and for the final step `rest`. Return the last commit.
 
-        If git rejects a commit, the commits created before it are still reported.
+        If git rejects one of the commits, the user still gets the usual report on the commits that succeeded before
+        it.
         """
         plan = self._plan
         if user_message:

@@ -24,7 +24,7 @@ from zenmesh.files.trees.paths import in_git
 def fork_on_disk(conversation: Conversation, own: Overlay, include: Sequence[str]) -> Fork:
     """Return the merge base (`Fork`) for merging a task's result into the working tree.
 
-    `own` is a view of the working tree as it would be if this task's changes had never been applied.
+    `own` is a view of the working tree without any changes that were already applied from this task.
     """
 
     def moved() -> set[bytes]:

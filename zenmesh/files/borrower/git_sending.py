@@ -196,10 +196,10 @@ class _NextTurn:
         return files | {WORK: [msgspec.json.encode(work)]}
 
     def _without_repeats(self, work: Work, before: Sent, record: Sent, tell: Tell) -> Work:
-        """Drop the agent's merge or rebase from `work` if new commits on the user's branch have made it obsolete.
+        """Drop the agent's merge or rebase from `work` if the user's branch has since made it obsolete.
 
-        Keeping it could duplicate commits. A rebase is dropped whenever the user's branch has moved. A merge is
-        dropped only if the user's branch now contains the merged commits.
+        A rebase is obsolete once the user's branch has moved. A merge is obsolete once the user's branch contains the
+        merged commits. Keeping an obsolete merge or rebase could duplicate commits.
         """
         place, last = self._place, work.commit_of(work.head)
         foundations = [one for one in work.foundations_of(last) if was_sent(one, before, place)]
@@ -223,8 +223,9 @@ class _NextTurn:
     ) -> Work:
         """Rewrite the agent's commits without the changes that the user has since committed, removed or excluded.
 
-        The contents of the remaining changes are added to `blobs`. Dropping a file that the user has committed loses
-        no work: if the user committed only some of the agent's changes to it, the rest are still in the working tree.
+        The contents of the remaining changes are added to `blobs`. If the user has committed a file, all of the
+        agent's changes to it are dropped from the commits. No work is lost, because any part that the user did not
+        commit is still in the working tree.
         """
         current = {commit.id for commit in work.leading_to(work.commit_of(work.head))}
         known, dropped, commits = {commit.id for commit in work.commits}, dict[str, str](), list[Commit]()
@@ -233,10 +234,10 @@ class _NextTurn:
             return dropped.get(one, one if one in known or moved_to is None else BASE)
 
         def merged(one: str) -> str:
-            """Return the new ID for a merge commit's second or later parent.
+            """Map a parent of a merge commit, other than its first parent, to the ID to use in the rewritten history.
 
-            A parent from the user's git history normally keeps its ID. Once the user's branch contains that parent,
-            the ID is replaced by `BASE`, which stands for the conversation's starting files.
+            A parent from the user's git history keeps its ID until the user's branch contains it. After that, it maps
+            to `BASE`, the placeholder ID for the conversation's starting files.
             """
             place = self._place
             if moved_to and one not in known and was_sent(one, moved_to, place):

@@ -143,9 +143,10 @@ def _refs(top: Path, *arguments: str) -> dict[str, str]:
 
 
 def _reusable(note: Path, top: Path, tips: list[str], shallow: tuple[str, ...], store: Chunks) -> list[_Layer]:
-    """Return the history layers from the last send that can be reused, oldest first.
+    """Return the git packs ("layers") from the last upload of the history that can be reused, oldest first.
 
-    A layer can be reused if it and all older layers are still in the store and reachable from `tips`.
+    A layer is reusable if it is still in the store, its commits are reachable from `tips`, and all older layers are
+    reusable too.
     """
     layers: list[_Layer] = []
     with suppress(OSError, msgspec.DecodeError, DirectoryError, ManifestError):
@@ -160,10 +161,10 @@ def _reusable(note: Path, top: Path, tips: list[str], shallow: tuple[str, ...], 
 
 
 def _large(layers: list[_Layer]) -> int:
-    """Return how many of the oldest history layers (git packs) to keep when there are too many layers.
+    """Return how many of the oldest git packs in `layers` to keep when the history has too many packs.
 
-    The first layer is always kept. Counting stops at the first layer after it that is smaller than all newer layers
-    combined, or at half of `MAX_LAYERS`.
+    The oldest pack is always kept. Each following pack is kept as long as it is at least as large as all newer packs
+    combined. At most half of `MAX_LAYERS` packs are kept.
     """
     sizes = [layer.listing.size for layer in layers]
     return next((at for at in range(1, MAX_LAYERS // 2) if sizes[at] < sum(sizes[at + 1 :])), MAX_LAYERS // 2)

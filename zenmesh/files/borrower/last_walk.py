@@ -50,10 +50,10 @@ class LastWalk(msgspec.Struct, array_like=True):
     groups: Groups  # the summary of the index
 
     def following(self, index: int, entries: IndexEntries) -> LastWalk:
-        """Return a copy of this record that is valid for a new git index, for example after a commit.
+        """Return a copy of this record that is updated for a new git index, for example after a commit.
 
-        If the index entries for a section of the directory have changed, that section's cache key is cleared, so that
-        the section is walked again.
+        The record has one cache key for each section of the file listing. If a section's index entries have changed,
+        its key is cleared, so that the next walk examines that section again.
         """
         keys = self.keys.copy()
         for _, (first, last) in self.groups.items() ^ entries.groups.items():
@@ -94,7 +94,8 @@ class Candidates:
     def index(self, racy_ns: int) -> int | None:
         """Return a fingerprint of git's index.
 
-        Return None if the index cannot currently be trusted to show that a file is unchanged.
+        Return None if the index cannot be used to detect unchanged files, for example because it was modified less
+        than `racy_ns` nanoseconds before the scan began.
         """
         with suppress(OSError):
             status = os.stat(git.index_of(self.survey.place))

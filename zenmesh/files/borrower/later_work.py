@@ -34,10 +34,10 @@ class LaterWork:
         self._before = {path: blob and Blob.of(blob.kind, blob.read()) for path, blob in blobs.items()}
 
     def left_out(self, step: Step, planned: str, commit: str) -> str:
-        """Return the tree of `commit` without the changes that belong to later commits.
+        """Return the tree of `commit`, without any changes that a git hook staged but that belong to later commits.
 
-        Return "" if `commit` has no such changes. `planned` is the tree that was staged before the hook ran. The
-        hook's edits to lines in that tree are preserved.
+        Return "" if there are no such changes. `planned` is the tree that was staged before the hook ran. If the hook
+        edited lines of that tree, for example to format them, those edits are kept.
         """
         plan = self._plan
         if not (later := self._later.get(step.id)):

@@ -123,8 +123,9 @@ class Merge:
     def _started(self, path: bytes, edit: Edit) -> Edit:
         """Choose the merge base for one file, and return `edit` with that base.
 
-        If the user's file is identical to the version that the agent received (`edit.sent`), that version becomes the
-        base. This happens after an earlier turn was applied, or after an interrupted apply.
+        The base is normally `edit.base`. If the user's file is identical to the version that the agent received
+        (`edit.sent`), that version is used instead. The two are identical if, for example, the user has applied the
+        previous turn.
         """
         return (
             replace(edit, base=edit.sent)
@@ -199,8 +200,8 @@ class Merge:
     def _is_taken(self, path: bytes, versions: Unmerged) -> bool:
         """Return True if git's merge output for a conflicting path should be written.
 
-        The output is written if it combines lines from both sides. Otherwise, it may be written only if it does not
-        replace one of the user's files.
+        If both sides have a file at `path`, the output is written when it differs from the user's version. For other
+        kinds of conflict, it is never written over one of the user's files.
         """
         if versions.has_two_files:
             return self.writes.get(path) not in (None, self._ours.get(path))
@@ -243,10 +244,10 @@ class Merge:
             self._check_places()  # a file that now remains may also be in the way
 
     def _withhold(self, paths: Collection[bytes]) -> None:
-        """Drop the writes to `paths`.
+        """Remove `paths` from the files that the merge will write.
 
-        If a dropped write is the destination of a rename, the source file is not deleted, since it may contain the
-        only copy of an edit.
+        If one of them is the new name of a renamed file, the deletion of the old name is cancelled too, so that the
+        file's contents are not lost.
         """
         renames = renames_in(self._edits) if paths else {}
         for path in paths:
@@ -256,7 +257,7 @@ class Merge:
 
 
 def _is_settled(edit: Edit, ours: Blob | None) -> bool:
-    """Return True if an edit needs no merge, because our side left the file unchanged or already has the new version.
+    """Return True if `edit` needs no merge, because the user's file (`ours`) equals its old or its new version.
 
     A file that both sides deleted still needs a merge, since either deletion may be part of a rename.
     """

@@ -115,10 +115,10 @@ def was_taken(origin: Origin, result: bytes) -> bool:
 
 
 def note_branch(task: str, sent: bytes) -> None:
-    """Record the branch from which a new task was sent.
+    """Record the git branch that was checked out when a new task was sent.
 
-    This is stored per task, because two branches with identical files produce the same root and would share one
-    origin record.
+    The branch is stored under the task ID rather than the hash of the sent files, because two branches with identical
+    files have the same hash.
     """
     origin, file = recall(sent), _branch(task)
     if origin is not None and origin.branch is not None and not os.path.exists(file):

@@ -26,9 +26,11 @@ def files_losing_user_lines(
 ) -> list[bytes]:
     """Return the files in which `writes` would remove lines that the user has not committed.
 
-    A line is not at risk if it is in HEAD or in a commit that is being merged, or if an earlier apply wrote it. Only
-    files that were untracked or modified when the task was sent are checked. Lines that the user added after that are
-    safe, because the merge preserves them.
+    Lines that can be recovered do not count: those in HEAD or in a commit that is being merged, and those that came
+    from an earlier apply.
+
+    Only files that were untracked or modified when the task was sent are checked. Lines that the user has added since
+    then are preserved by the merge anyway.
     """
     record = GitData(conversation.root, store).sent() if conversation.sent.checkout else None
     if record is None or conversation.survey is None:

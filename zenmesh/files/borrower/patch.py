@@ -60,9 +60,9 @@ class Target(Enum):
 class Patch(Edits):
     """The agent's changes relative to the user's files, limited to the changes that are allowed for `target`.
 
-    Each rejected edit is stored in `left_out` and passed to the `report` callback. `checked` is the ID of the tree on
-    which a check passed. An edit that the check did not cover is rejected, unless its path matches a pattern in
-    `include`.
+    Each rejected edit is stored in `left_out` and passed to the `report` callback. If the project's check passed,
+    `checked` is the ID of the tree that it ran on. An edit that is not in that tree is rejected, unless its path
+    matches a pattern in `include`.
     """
 
     def __init__(

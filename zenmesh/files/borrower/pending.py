@@ -85,10 +85,10 @@ def seems_applied(sent: bytes, result: bytes, store: Chunks) -> bool | None:
 
 
 def edits_behind(paths: Collection[bytes], edits: Edits, ours: Overlay) -> set[bytes]:
-    """Return the paths of the edits that caused a merge to write `paths`, or to report conflicts in them.
+    """Map `paths` that a merge wrote or reported as conflicting back to the paths in `edits` that caused this.
 
-    The two sets of paths can differ if the merge followed a file that the user has moved. For a rename, the old and
-    new paths are always returned together.
+    The result can differ from `paths` if the user has moved a file and the merge applied an edit at the new location.
+    If an edit is a rename, both its old and new paths are returned.
     """
     found = edits.edits.keys() & paths
     if len(found) < len(paths):  # the merge has followed a file that the user has moved

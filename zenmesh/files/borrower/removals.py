@@ -21,8 +21,7 @@ from zenmesh.files.trees.blobs import Blob, Edit, Edits
 class Removals:
     """The lines that the user removed between two turns, `old` and `new`.
 
-    `left` contains the edits that the agent returned in the turn `old`. Only the files in `left` and in `paths` are
-    compared.
+    `left` contains the agent's edits from the turn `old`. Only the files in `left` and in `paths` are compared.
     """
 
     def __init__(

@@ -79,9 +79,9 @@ def pack_walk(
 ) -> bytes:
     """Store the entries that `walk` selects under `directory`, and return the root hash.
 
-    `top` is an open descriptor for `directory`. `candidates` includes git's list of changed files. Git can miss a
-    file that was modified while the list was being built, or up to two seconds before. If that may have happened, the
-    list is marked as stale.
+    `top` is an open descriptor for `directory`. `candidates` includes git's list of changed files, which is used to
+    skip unchanged files. That list may miss a file that was modified while git was running, or in the two seconds
+    before. If such a modification is possible, the list is marked as stale.
     """
     origin = origins.name_of(directory)
     file = origins.state_directory() / "stat-cache" / origin.hex()
@@ -155,11 +155,11 @@ def _walked(chosen: Iterable[Found], kinds: Kinds) -> list[_Walked]:
 
 
 def _walked_between(same: Container[bytes], last: LastWalk, walk: Walk) -> list[_Walked]:
-    """Return all sections of the directory, walking only the sections that may have changed.
+    """Return all sections of the directory listing, reading only those that may have changed from disk.
 
-    `last` is the record of the previous walk, and `same` contains the keys of its unchanged sections. Return [] if a
-    section boundary has disappeared, so that a walked section now extends into a skipped section. The caller must
-    then walk everything.
+    `last` is the record of the previous walk, and `same` contains the cache keys of the sections that are unchanged
+    since then. If a changed section no longer ends where the following unchanged section begins, return []. The
+    caller must then walk the whole directory.
     """
     changed = {number: list[Found]() for number, key in enumerate(last.keys) if key not in same}
     for found in walk(lambda one: any(number in changed for number in last.sections_below(one.path))):
@@ -213,9 +213,9 @@ def _load(file: Path) -> _Cache:
 
 
 def _held(cache: _Cache, keys: Container[bytes], store: NodeChunks) -> dict[bytes, _Section]:
-    """Look up `keys` in the cache, and return the directory sections whose chunks the node still stores.
+    """Return the cached sections of the directory listing that match `keys` and whose chunks are still on the node.
 
-    Querying the node also postpones the expiry of those chunks.
+    As a side effect, the node postpones the expiry of those chunks.
     """
     sections = {key: section for key, section in cache.sections.items() if key in keys}
     missing = store.missing(b"".join(section.chunks for section in sections.values()))

@@ -40,8 +40,8 @@ class StoredTree:
     def changed(self, writes: Writes, bases: Mapping[bytes, Entry | None]) -> bytes:
         """Store a copy of the tree with `writes` applied, and return its root hash.
 
-        The old version of each written file is recorded in `Root.local`, so that later patches can use it as their
-        base. If `bases` has an entry for a path, that version is recorded instead.
+        The new tree's `Root.local` field records the previous version of each written file, which later patches use
+        as their merge base. `bases` can override the recorded version for individual paths.
         """
         changes, root = self._changes(writes), self._root
         added = defaultdict[bytes, list[Entry]](list)  # by page

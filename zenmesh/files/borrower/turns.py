@@ -109,8 +109,8 @@ def send_next_turn(
 def _carried(patch: Patch, switch: Switch | None, task: str, tell: Tell) -> dict[bytes, Edit]:
     """Return the agent's edits that the next turn receives on top of the user's files.
 
-    An edit that was applied and then reverted is normally dropped. It is kept if the user has switched branches,
-    which suggests that it was reverted only because it had been applied on the wrong branch.
+    An edit that the user applied and then reverted is normally dropped. However, if the user has also switched
+    branches, the edit is kept: the user probably reverted it only because it was on the wrong branch.
     """
     with working_tree(patch.conversation.place) as disk:
         pending = Pending(patch, disk)
@@ -146,8 +146,8 @@ def _kept(conflicts: set[bytes], conversation: Conversation, rules: Rules, switc
 def _never_sent(conversation: Conversation, edits: Mapping[bytes, Edit]) -> tuple[str, ...]:
     """Return the local files that the agent has never seen.
 
-    This is used when the first turn's exclude patterns are unknown. Those patterns may have excluded any of these
-    files, so the caller must not send them.
+    This is a fallback for when the `--exclude` patterns of the conversation's first turn are unknown. Any of these
+    files might have been excluded on purpose, so the caller must not send them.
     """
     seen, survey = set(conversation.sent.base_paths()), conversation.survey
     assert survey is not None

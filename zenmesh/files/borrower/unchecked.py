@@ -44,8 +44,8 @@ def still_checked(sent: bytes, result: bytes | None, checked: str | None, root: 
 def tell_unchecked(patch: Patch, place: str, landed: Mapping[bytes, Blob | None], tell: Tell) -> None:
     """Warn if the files written to a destination, such as a branch, differ from the files on which the check passed.
 
-    The destination is assumed to contain the final tree of `patch`, except for the paths in `landed`, which gives
-    their actual versions. `place` names the destination in the warning, for example "the branch".
+    The written files are the final tree of `patch`, with any overrides in `landed`, which maps a path to the version
+    that was actually written. `place` names the destination in the warning, for example "the branch".
     """
     if (checked := patch.checked_tree) is None:
         tell(

@@ -98,8 +98,8 @@ def _markers(blob: Blob | None) -> Counter[bytes]:
 def _labels(markers: Counter[bytes], own: Blob | None) -> set[bytes]:
     """Return the conflict markers that have a label, that is, all except the `=======` separators.
 
-    Markers that are also in `own`, the user's version of the file, are omitted. They may be examples in
-    documentation.
+    Markers that also appear in the user's own version of the file (`own`) are omitted, because they are not from this
+    merge. For example, a documentation page may show a sample conflict.
     """
     labelled = Counter({line: count for line, count in markers.items() if not line.startswith(b"=")})
     return set(labelled - _markers(own)) if labelled else set()

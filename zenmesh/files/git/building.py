@@ -41,8 +41,8 @@ class Step(NamedTuple):
 class CommitFilter:
     """Keeps intermediate commits from adding content that is not visible in the overall diff.
 
-    The `first` and `last` callbacks return a file's version on each side of that diff. Filter the commits oldest
-    first:
+    The `first` and `last` callbacks return a file's version before and after that diff. Pass the commits through the
+    filter oldest first. It applies two rules:
 
     - A change to a path that is not in the diff is dropped.
     - A file version with lines that are not in the diff is reported. If `strict` is true or the path is in `folded`,

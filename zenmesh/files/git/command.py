@@ -92,9 +92,9 @@ def named_programs(directory: Path, environment: Mapping[str, str], pattern: str
 
 
 def changed_files(directory: Path, settings: Sequence[Setting], environment: Mapping[str, str]) -> dict[Setting, str]:
-    """Find the git settings whose programs may load a file with uncommitted changes.
+    """Map each git setting in `settings` to an uncommitted file that the setting's program may load.
 
-    Return each setting with that file.
+    A file counts as uncommitted if it has any uncommitted changes. Settings without such a file are omitted.
     """
     if not settings or not (top := _top_of(directory, environment)):
         return {}

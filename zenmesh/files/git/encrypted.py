@@ -15,8 +15,8 @@ _FILTERS = r"^filter\..*(crypt|sops|strongbox).*\."  # "crypt" is also in the na
 def encrypted_among(directory: Path, paths: Iterable[bytes]) -> set[bytes]:
     """Return the subset of `paths` that git encrypts in this repository.
 
-    The result is empty if the repository is locked, because it then has no encryption filter configured and no plain
-    text to protect.
+    The result is empty if the repository has not been unlocked, as with `git-crypt unlock`. Its files are then still
+    encrypted on disk, so there is no plain text to protect.
     """
     keys = git.run(directory, "config", "-z", "--name-only", "--get-regexp", _FILTERS, codes=(0, 1)).stdout
     if not (filters := {key.removeprefix(b"filter.").rpartition(b".")[0] for key in git.names(keys)}):

@@ -280,8 +280,8 @@ def id_of(blob: Blob | None) -> bytes:
 def unwatched_in(directory: Path) -> list[bytes]:
     """Return the tracked files whose edits git ignores: those marked skip-worktree or assume-unchanged.
 
-    In a sparse checkout, git disregards skip-worktree for a file that exists on disk, so it ignores only that file's
-    deletion.
+    In a sparse checkout, the skip-worktree flag hides only a file's deletion. If the file exists on disk, git does
+    notice edits to it.
 
     This function reads only the index. A caller that already has a `ListedPaths` should use its `unwatched` field
     instead.

@@ -30,8 +30,8 @@ class GitRules:
     def of(checkout: Checkout, texts: Iterable[tuple[bytes, bytes]], tracked: Iterable[bytes] = ()) -> GitRules:
         """Build a snapshot from the ignore rules defined outside and inside the sent directory.
 
-        `checkout` provides the outside rules, and `texts` provides the rules of the directories inside. Later entries
-        in `texts` take precedence.
+        `checkout` provides the rules from outside. `texts` provides the rules from inside, as pairs of a subdirectory
+        and the contents of its ignore file. Later entries in `texts` take precedence.
         """
         parts, joined = checkout.prefix.split(b"/"), defaultdict[bytes, bytes](bytes)
         for depth, text in enumerate(checkout.ignores):

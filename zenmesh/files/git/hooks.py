@@ -58,10 +58,10 @@ def configured_hooks(place: Path, events: Sequence[str]) -> dict[str, str]:
 
 
 def check_programs(place: Path, sections: Container[str] = ("filter",), outcome: str = "committed") -> None:
-    """Check that no program in the given git config `sections` may load a file with uncommitted changes.
+    """Raise DirectoryError if a program in the git config `sections` may load a file with uncommitted changes.
 
-    Raises DirectoryError otherwise. zenmesh would have to disable such a filter rather than run it, and the commit
-    would then contain files that the filter should have encrypted or stripped.
+    An agent may have written those changes, so the program is not safe to run. Skipping it is not safe either:
+    without its filter, a commit could contain data that should have been encrypted or stripped.
     """
     environment = git.environment()
     settings = [one for one in named_programs(place, environment) if one.section in sections]

@@ -42,9 +42,11 @@ def quoted(message: str) -> str:
 def inert(text: str, *, in_code: bool = False) -> str:
     """Insert a zero-width space into everything in `text` that could trigger a forge action.
 
-    `text` must not contain control characters, because a forge may remove them and so re-create a trigger. With
-    `in_code`, issue URLs are left intact: they are not links inside a code block, and any closing keyword before them
-    is still neutralized.
+    `text` must not contain control characters: a forge may strip them, which could join the surrounding text into a
+    new trigger.
+
+    Set `in_code` if the text will appear in a code block. Issue URLs are then left intact, because a forge does not
+    turn them into links there. Keywords such as "closes" are neutralized either way.
     """
     broken = rf"\g<0>{BREAK}"
     return _ACTIVE.sub(broken, text if in_code else _LINK.sub(broken, text))

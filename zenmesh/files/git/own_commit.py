@@ -113,11 +113,13 @@ class OwnGit:
 
 @contextmanager
 def _merging(top: Path, merged: Sequence[str], message: str) -> Iterator[None]:
-    """Set up git's merge state for the block, so that a commit gets the additional parents `merged`.
+    """Write git's merge state, so that a commit made in the `with` block gets `merged` as additional parents.
 
-    The state is the same as after `git merge --no-commit`, so the user can conclude the merge if this process is
-    killed. If the commit fails, the user's own merge state is restored. This matters because a hook that calls
-    `git stash` clears that state, and a retry would then create an ordinary commit.
+    The state is the same as after `git merge --no-commit`, so the user can finish the merge if this process is
+    killed.
+
+    If the commit fails, any merge state that existed before the block is restored. A hook may have cleared it by
+    running `git stash`, and without it, a retry would create an ordinary commit rather than a merge commit.
     """
     texts = {"MERGE_MSG": message, "MERGE_MODE": "no-ff", "MERGE_HEAD": "\n".join([*merged, ""])}
     own = git.path_in_git(top, "MERGE_HEAD").parent

@@ -162,7 +162,8 @@ def _fault(line: bytes, *, may_pad: bool) -> str:
 def _unusual_lines(blob: Blob | None) -> Iterator[bytes]:
     """Yield the lines of a file that may hide something from a reviewer.
 
-    Blocks of plain text that pass a quick check are skipped. All lines in the other blocks are yielded.
+    The file is scanned in blocks. A block that contains only ordinary text is skipped. For any other block, every
+    line is yielded, so the caller must still examine each line.
     """
     for block in _blocks(blob):
         plain = block.replace(b"\r\n", b"\n")
@@ -189,7 +190,7 @@ def _blocks(blob: Blob | None) -> Iterator[bytes]:
 def _attributes(blob: Blob | None) -> bytes:
     """Return a hash of the lines in a `.gitattributes` that can affect a diff or a checkout.
 
-    This includes lines that have such an effect through a macro.
+    Lines that use an attribute macro are included, since the macro may have such an effect.
     """
     digest = sha256()
     for block in _blocks(blob):

@@ -54,8 +54,8 @@ class LentRepository:
     Between turns, the `update` step of `mesh.agents.run.git_program` resets `.git` to that state, but keeps the
     objects and the index. Any git settings that the agent changed are therefore discarded.
 
-    Create this object before any program has run in `directory`. `made` lists paths that count as ignored regardless
-    of the ignore rules. Methods raise DirectoryError.
+    Create this object before any program has run in `directory`. `made` lists extra paths for git to ignore, in
+    addition to those that match the ignore rules. Methods raise DirectoryError.
     """
 
     def __init__(self, directory: Path, sent: bytes, store: Chunks, made: Iterable[bytes]) -> None:

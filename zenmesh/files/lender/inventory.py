@@ -82,7 +82,7 @@ def size_on_disk(entries: int, size: int) -> int:
 
 
 def await_tick(directory: Path) -> bool:
-    """Wait until the file system's clock advances, so that later changes get a newer ctime than earlier ones.
+    """Wait until the file system's clock advances, so that any later change to a file gives it a newer ctime.
 
     Return False if the clock does not advance in time.
     """

@@ -37,9 +37,9 @@ def summary(paths: Sequence[bytes]) -> str:
 
 
 def without_caches(sentence: str) -> str:
-    """Remove cache directories from a `summary` message, and return "" if it lists nothing else.
+    """Remove cache directories from a message that `summary()` produced. Return "" if it lists nothing else.
 
-    Older lenders list caches in every turn.
+    This is needed for messages from lenders that run an older release, which list cache directories in every turn.
     """
     gaps = gaps_in("log", Code.IGNORED_FILES, sentence)
     if not gaps or (found := MORE_NAMES.fullmatch(gaps[0])) is None:

@@ -149,7 +149,7 @@ class RepositoryWriter:
                 self._items[path].untouched = False
 
     def _outermost(self) -> Iterator[Entry]:
-        """Yield the entries, except those inside a directory that is moved as a whole."""
+        """Yield the manifest entries to create, skipping the contents of directories that are reused as a whole."""
         moving = b"/"
         for path, item in self._items.items():
             if not path.startswith(moving):

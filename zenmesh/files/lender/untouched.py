@@ -14,10 +14,11 @@ from zenmesh.files.trees.disk import stamp
 class Untouched:
     """The set of sent paths that the agent has not changed.
 
-    `stamps` maps each sent path to a hash of its original file metadata. A path joins the set only when a directory
-    walk passes it to `see()` with the same metadata, so a walk that ends early cannot hide a change. A directory
-    joins the set only if nothing in it is new or changed. `prefix` is the path from the top of the walk to the task's
-    directory.
+    `stamps` maps each sent path to a hash of its original file metadata. `prefix` is the path from the top of the
+    directory walk to the task's directory.
+
+    The set starts empty. A path is added when the walk passes it to `see()` and its metadata is unchanged, so any
+    path that the walk does not reach counts as changed. A directory is added only if nothing in it is new or changed.
     """
 
     def __init__(self, stamps: Mapping[bytes, int], prefix: bytes = b"") -> None:

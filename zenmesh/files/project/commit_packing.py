@@ -83,7 +83,7 @@ class CommitPacker:
     def pack_commit(self, commit: str, base: str) -> bytes:
         """Pack `commit` and return its root hash. Raises DirectoryError.
 
-        Files are excluded if they match an ignore file in either `commit` or the commit `base`.
+        A file is excluded if it matches the `.zenmeshignore` rules of either `commit` or the commit `base`.
         """
         repository, (last, root, chunks) = OwnRepository(self._top), self._last
         if (commit, base) == last and self._has(chunks):

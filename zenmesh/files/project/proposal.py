@@ -217,9 +217,10 @@ class Proposal:
 
 
 def _protect(writer: CommitWriter, review: str, branch: str, commit: str) -> tuple[str, str]:
-    """Create a ref for an accepted commit, delete the oldest such refs, and return `branch` and `commit`.
+    """Create a ref that keeps an accepted commit from being garbage collected, and return `branch` and `commit`.
 
-    Follow-ups need the commit exactly as it was accepted, even after the owner has rebased or amended its branch.
+    Follow-up requests need the commit exactly as it was accepted, even if the project's owner later rebases or amends
+    the branch. Only the newest `MAX_PROTECTED` of these refs are kept.
     """
     own = f"{PROTECTED}/{review}"
     with suppress(DirectoryError):  # the branch already exists, so the acceptance must not fail

@@ -107,9 +107,9 @@ def has_moved(repository: OwnRepository, tip: str, start: str) -> bool:
 
 
 def _marked(repository: OwnRepository, change: AcceptedChange, *revisions: str) -> str:
-    """Return a commit in `revisions` that has the change's review trailer, or "" if there is none.
+    """Return a commit in `revisions` whose message has the trailer with the change's review ID, or "" if none does.
 
-    A rebase preserves the trailer, and a squash usually does.
+    This finds the change even after a rebase, and usually after a squash, because the trailer is preserved.
     """
     older = [f"^{change.below}"] if repository.commit_of(change.below) else []
     pattern = f"--grep=^ *{MARK}: {change.review}[[:space:]]*$"
@@ -125,9 +125,10 @@ def _is_on_a_branch(repository: OwnRepository, change: AcceptedChange) -> bool:
 
 
 def _landed_with(repository: OwnRepository, change: AcceptedChange, later: str, landing: str) -> bool:
-    """Return True if `change` reached the base together with the commit `later`, which became the commit `landing`.
+    """Return True if `change` was merged into the base branch as part of merging the commit `later`.
 
-    This is the case if `later` builds on the change, unless the owner cherry-picked `later` without the change.
+    `landing` is the commit on the base branch that resulted from that merge. The result is True if `later` is built
+    on top of `change`, unless the project's owner cherry-picked only `later`.
     """
     if not repository.is_ancestor(change.commit, later):
         return False
@@ -141,10 +142,11 @@ def squash_of(repository: OwnRepository, change: AcceptedChange, tip: str) -> st
 
 
 def _stack_squash_of(repository: OwnRepository, change: AcceptedChange, tip: str) -> str:
-    """Like `squash_of`, for a change that may build on other changes that are not ancestors of `tip`.
+    """Like `squash_of`, but for a change that is stacked on other changes that are not ancestors of `tip`.
 
-    If the change only undoes a part of those, a base that has none of them also appears to contain its edits. A
-    commit therefore only counts if it introduced the edits, or if it contains the whole stack as well.
+    Such a change can look merged when it is not. For example, if it only deletes a line that an earlier change in the
+    stack added, a base branch with neither change also lacks that line. A commit is therefore accepted only if it
+    introduced the change's edits, or if it also contains the whole stack.
     """
     fork = repository.merge_base(change.commit, tip)
     if not fork or repository.is_ancestor(change.below, tip):

@@ -90,8 +90,8 @@ def names_in(handle: int) -> list[bytes]:
 def walk(top: int, prefix: bytes = b"", skip: Skip | None = None, without: Container[bytes] = ()) -> Iterator[Found]:
     """Yield everything under `top` in manifest order, with `prefix` prepended to each path.
 
-    `skip` selects files and symlinks not to yield, which takes half the time of filtering them afterwards. Paths in
-    `without`, and everything under them, are not examined at all.
+    Files and symlinks for which the `skip` callback returns True are omitted. This is twice as fast as filtering the
+    results. Paths in `without`, and everything under them, are not examined at all.
     """
     stack = [(names_in(top), os.dup(top), prefix)]
     try:
@@ -238,8 +238,8 @@ def _top_down(parent: int | None, name: str) -> Iterator[os.stat_result]:
 def _bottom_up(top: Path, *, unlock: bool) -> Iterator[tuple[int, bytes, bytes, os.stat_result]]:
     """Yield every name with its parent's descriptor and path, visiting each directory after its contents.
 
-    `unlock` makes directories writable. Two descriptors suffice at any depth, because the walk ascends through `..`
-    and verifies that it reached the parent.
+    If `unlock` is true, directories are made writable. At most two descriptors are open at a time, however deep the
+    tree is: the walk returns to a parent by opening `..`, then checks that it is the expected directory.
     """
     rights = 0o700 if unlock else 0o500
     here = _enter(None, os.fsencode(top), os.lstat(top), rights)

@@ -45,9 +45,9 @@ class Conflict(DirectoryError):
 
 
 class Report:
-    """Reports a message for each affected path, listing at most `NAMED` paths per distinct message.
+    """Reports problems with individual paths, naming at most `NAMED` paths for each kind of problem.
 
-    Use it in a `with` statement. On exit, it reports how many further paths were not listed.
+    Use it in a `with` statement. On exit, it reports how many more paths had each problem.
     """
 
     def __init__(self, tell: Tell) -> None:

@@ -80,10 +80,10 @@ class ListingWriter:
         self.end_section()
 
     def _cut(self, path: bytes, pieces: Iterable[bytes]) -> tuple[int, bytes, bytes]:
-        """Split a file into chunks, and return its size, its chunk hashes and its unstored contents.
+        """Split a file into chunks, and return `(size, chunk_hashes, contents)`.
 
-        A large file is stored immediately, and its returned contents are empty. A small file has no chunks of its
-        own: its contents are returned, to be added to a shared chunk.
+        A large file's chunks are stored immediately, and `contents` is empty. A small file is not stored yet:
+        `chunk_hashes` is empty, and the caller adds `contents` to a chunk that several small files share.
         """
         size, names, rest = 0, [], b""
         for piece in pieces:

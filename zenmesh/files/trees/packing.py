@@ -109,8 +109,8 @@ def snapshot(
 ) -> bytes:
     """Store a directory with its exact modes, timestamps and symlinks, and return the root. Raises DirectoryError.
 
-    If `source` is a mapping, the stored directory contains those files or directories under the given names, skipping
-    any that do not exist. If it is a single directory, `without` selects paths to skip.
+    `source` is either a directory or a mapping from names to paths. For a directory, the `without` callback selects
+    paths to skip. For a mapping, each path that exists is stored under its name in one new directory.
     """
     packer = Packer(store, caps)
     with Report(tell) as report, as_directory_error(source if isinstance(source, Path) else "the agent's files"):

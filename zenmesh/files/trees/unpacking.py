@@ -109,8 +109,12 @@ def write_tree(
 ) -> None:
     """Create validated manifest entries under the directory `top`. If `exact` is true, modes ignore the umask.
 
-    Three callbacks customize the process. `written` is called with each finished entry. `moved` may move an entry
-    into place from elsewhere, and returns True if it did. `named` may change the last component of an entry's path.
+    Three callbacks customize the process:
+
+    - `written` is called after each entry has been created.
+    - `moved` can move an existing file or directory into place, and returns True if it did. The entry is then not
+      written.
+    - `named` returns the file name to use for an entry, and so can rename it.
     """
     stack: list[tuple[int, Entry]] = []
 

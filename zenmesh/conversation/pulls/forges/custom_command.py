@@ -40,8 +40,8 @@ class CustomCommand(Forge):
     def _details(self) -> Any:
         """The pull request's checks and comments, as reported by the user's custom forge command.
 
-        They are requested with the `find` action and `details=True`. A new action would be unsafe, because commands
-        that were written for older releases treat any unknown action as `save`.
+        The command is called with the `find` action and `details=True`. There is no separate action for this, because
+        custom commands written for older zenmesh releases would treat an unknown action as `save`.
         """
         return self._call(action="find", details=True) or {}
 

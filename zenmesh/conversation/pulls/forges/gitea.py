@@ -48,10 +48,11 @@ _DESCRIPTIONS: dict[str, State] = {"Has been cancelled": "cancelled", "Has been 
 
 
 def gitea_of(programs: Programs, remote: Remote) -> str:
-    """Return the URL of the Gitea or Forgejo that hosts `remote`, or an empty string. Raises OperationFailed.
+    """Return the URL of the Gitea or Forgejo server that hosts `remote`, or "" if it is another kind of server.
 
-    The probe sends no credentials, and uses HTTPS for an SSH remote. A redirect to HTTPS on the same host applies to
-    all later calls, so that credentials are never sent unencrypted.
+    The server is detected with an anonymous HTTP request, which uses HTTPS if `remote` is an SSH remote. If the
+    server redirects to HTTPS on the same host, the HTTPS URL is returned, so that later requests do not send
+    credentials unencrypted. Raises OperationFailed.
     """
     if remote.url.startswith(("https://", "http://")):
         server = remote.url.rstrip("/").rsplit("/", 2)[0]  # it may be served under a path prefix
@@ -103,8 +104,8 @@ class Gitea(Forge):
     def _list(self) -> list[PullRequestInfo]:
         """Return a list that contains the branch's pull request, or an empty list if it has none.
 
-        This searches the repository's list of pull requests, because only that endpoint reports which commit a merged
-        pull request ended at. Other endpoints report the branch's current head instead.
+        This searches Gitea's list of all pull requests, because only that endpoint reports a merged pull request's
+        final commit. The other endpoints report the branch's current tip, which may have moved since the merge.
         """
         closed = islice(self._pages("pulls?state=closed&sort=recentupdate"), _SEARCHED)
         ours = self._branch, self._repositories[0]["id"]
@@ -142,9 +143,10 @@ class Gitea(Forge):
         return [pattern for pattern in patterns or () if not any(_matches(name, pattern) for name in reported)]
 
     def _log(self, job: str) -> str:
-        """Return a job's log.
+        """Return the log of a CI job.
 
-        `job` is the path of the job's web page, because the API reveals job IDs only to repository administrators.
+        The job is identified by the URL path of its web page (`job`) rather than by its ID, because the API shows job
+        IDs only to repository administrators.
         """
         with suppress(OperationFailed):
             for row in islice(self._pages("actions/jobs?status=failure", "jobs"), _SEARCHED):
@@ -166,8 +168,8 @@ class Gitea(Forge):
     def _reviews(self, found: PullRequestInfo) -> Iterator[Comment]:
         """Yield the review summaries and inline comments that are still open.
 
-        Gitea marks a review as dismissed when the same reviewer submits another verdict. Such a review still counts
-        as open until that reviewer approves.
+        When a reviewer submits a new review, Gitea marks their previous review as dismissed. This method ignores that
+        automatic dismissal, and treats the previous review as open until the reviewer approves.
         """
         reviews = sorted(self._pages(f"pulls/{found.number}/reviews"), key=lambda row: row["id"])
         last_verdicts = {_author_of(row): row for row in reviews if row["state"] in ("APPROVED", "REQUEST_CHANGES")}
@@ -206,7 +208,8 @@ class Gitea(Forge):
     def _has_write_access(self, user: str) -> bool:
         """Return True if `user` has write access.
 
-        Only administrators can query permissions, so for anyone else this checks the list of possible assignees.
+        Gitea lets only repository administrators query permissions. If the logged-in account is not an administrator,
+        this checks whether `user` is in the repository's list of possible assignees.
         """
         if not self._repositories[1]["permissions"]["admin"]:
             return user in self._assignees
