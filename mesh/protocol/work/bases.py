@@ -30,10 +30,9 @@ class _Shared(Struct, frozen=True, array_like=True):
 
 
 class Bases:
-    """The delta bases for each peer.
+    """Tracks the directories that can serve as delta bases with each peer.
 
-    A user's directories and checkpoints are limited separately, so that checkpoints cannot evict the user's
-    directories.
+    Directories that a user uploaded have their own count limit, so that checkpoints cannot evict them.
     """
 
     def __init__(self) -> None:

@@ -48,8 +48,8 @@ class Candidate(Struct, array_like=True, kw_only=True):
     def rank(self) -> tuple[int, ...]:
         """The candidate's sort key. The candidate with the lowest key wins.
 
-        Smaller changes rank better, not counting lines added to tests. A change that touches only tests ranks worse
-        than a change that also touches other files.
+        Doubtful changes rank last, such as a change that deletes tests or touches only tests. Among equally
+        trustworthy changes, the smallest wins. Lines added to tests do not count towards a change's size.
         """
         size = self.size or Size()
         # Without a local check, guess from whether tests were changed.

@@ -70,8 +70,8 @@ class Files(Protocol):
         ...
 
     def delete(self, roots: Iterable[bytes], done: Call | None, now: Instant, out: Outbox) -> None:
-        """Delete these directories, and any chunks that have no owner.
+        """Delete these directories from the chunk store, along with any chunks that belong to no known directory.
 
-        Data that is still referenced elsewhere is kept.
+        Chunks that another directory still needs are kept.
         """
         ...

@@ -379,7 +379,10 @@ class Choices(Struct, frozen=True, array_like=True):
             unpack(self.options)  # a message with malformed options is malformed
 
     def unmet(self, abilities: Collection[str], models: Sequence[str], efforts: Sequence[str]) -> str:
-        """Describe the choices that an agent with these capabilities cannot satisfy. Empty if there are none."""
+        """Describe the requested options that an agent with these capabilities does not support.
+
+        Return an empty string if it supports all of them.
+        """
         needs = (
             (self.model, Ability.MODEL, "does not support choosing a model"),
             (self.effort, Ability.EFFORT, "does not support choosing an effort level"),

@@ -32,7 +32,7 @@ def pack(options: AgentOptions) -> bytes:
 
 
 def unpack(packed: bytes, *, memory_prefix: str | None = None, start_in: str | None = None) -> AgentOptions:
-    """Decode packed options, ignoring those of later versions. Raises DecodeError."""
+    """Decode packed options, ignoring any that only newer versions define. Raises DecodeError."""
     named = _decoded(packed) | {"memory_prefix": memory_prefix, "start_in": start_in}
     try:
         return msgspec.convert(named, AgentOptions, builtin_types=(bytes,))

@@ -109,7 +109,7 @@ def with_permit(
 def open_permit(context: Context, sealed: bytes, borrower: PeerId) -> Permit | None:
     """Return the permit if `borrower` signed it, otherwise None.
 
-    An invalid permit is not held against the sender, because lenders only forward permits.
+    An invalid permit does not count as a protocol violation by its sender, because lenders merely forward permits.
     """
     try:
         return read_permit(sealed, context.federation, _keys_of(context, borrower), context.verify)
@@ -139,9 +139,10 @@ def shown_by(context: Context, peer: PeerId, moved: TaskMoved) -> Permit | None:
 
 @lru_cache(maxsize=1)
 def _secret(key: SigningKey) -> bytes:
-    """Return the secret key from which run tokens are derived.
+    """Return the secret from which run tokens are derived.
 
-    The key is a signature by this node that is never sent, so no other node can compute a token.
+    The secret is this node's signature of a fixed string. It never leaves the node, so no other node can compute a
+    token.
     """
     return key.sign(_TOKEN_DOMAIN)
 

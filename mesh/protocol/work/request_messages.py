@@ -101,7 +101,10 @@ def state_after(review: ReviewState) -> RequestState:
 
 
 def with_earlier_branch(reason: str, state: RequestState, branch: str) -> str:
-    """Add the accepted `branch` to a request's `reason`, if the request has since ended without being accepted."""
+    """Return `reason`, with a note appended if an earlier change of the request was accepted as `branch`.
+
+    The note is added only if the request has ended in a state other than "accepted".
+    """
     if not branch or state in (*OPEN_STATES, "accepted"):
         return reason
     return "; ".join(filter(None, (reason, f"an earlier change of this request was accepted as the branch {branch}")))

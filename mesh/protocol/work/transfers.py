@@ -251,7 +251,10 @@ class Transfers(Service):
         self._sweep_later(now)
 
     def linked(self, link: Link, now: Instant, out: Outbox) -> None:
-        """Resume the transfers with this peer. Its previous connection may have been lost unnoticed."""
+        """Resume the transfers with a peer that has connected.
+
+        The new connection may replace an earlier one whose loss this node never noticed.
+        """
         self._cut_off(link.peer)
         self._ask(link.peer, now, out)
 
@@ -503,9 +506,9 @@ class Transfers(Service):
         return any(client is not None and root in client.offered for client in clients)
 
     def _drop_base(self, root: bytes) -> None:
-        """Stop using a directory as a delta base for peers whose access was withdrawn in the middle of a fetch.
+        """Stop using a directory as a delta base for peers that lost access to it in the middle of a fetch.
 
-        Otherwise, a later delta could leak the parts of the directory that the peer never received.
+        Such a peer may have only part of the directory, and a delta against it could leak the rest.
         """
         for peer, client in self._clients.items():
             if root in client.served and not self._is_offered(root, peer):

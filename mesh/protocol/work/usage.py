@@ -146,9 +146,9 @@ class Ledger(Service):
         return Account(self._context.wall_ms(now) // DAY_MS, lent, swarm or b"", type_)
 
     def _is_duplicate(self, account: Account) -> bool:
-        """Return True if this account records the swarm borrowing from itself.
+        """Return True if `account` is the borrower's side of this swarm using its own agents.
 
-        Such usage is also recorded on the lender's side, so it would otherwise be counted twice.
+        The same usage is also recorded in a lender-side account, so including both would count it twice.
         """
         return not account.lent and account.swarm == self._context.me.swarm
 

@@ -1,6 +1,6 @@
 """A backup's copy of its queen's work.
 
-Ended tasks and effects are written to the backup's own task store, because there are many and nothing acts on them.
+Ended tasks and effects are written to the backup's own task store, because they are numerous and need no processing.
 All other records are kept by `Copy`, and no service reads them until the backup takes over.
 
 Each snapshot starts a new generation of COPIED records. A generation takes effect only when its last record is
@@ -94,7 +94,7 @@ class Copy(Service):
         return not (self._now.tasks or self._now.others)
 
     def work(self) -> list[Record]:
-        """Return the records of the work that has not ended."""
+        """Return the records that describe unfinished work."""
         return self._now.records()
 
     def open_tasks(self) -> list[str]:

@@ -81,8 +81,8 @@ class Extras:
     def _is_recent(self, task: Task, now: Instant) -> bool:
         """Return True if the task ended within this node's retention period.
 
-        Older tasks are not worth merging, because this node would already have expired them. This node may also no
-        longer know whether the user removed them, because deletion requests expire too.
+        An older task is not merged, because this node would already have expired it. Merging it could even bring back
+        a task that the user removed, since the record of that removal expires too.
         """
         days = min(KEEP_DAYS, self._context.config.archive_days)
         return task.ended_ms >= self._context.wall_ms(now) - days * DAY_MS
@@ -146,9 +146,9 @@ class Extras:
 
 
 def _count_runs(own: Task, extra: Task) -> None:
-    """Add the runs and usage that the old queen recorded (`extra`) to this node's copy of the task (`own`).
+    """Merge the runs and usage from `extra`, the old queen's copy of a task, into `own`, this node's copy.
 
-    The new runs are inserted before the last attempt of `own`, which must remain last.
+    The added runs are inserted before the last attempt of `own`, so that this attempt stays last.
     """
     known = {(one.run, one.lender) for one in own.attempts}
     others = [one for one in extra.attempts if (one.run, one.lender) not in known]

@@ -232,10 +232,10 @@ class Receiver(Service):
         _answer(incoming.sender, incoming.answer, out)
 
     def has_erased(self, peer: PeerId, asked: DeleteCopies, then: Call, now: Instant, out: Outbox) -> bool:
-        """Handle a request to delete this node's replicas of some tasks. Return True if none are left.
+        """Handle a request to delete this node's replicas of some tasks. Return True if no replicas are left.
 
-        If replicas remain, start erasing them, and call `then` when they are gone. Erasing is postponed while a task
-        transfer is in progress.
+        If replicas remain, start erasing them, and call `then` when they are gone. While tasks are being transferred
+        after a failover, return False without erasing anything. The queen will resend its request.
         """
         # The previous queen sent the request to this node.
         inherited = peer == self._context.me.peer and self._has_copy(asked)

@@ -92,9 +92,9 @@ class Takeovers(Service):
         return True
 
     def _repeat_departures(self, now: Instant, out: Outbox) -> None:
-        """Notify the services again of every swarm that has left the federation.
+        """Notify the services of every swarm that has ever left the federation.
 
-        The previous queen may have missed one of these departures.
+        This is done after a takeover, because the previous queen may have missed a departure.
         """
         chain = self._context.chain
         handlers = [handle for one in self._work.services if (handle := one.notices().get(Departed))]
@@ -143,9 +143,9 @@ class Takeovers(Service):
                 self._context.timers.set("unaware", now + ASK_AGAIN, self._look)
 
     def _is_aware(self, peer: PeerId, now: Instant, out: Outbox) -> bool:
-        """Return True if `peer` has received the block that records the takeover.
+        """Return True if `peer` has received the chain block that records the takeover, or is disconnected.
 
-        In that case, also resume exchanging work messages with the peer.
+        If the peer is connected and has the block, also resume exchanging work messages with it.
         """
         link = self._context.links.get(peer)
         if link is not None and link.height < self._unaware[peer]:

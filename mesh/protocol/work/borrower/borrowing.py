@@ -155,7 +155,7 @@ class Borrowing(Service):
         return "; ".join(filter(None, [self._offers.why_waiting(want), own]))
 
     def refusal(self, type_: str, swarm: str | None, now: Instant) -> Failure | None:
-        """Return a failure that lists the available types if nobody offers agents of this type."""
+        """If no lender offers this agent type, return a failure that lists the available types."""
         unknown = None if swarm is None else unknown_swarm(self._context, swarm)
         return unknown or self._offers.refusal(Requirements("", type_, swarm=swarm), now)
 
@@ -285,9 +285,9 @@ class Borrowing(Service):
         return borrowed.held is not None or not borrowed.spent
 
     def linger(self, borrowed: BorrowedLease, now: Instant, out: Outbox) -> None:
-        """Release a lease that has finished its last task.
+        """Release a lease whose last task has finished, or keep it briefly as a spare.
 
-        If tasks have been arriving in quick succession, keep the lease briefly as a spare for the next task.
+        The lease is kept for the next task if tasks have been arriving in quick succession.
         """
         self.release_spare(now, out)
         self._series_until = now + LINGER
@@ -342,9 +342,10 @@ class Borrowing(Service):
     # renewing a lease
 
     def just_woke(self, now: Instant) -> bool:
-        """Return True if this node was suspended within the last lease period.
+        """Return True if this node resumed from a system suspend within the last lease period.
 
-        A suspension is detected from an overdue renewal, and resets the timeouts of all leases.
+        The node assumes that it was suspended if a lease renewal is long overdue. When this method detects that, it
+        restarts the timeouts of all leases.
         """
         if any(now - borrowed.asked > SLEPT for borrowed in self._leases.values()):
             self._woke = now

@@ -64,10 +64,12 @@ def _unheard(task: Task | None, store: TaskStore, now: Instant) -> Iterator[Stee
 
 
 def _passed(last: Task, task: Task, tree: str | None) -> Check | None:
-    """Return the check result of the turn `last`, if the check passed and `task` has the same project settings.
+    """Return the passing check result of the previous turn, `last`, so that `task` can reuse it.
 
-    If `tree` is given, it replaces the git tree ID in the result. The same work can have different tree IDs,
-    depending on which files were sent.
+    Return None if the check did not pass, or if the two turns have different project settings.
+
+    If `tree` is given, it replaces the git tree ID in the result. This is needed because the tree ID depends on which
+    files were sent, and so can change between turns even if the work has not.
     """
     if (check := last.check) is None or check.exit_status or check.tree is None or last.project != task.project:
         return None

@@ -39,7 +39,10 @@ class Checkpoints:
         files.keep_found("checkpoints", lambda now: [root for roots in self._fetching.values() for root in roots])
 
     def of_running(self, peer: PeerId, run: str, checkpoint: Checkpoint, now: Instant, out: Outbox) -> None:
-        """Fetch and save a checkpoint of a running turn. If its transfer fails, the lender offers it again."""
+        """Fetch and save a checkpoint of a running turn.
+
+        If the fetch fails, the lender offers the checkpoint again.
+        """
         number = min(checkpoint.number, LAST - 1)
 
         def keep(task: Task) -> None:

@@ -99,10 +99,10 @@ def set_setting(task: Task, setting: Setting, value: Any) -> None:
 
 
 def _settings_of(task: Task, kind: Derived) -> dict[str, Any]:
-    """Return the task's settings that differ from their defaults, by name.
+    """Return the task's non-default settings, keyed by name.
 
-    A numeric setting is also included at its default value if it acts as an upper limit for a derived task of this
-    `kind`.
+    The result also includes any numeric setting that a derived task of this `kind` must not exceed, even if the
+    setting has its default value.
     """
     return {
         setting.name: value

@@ -7,7 +7,7 @@ still be performing the action. A retry therefore becomes the holder only in one
 - The grant has a timeout, which has expired. The holder's lender has killed the agent by then.
 
 Until then the retry waits, and this node asks the holder's lender about the run. The holder is stored on disk. Timers
-are kept only in memory, so a restart or a takeover only makes the wait longer.
+are kept only in memory, so they start over after a restart or a takeover, which prolongs the wait.
 """
 
 from __future__ import annotations
@@ -108,10 +108,10 @@ class Grants:
                 watch.free_by(now if self._direct.knows(peer, Feature.EXCLUSIVE_EFFECTS) else now + STOP_MARGIN)
 
     def _grant(self, effect: Effect, holder: Holder, now: Instant, out: Outbox) -> None:
-        """Persist `holder` as the holder of the effect's grant.
+        """Persist `holder` as the run that may perform the effect.
 
-        If the grant has a timeout, it is written again even when the holder merely repeats its request. The write
-        delays the reply until the backups have stored the grant.
+        A grant with a timeout is rewritten each time its holder repeats the request. Rewriting it ensures that the
+        reply is held back until the backups have stored the grant.
         """
         effect = replace(effect, holder=holder)
         self._store.save_effect(effect, now, out)

@@ -38,7 +38,7 @@ LEASES = Transitions[BorrowedState](
 
 @dataclass(frozen=True, slots=True)
 class Request:
-    """A LEASE_REQUEST that was sent."""
+    """A LEASE_REQUEST message that this node has sent."""
 
     peer: PeerId
     want: Requirements

@@ -1,4 +1,7 @@
-"""The progress and the events of a task that has not ended. A `Line` is any of `mesh.protocol.task_events`."""
+"""The progress and events of a task that has not ended.
+
+A `Line` is any of the event types in `mesh.protocol.task_events`.
+"""
 
 from __future__ import annotations
 

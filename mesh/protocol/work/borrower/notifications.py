@@ -87,9 +87,10 @@ class Notifications(Service):
             self._context.timers.set(("asks", notice.task.id), now + SETTLE, partial(self._question, notice.task))
 
     def _question(self, task: Task, now: Instant, out: Outbox) -> None:
-        """Notify the user of an open question.
+        """Notify the user that the task's agent has asked a question.
 
-        The task sends no further question notifications until the user replies, so a lender cannot flood the user.
+        Further questions from the same task trigger no notification until the user replies. This prevents a lender
+        from flooding the user with notifications.
         """
         replies = len(task.remarks) + len(task.consents)
         if (asked := self._store.question(task)) is None or self._asked.get(task.id) == replies:

@@ -116,7 +116,10 @@ class ReceivedOffers:
         self._away.pop(peer, None)
 
     def refused(self, peer: PeerId, type_: str, why: str) -> None:
-        """Record that the lender refused this type. `why` is empty if its agents are only busy."""
+        """Record that the lender refused a request for this agent type.
+
+        `why` is empty if its agents were merely busy.
+        """
         if (offer := self.of(peer, type_)) is not None:
             self.adjust(peer, type_, -offer.free)
         if why:
@@ -179,7 +182,7 @@ class ReceivedOffers:
         return self._offers.get(peer, self._away.get(peer))
 
     def allowed_types(self) -> tuple[str, ...] | None:
-        """Return the types that the federation's policy lets this swarm borrow from others. None means all."""
+        """Return the agent types that federation policy lets this swarm borrow, or None if all are allowed."""
         return self._context.chain.standing.policy_of(self._context.me.swarm).allowed_types
 
     def is_forbidden(self, type_: str) -> bool:
@@ -509,7 +512,7 @@ class ReceivedOffers:
     def _why_no_member(self, want: Requirements, named: list[PeerId]) -> str:
         """Return an error message if the task cannot run because of federation membership, or "" otherwise.
 
-        Either this swarm is not a member of the federation, or none of the swarms that the task specifies is.
+        The task cannot run if this swarm is not a member, or if it is restricted to swarms that are all non-members.
         """
         late = [peer for peer, swarm in self._context.may_follow.items() if swarm in want.swarms]
         if late and not named:
@@ -618,9 +621,9 @@ class ReceivedOffers:
 
 
 def _kind_of(want: Requirements) -> tuple[object, ...]:
-    """Return a lookup key made of the requirements that restrict the choice of lender.
+    """Return a lookup key built from the requirements that restrict the choice of lender.
 
-    A task is sent to a pre-started (standby) agent only if the agent was started for requirements with the same key.
+    The key matches a task to the lender that has pre-started an agent for the same requirements.
     """
     choices = want.choices or Choices()
     return want.type, want.swarms, want.pinned_lender, choices.model, choices.effort

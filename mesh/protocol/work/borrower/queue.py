@@ -1,6 +1,7 @@
-"""The tasks that wait for an agent, grouped by the agent that they need.
+"""The tasks that are waiting for an agent, grouped by the kind of agent that they need.
 
-The scheduler looks at groups, not at tasks: ten thousand tasks with equal requirements cost as much as one.
+The scheduler examines groups rather than individual tasks, so ten thousand tasks with the same requirements take no
+longer to examine than one.
 """
 
 from __future__ import annotations

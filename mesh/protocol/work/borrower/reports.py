@@ -141,10 +141,10 @@ class Reports(Service):
         self._limit_tokens(task, now, out)
 
     def _turn_away_progress(self, peer: PeerId, progress: TaskProgress, now: Instant, out: Outbox) -> None:
-        """Cancel a run that reports progress but is unknown to this node or no longer current.
+        """Handle a progress report for an unknown or outdated run by cancelling the run.
 
-        This is done only after a failover to this node, because the previous queen may have started runs that this
-        node has no record of.
+        Does nothing unless this node became queen through a failover. In that case, the previous queen may have
+        started runs that this node has no record of.
         """
         if self._context.speaks_for(self._context.me.peer)[1:] and not self._is_current(progress.run):
             self._direct.send(peer, MessageType.TASK_CANCEL, TaskCancel(run=progress.run), now, out)
@@ -158,10 +158,10 @@ class Reports(Service):
             self._book(*held, usage, now, out, works=False)
 
     def _book(self, task: Task, attempt: Attempt, usage: Usage, now: Instant, out: Outbox, *, works: bool) -> None:
-        """Add newly reported usage to the task, its ancestors and the ledger, in one write.
+        """Add a run's newly reported usage to the task, its ancestors and the ledger.
 
-        Set `works` if the run is still in progress. The next portion of the task's budget is then reserved for the
-        run.
+        Pass `works=True` if the run is still in progress, to also reserve the next portion of the task's budget for
+        it.
         """
         more = usage - attempt.usage
         if not more.total:
@@ -371,9 +371,9 @@ class Reports(Service):
             self._move_conversation(task, peer, now)
 
     def _expect_checkpoint(self, task: Task, peer: PeerId, moved: TaskMoved, now: Instant) -> None:
-        """Record the new lender of a run that migrated before its cancellation arrived.
+        """Record that a run migrated to `peer` before the request to cancel it reached its lender.
 
-        The task can then accept the run's last checkpoint from that lender.
+        This allows the task to accept the run's last checkpoint from `peer`.
         """
         context, task.epoch = self._context, moved.epoch
         if task.admits(context.swarm_of(peer)):
@@ -396,10 +396,10 @@ class Reports(Service):
 
 
 def _without(missing: list[bytes], result: TaskResult) -> TaskResult:
-    """Return the result without the checkpoint directories that could not be fetched (`missing`).
+    """Return a copy of the result for use when some of its checkpoint's directories (`missing`) could not be fetched.
 
-    The agent's history is dropped from the checkpoint in any case, because the lender keeps a copy. If the file
-    changes are missing, the whole checkpoint is dropped.
+    If the directory with the file changes is missing, the whole checkpoint is dropped. Otherwise the checkpoint keeps
+    the file changes and loses only the agent's history, which the lender still has.
     """
     saved = result.checkpoint
     assert saved is not None, "a result with missing extra directories must have a checkpoint"

@@ -105,9 +105,9 @@ class LeaseRequests(Service):
         return True
 
     def wait(self, want: Requirements, now: Instant, out: Outbox) -> None:
-        """Join the waiting lists of some busy lenders, by sending each a lease request.
+        """Join the waiting lists of some busy lenders by sending each a lease request.
 
-        A lender that refuses because it is busy sends new offers as soon as an agent is free.
+        A busy lender refuses the request, but then sends new offers as soon as one of its agents is free.
         """
         lenders = (
             [PeerId(want.pinned_lender)]
@@ -119,9 +119,9 @@ class LeaseRequests(Service):
                 self._request_one(peer, want, now, out)
 
     def _tell_priority(self, peer: PeerId, want: Requirements) -> bool:
-        """Record the priority with which this node is waiting for an agent at `peer`.
+        """Record the priority with which this node is waiting for an agent from the lender `peer`.
 
-        Return True if the node was not waiting there yet, or if the priority has increased.
+        Return True if the node was not already waiting for that lender, or if the priority has increased.
         """
         previous = self._waits_at.get((peer, want.type, want.conversation), -1)
         self._waits_at[peer, want.type, want.conversation] = max(previous, want.priority)
@@ -215,6 +215,6 @@ class LeaseRequests(Service):
     def were_at_limit(self) -> bool:
         """True if this node had MAX_REQUESTS lease requests open just before the last response arrived.
 
-        In that case, `ask` may have failed only because of the limit, and is worth retrying.
+        If so, an earlier call to `ask` may have failed because of that limit, and should be retried.
         """
         return len(self._requests) >= MAX_REQUESTS - 1

@@ -162,10 +162,10 @@ class AskedReviews(Service):
         out.notify(TaskReviewed(task.id, is_new=True))
 
     def _link(self, task: Task, turn: Task, now: Instant) -> None:
-        """Record `turn` as the next turn after the task's last turn.
+        """Append `turn` to the chain of turns that follow `task`.
 
-        Does nothing unless `turn` is a later turn of the same conversation. This must be verified because the lender
-        supplies the turn's ID, and could name any task.
+        Does nothing unless `turn` is a later turn of the same conversation. This is checked because the turn's ID
+        comes from the lender, which could name any task.
         """
         last = self._store.whole(self._store.with_next_turns(task)[-1])
         if last and last.ended and turn.conversation == task.conversation and turn.number > last.number:

@@ -207,7 +207,10 @@ class SentRequests(Service):
     # the inbox
 
     def _on_requested(self, notice: ChangeRequested, now: Instant, out: Outbox) -> None:
-        """List a request. If it retries a request that failed or expired, remove that one from the inbox."""
+        """Record a change request and add it to the user's inbox.
+
+        If it repeats an earlier request that failed or expired, remove the earlier request from the inbox.
+        """
         task = notice.task
         self._renew(task, out)
         key = self._record(task).key
@@ -243,10 +246,10 @@ class SentRequests(Service):
             self._save(request, out)
 
     def _use(self, tasks: Iterable[str], out: Outbox, told: Container[str] | None = None) -> None:
-        """Remove the change requests of these tasks from the inbox, except for requests that are still open.
+        """Remove the change requests of these tasks from the user's inbox, unless the requests are still open.
 
-        If the outcomes were delivered to an agent, `told` contains their IDs. A request then also stays in the inbox
-        if it has a newer outcome that the agent has not received.
+        Pass `told` when the outcomes were delivered to an agent: it contains the IDs of the delivered outcomes. A
+        request with an outcome that is not in `told` stays in the inbox.
         """
 
         def is_needed(turn: Task) -> bool:
@@ -384,5 +387,5 @@ def _why_closed(row: results.ChangeRequest) -> str:
 
 
 def _reviewed(turns: list[Task]) -> Task | None:
-    """Return the newest of a request's turns that has a review."""
+    """Return the most recent of `turns` that has a review, or None."""
     return next((turn for turn in reversed(turns) if turn.review is not None), None)

@@ -3,7 +3,7 @@
 The step's key is used to find the earlier task. It is a hash of the inputs that a task does not store in their
 original form. The remaining inputs are compared with the stored task's fields.
 
-Limits are not inputs: they affect whether there is a result, but not its content.
+Limits do not count as inputs, because they can stop a task but cannot change its result.
 """
 
 from __future__ import annotations

@@ -198,9 +198,9 @@ class TaskStore(Service):
     # reading
 
     def load_in_memory(self) -> tuple[int, int]:
-        """Return the number of waiting tasks, and the bytes of task data in memory.
+        """Return the number of waiting tasks, and the size in bytes of the task data in memory.
 
-        The number includes queued tasks and, while archive writes are failing, ended tasks that could not be
+        Queued tasks count as waiting. While archive writes are failing, so do ended tasks that have not been
         archived.
         """
         return self._states[TaskState.QUEUED] + (len(self._unarchived) if self._error else 0), self._bytes
@@ -321,8 +321,8 @@ class TaskStore(Service):
     def has_files(self, task: Task, now: Instant) -> bool:
         """Return True if a task's files have not expired yet.
 
-        Files can be large, so they are deleted long before the task's result. A turn's files are kept longer if no
-        later turn has succeeded, because they may be the only copy of the agent's work.
+        Files can be large, so they expire much sooner than the task's result does. The files of a conversation turn
+        are kept longer if no later turn has succeeded, because they may be the only copy of the agent's work.
         """
         age_ms = self._context.wall_ms(now) - task.ended_ms
         return not task.ended or age_ms <= KEEP_FILES_MS or (age_ms <= KEEP_LAST_WORK_MS and self._is_last_work(task))
@@ -453,7 +453,8 @@ class TaskStore(Service):
     def mark_fetched(self, task: Task, now: Instant) -> None:
         """Mark a task's result as fetched.
 
-        The mark is not persisted immediately. If a crash loses it, the result is merely kept longer.
+        The mark is not persisted immediately. If a crash loses the mark, the only effect is that the result is kept
+        longer.
         """
         self._fetched[task.id] = None
         self._write_by(now + self._archive_within())
@@ -601,7 +602,10 @@ def _gives_way(known: Task, copy: Task) -> bool:
 
 
 def checksum(task: Task) -> int:
-    """Return a checksum of an ended task. It changes whenever the task does, and is equal for all replicas."""
+    """Return a checksum of an ended task, for comparing the copies of the task on different nodes.
+
+    The checksum changes whenever the task does.
+    """
     return zlib.crc32(_head(replace(task, copied=False)))
 
 

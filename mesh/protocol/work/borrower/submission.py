@@ -152,10 +152,10 @@ class Submission(Service):
         out: Outbox,
         request_key: str = "",
     ) -> Task:
-        """Queue a task that asks a project a question, as a turn of `conversation`. Raises Refused.
+        """Queue a task that sends a question to a project, as a turn of `conversation`. Raises Refused.
 
-        `request_key` identifies the caller's change requests to that project. The answering agent sees the project
-        with the accepted ones applied.
+        `request_key` identifies the change requests that the caller has sent to the project. Any of those changes
+        that were accepted are applied to the files that the answering agent sees.
         """
         task = self._task(self._draft(options, None, now), TaskItem(data=options.data), None)
         task.asked, task.conversation = project, conversation
@@ -387,9 +387,9 @@ class Submission(Service):
         self._protect_open_agents(draft, parent)
 
     def _despite_block(self, draft: Task, options: TaskOptions) -> tuple[bytes, ...]:
-        """Return the blocked swarms that may run the task because the user explicitly specified them.
+        """Return the swarms that are blocked but may still run the task, because the user named them explicitly.
 
-        The exemption does not extend to a swarm that is blocked after the task is submitted.
+        The list is computed at submission, so a swarm that is blocked later is not exempt.
         """
         blocked = [swarm for swarm in draft.swarms if self._offers.why_blocked(draft, SwarmId(swarm))]
         if options.despite_block is None:
@@ -398,10 +398,11 @@ class Submission(Service):
         return tuple(swarm for swarm in blocked if swarm in passed)
 
     def _protect_open_agents(self, subtask: Task, parent: Task) -> None:
-        """Raise Refused if a subtask could let a lender use a local agent that runs outside the closed sandbox.
+        """Raise Refused if a subtask could let a lender read this node's files through a local agent.
 
-        This is allowed if the agent's pool is lent to that lender, or if the user named this swarm with `--to` on the
-        top-level task.
+        The check covers local agents that run outside the closed sandbox. A subtask may use such an agent only if the
+        agent's pool is lent to the lenders of all its ancestor tasks, or if the user named this swarm with `--to` on
+        the top-level task.
         """
         ancestors, me = [parent, *self._store.ancestors(parent)], self._context.me
         if me.swarm in ancestors[-1].swarms or not subtask.admits(me.swarm):
@@ -502,10 +503,10 @@ class Submission(Service):
             raise Refused(FailureKind.REJECTED, unmet)
 
     def _note_offers(self, tasks: Sequence[Task], want: Requirements) -> None:
-        """Add warnings to new tasks about the features and permissions that the matching agents do not support.
+        """Add a warning to each new task if the matching agents lack a feature or permission that it uses.
 
-        If the task is a question about a lender's project or a change to that project, also make it the first turn of
-        a conversation.
+        Also start a conversation for a standalone task that asks about or changes a lender's project, so that a chat
+        can follow the task while it is queued.
         """
         first = tasks[0]
         matching = self._offers.matching(want)
@@ -553,7 +554,7 @@ class Submission(Service):
 
 
 def subtask_keys(parent: Task) -> str:
-    """Return the key prefix for a task's subtasks. The prefix is unique to the task, and stable across attempts."""
+    """Return the key prefix for a task's subtasks. It is unique to the task, and the same for all of its attempts."""
     return f"{sha256(parent.key.encode())[:16].hex()}/"
 
 

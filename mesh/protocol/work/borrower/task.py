@@ -315,9 +315,9 @@ class Task(Struct, array_like=True, kw_only=True):
     def may_spend(self) -> bool:
         """True if this change request's task may still incur costs.
 
-        That is the case while the task is open. It is also the case after the task has failed or was cancelled, until
-        its last run reports its final usage. Until then, the project owner's node may not know that the task has
-        ended, and may still revise its change.
+        An open task can always incur costs. A failed or cancelled task that allows revisions can too, until its last
+        run reports its final usage. This is because the project owner's node may keep revising the change until it
+        learns that the task has ended.
         """
         is_unreported = self.state is not TaskState.DONE and any(one.run == self.run for one in self.reserved)
         return self.is_open or (is_unreported and self._revisions > 0)

@@ -203,7 +203,7 @@ class Tasks(Service):
         self.changed(task, now, out)
 
     def awaits_checkpoint(self, task: Task, now: Instant) -> bool:
-        """Return True if a final checkpoint may still arrive for a task that this node has recently terminated."""
+        """Return True if this node recently terminated the task, and the run's final checkpoint may still arrive."""
         if not (task.ended and task.attempts) or task.attempts[-1].answered:
             return False
         recent = 0 <= self._context.wall_ms(now) - task.ended_ms < CHECKPOINT_WITHIN // MILLISECOND
@@ -232,7 +232,8 @@ class Tasks(Service):
     def checkpoint_came(self, task: Task, now: Instant, out: Outbox) -> None:
         """Save a task after one of its checkpoints has arrived.
 
-        If the task or its next turn is queued, it will start from this checkpoint, possibly at another lender.
+        If the task is queued for a retry, or its next turn is queued, that run will start from the new checkpoint. It
+        may run at a different lender.
         """
         self._save(task, now, out)
         self._regroup(task, now)
@@ -255,7 +256,7 @@ class Tasks(Service):
     # waiting
 
     def add(self, task: Task, now: Instant, out: Outbox) -> None:
-        """Queue a new task. Call `may_begin` after adding the last task."""
+        """Queue a new task. After adding one or more tasks, call `may_begin` to schedule them."""
         TASKS.step(task.id, None, TaskState.QUEUED, out, type=task.type)
         self._context.counters["tasks_submitted"] += 1
         self._store.add(task, now)
@@ -272,7 +273,10 @@ class Tasks(Service):
             out.notify(TaskCompares(task))
 
     def unblock(self, task: Task, now: Instant, out: Outbox) -> None:
-        """Queue a task whose dependencies are done. Call `may_begin` after unblocking the last such task."""
+        """Queue a task whose dependencies are done.
+
+        After unblocking one or more tasks, call `may_begin` to schedule them.
+        """
         if task.comparison:
             out.notify(TaskCompares(task))
         self._enqueue(task, now)
@@ -361,11 +365,13 @@ class Tasks(Service):
                 self._plan_look(now)
 
     def count_attempt(self, attempt: Task, more: Usage, now: Instant) -> None:
-        """Update a best-of task's budget after one of its attempts has ended or has reported late usage (`more`).
+        """Update a best-of task's budget after one of its attempts has ended, or has reported late usage (`more`).
 
-        The attempt's outstanding reservations are copied to the best-of task, because plans and later turns look only
-        at that task. `more` is added only if the best-of task has ended. While it is active, the same usage is
-        already counted as subtask usage.
+        Budget that is still reserved for the attempt is copied to the best-of task, because plans and later turns do
+        not look at individual attempts.
+
+        `more` is added to the best-of task's usage only if that task has ended. An active best-of task already counts
+        it as subtask usage.
         """
         if not (attempt.is_attempt and attempt.ended):
             return
@@ -468,8 +474,8 @@ class Tasks(Service):
     def _lender_is_away(self, want: Requirements) -> bool:
         """Return True if a conversation's next turn is waiting for a lender that is currently unavailable.
 
-        There are two cases. Either the conversation is pinned to a lender that is unreachable, or the requested agent
-        type is on offer, but no lender runs it with the coding agent that the conversation needs.
+        This is the case if the conversation is pinned to an unreachable lender. It is also the case if lenders offer
+        the requested agent type, but none of them runs the coding agent that the conversation needs.
         """
         if want.pinned_lender:
             return not self._direct.reaches(PeerId(want.pinned_lender))
@@ -695,10 +701,10 @@ class Tasks(Service):
         task.not_before_ms = 0
 
     def _run(self, task: Task, borrowed: BorrowedLease, now: Instant, out: Outbox) -> bool:
-        """Start a run of the task on a lease, and return True if it started.
+        """Send the task to the lender to run on the lease `borrowed`. Return True if it was sent.
 
-        If the lease's agent is busy, the run is sent to the lender's backlog. A task that may not wait in a backlog
-        stays queued.
+        If the lease's agent is busy, the run waits in the lender's backlog. A task that is not eligible for a backlog
+        stays in this node's queue instead.
         """
         if task.restored:
             self.terminate(task, TaskState.FAILED, RESTORED, now, out)
@@ -894,7 +900,7 @@ class Tasks(Service):
         self._after_run(task, borrowed, task.run, None, now, out)
 
     def _never_started(self, task: Task, result: TaskResult, borrowed: BorrowedLease | None) -> bool:
-        """Return True if this was a first attempt that the lender returned from its backlog without starting it."""
+        """Return True if the lender returned the task's first attempt from its backlog without starting it."""
         if borrowed is None or task.run not in borrowed.returnable:
             return False
         return result.lost and result.unstarted and task.attempt == 1

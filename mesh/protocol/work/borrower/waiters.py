@@ -42,10 +42,11 @@ class Waiters:
         out: Outbox,
         has_news: Callable[[], bool] = lambda: False,
     ) -> None:
-        """Register an API request that waits for `tasks`.
+        """Register an API request that waits for `tasks`, and call `answer` when the wait is over.
 
-        `answer` is called when `has_news` returns True, when the deadline `until` is reached, or when tasks end. If
-        only some of the tasks have ended, the call is delayed by GATHER so that more results can share one reply.
+        The wait is over when `has_news` returns True, the deadline `until` is reached, or any of the tasks ends. If
+        other tasks are still active when one ends, the reply is delayed by `GATHER` so that it can include more
+        results.
         """
         active = {task.id: task for task in tasks if not task.ended}
         if not active or until <= now or has_news():

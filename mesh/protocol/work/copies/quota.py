@@ -41,10 +41,10 @@ RETRY_AFTER_S = 5
 
 
 class Copy(Struct, frozen=True, array_like=True, kw_only=True):
-    """The body of a COPY record, which lists the directories that belong to one run or move in the chunk cache.
+    """The body of a COPY record, which lists the cached directories that belong to one run or move.
 
-    The record is written only in snapshots and on clean shutdown. If it is lost in a crash, the directories' chunks
-    no longer have an owner, and are removed by the next deletion.
+    The record is written only in snapshots and on clean shutdown. If a crash loses it, the cached data has no known
+    owner, and is erased the next time this node processes a deletion.
     """
 
     run: str  # the run name or move ID
@@ -123,7 +123,8 @@ class DiskQuota(Service):
     def delete(self, covers: Covers) -> list[bytes]:
         """Forget the cached copies that match the predicate `covers`, and return their directories for deletion.
 
-        The result also includes all directories that were already awaiting deletion for exceeding a quota.
+        The result also includes any directories that were evicted earlier to enforce a quota and have not been
+        deleted yet.
         """
         found = [copy for copy in self._copies.values() if covers(copy.borrower, copy.task, copy.conversation)]
         return self._excess + [root for copy in found for root in self._copies.pop(copy.run).roots]

@@ -120,11 +120,10 @@ class Removals(Service):
         return {id_ for request in self._requests.open() if request.lender == peer for id_ in request.asked.tasks}
 
     def remove_late_turns(self, queen: PeerId, now: Instant, out: Outbox) -> bool:
-        """Remove any turns that the previous queen transferred to this node after their conversation had been
-        removed.
+        """Remove turns that arrived from the previous queen after their conversation had been removed from this node.
 
-        Such turns are first stored and then removed normally, so that their lenders receive deletion requests. Return
-        True if any such turns still exist.
+        Such turns are stored on arrival and then removed like any other task, so that their lenders receive deletion
+        requests. Return True if any were found, which means that their removal is not complete yet.
         """
         found: list[Task] = []
         for request in (one for one in self._requests.open() if one.lender == queen and one.whole):
@@ -268,9 +267,10 @@ class Removals(Service):
     def _ask_queen(
         self, removal: _Removal, tasks: list[Task], queen: PeerId | None, now: Instant
     ) -> Iterator[Request]:
-        """Yield the deletion request for the queen that replaced this node, if there is one.
+        """If another node has replaced this one as queen, yield a request for it to delete its copies of the tasks.
 
-        If some copies of the tasks can only be removed from the queen's node, also add a warning to `removal`.
+        The request may not cover every task. In that case, add a warning to `removal` that tells the user to run the
+        command on the new queen's node too.
         """
         is_backup = self._context.backup() is not None
         handed = set[str]()
@@ -412,9 +412,9 @@ def _nothing(now: Instant, out: Outbox) -> None:
 
 
 def _is_handed_over(task: Task, removal: _Removal) -> bool:
-    """Return True if removing a task from this node, a former queen, should also remove it from the new queen.
+    """Return True if removing `task` from this former queen should also delete the new queen's copy.
 
-    A cleanup on the former queen must not delete a task that the new queen ran itself, or that ended differently
+    The new queen's copy must be kept if the new queen ran the task itself, or if the task had a different outcome
     there.
     """
     if removal.withdraws:  # the user specified its conversation

@@ -199,7 +199,8 @@ class Asking(Service):
     ) -> None:
         """Answer a `project/ask` call. Raises Refused.
 
-        If the user's approval or an earlier question is still pending, wait for it and then call this method again.
+        The call may first have to wait for the user's approval, or for the answer to an earlier question. In that
+        case, this method is called again when the wait is over.
         """
         project = self._projects.find(call.project, for_task=requester is not None)
         words = ResolvedProjectCall(call, requester, project)

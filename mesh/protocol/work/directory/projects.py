@@ -84,8 +84,8 @@ class Projects:
     def find(self, name: str, *, for_task: bool = False) -> OfferedProject:
         """Return the project with this name, such as `alice/api` or `api`. Raises Refused.
 
-        The error lists the available projects, unless `for_task` is set: a task's lender must not learn about all of
-        them.
+        The error message normally lists the available projects. If `for_task` is set, the list is omitted so that it
+        is not revealed to the task's lender.
         """
         projects = {one.name: one for one in self.all()}
         try:
@@ -96,7 +96,7 @@ class Projects:
             raise Refused(kind, unnamed if for_task else error.coded_message) from None
 
     def is_named(self, project: OfferedProject, names: Sequence[str] | None) -> bool:
-        """Return True if the permission list `names` includes the project. None includes every project.
+        """Return True if the permission list `names` includes the project, or if `names` is None.
 
         A name without an owner, such as `api`, matches only if exactly one project has that name.
         """

@@ -89,8 +89,8 @@ class Repeats:
     def _is_current(self, question: Task, call: ResolvedProjectCall) -> bool:
         """Return True if the question was answered, and the project's code has not changed since.
 
-        Accepting one of the caller's change requests counts as a change, even though it does not move the project's
-        commit.
+        The code counts as changed if the project is at a different commit, or if its owner has since accepted one of
+        the caller's change requests.
         """
         newest = self._store.with_key(call.request_key)
         for id_ in (newest.id, *(one.conversation for one in newest.builds_on)) if newest else ():

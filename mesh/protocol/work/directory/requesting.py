@@ -140,9 +140,9 @@ class Requesting(Service):
         return known if turn.is_open or is_same or (words.asker and known.id in words.asker.requests) else None
 
     def _is_allowed(self, words: ResolvedProjectCall, call: RequestChange, now: Instant, out: Outbox) -> bool:
-        """Return True if the request may be sent, or False while the user's approval is pending.
+        """Return True if the change request may be sent, or False while the user's approval is pending.
 
-        Raises Refused if the user declines or is not attached.
+        Raises Refused if the user declines, or if no client is attached to ask the user for approval.
         """
         if (requester := words.asker) is None:
             return call.approved or self._projects.is_named(words.project, call.allowed)

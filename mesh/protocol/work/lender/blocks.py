@@ -82,10 +82,10 @@ class Blocks(Service):
         self.update(out)
 
     def update(self, out: Outbox) -> None:
-        """Persist the blocks that were added or lifted since the last call.
+        """Persist the changes to the list of blocked swarms since the last call.
 
-        A block's record includes the federation's member list. If this node is still joining, new blocks are
-        therefore persisted by a later call.
+        The record of a blocked swarm includes the federation's member list, which is unknown while this node is still
+        joining. New blocks are therefore persisted only once the node has been admitted.
         """
         context, kept = self._context, self._names()
         for name in [name for name in self._begun if name not in kept]:
@@ -141,10 +141,10 @@ class Blocks(Service):
         return ""
 
     def _means(self, name: str, swarm: SwarmId | None) -> bool:
-        """Return True if a blocked name or ID refers to `swarm`.
+        """Return True if `name`, a name or ID from the list of blocked swarms, refers to `swarm`.
 
-        A name matches every swarm with that name except this node's own, so leaving and rejoining does not evade a
-        block.
+        A name matches every swarm that has that name, so a swarm cannot evade a block by leaving and rejoining under
+        a new ID. This node's own swarm never matches.
         """
         if swarm is None or swarm == self._context.me.swarm:
             return False

@@ -216,9 +216,10 @@ class Conversations(Service):
             self._announce_later(borrower, pause, now)
 
     def _announce_later(self, borrower: PeerId, pause: Instant, now: Instant) -> None:
-        """Schedule the TASK_MOVED announcements to be sent to a borrower again.
+        """Schedule the TASK_MOVED announcements to be resent to a borrower.
 
-        The borrower may ignore the first announcement if it is still waiting for a result from the previous lender.
+        Resending is needed because the borrower may ignore an announcement while it is still waiting for a result
+        from the previous lender.
         """
         again = partial(self._announce_all, borrower, 2 * pause)
         self._context.timers.set(("announce to", borrower), now + pause, again)

@@ -160,10 +160,10 @@ class Destinations(Service):
         self._follow(peer, now, out)
 
     def _tell(self, peer: PeerId, now: Instant, out: Outbox) -> None:
-        """Send this node's move offers, including its list of trusted swarms, to a peer.
+        """Send `peer` this node's MOVE_OFFERS message, which includes the list of swarms that this node trusts.
 
-        The recipient is always listed as trusted, even if it is blocked. If the list would then contain every other
-        member, it is omitted.
+        The recipient's own swarm is always added to the list, even if it is blocked. If the resulting list contains
+        all other members, the message is sent without a list.
         """
         trusted, swarm = self._own.trusted, self._context.swarm_of(peer)
         if trusted is not None:

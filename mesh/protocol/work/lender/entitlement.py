@@ -70,7 +70,7 @@ class Entitlement:
     def may_keep(self, lent: LentLease) -> bool:
         """Return True if the borrower may still start new tasks on this lease.
 
-        It may not if the agent is booked for another swarm, or if the configuration no longer allows the lease.
+        Return False if the agent is booked for another swarm, or if the configuration no longer allows the lease.
         """
         if lent.agent.booked is not None and lent.agent.booked[1] != self.swarm_of(lent.borrower):
             return False
@@ -153,8 +153,8 @@ class Entitlement:
     def room(self, peer: PeerId, *, booked: bool = False) -> int:
         """Return how many more agents `peer` may lease.
 
-        By default, the agents that are set aside for the peer's bookings count against its limit. Pass `booked=True`
-        to exclude them, when granting leases on those same agents.
+        By default, agents that are set aside for the peer's bookings count against its limit as if they were leased.
+        Pass `booked=True` when granting leases on those agents, so that they are not counted twice.
         """
         swarm = self._context.swarm_behind(peer)
         if swarm is None or peer == self._context.me.peer:

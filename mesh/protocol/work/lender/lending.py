@@ -290,9 +290,7 @@ class Lending(Service):
         return LeaseRefusal(request.correlation, busy, absent.reason, moved_to=absent.moved_to, gone=absent.gone)
 
     def _booked(self, peer: PeerId, type_: str) -> list[Agent]:
-        """Return the agents that are set aside for the bookings of `peer`, up to the number that it may still
-        lease.
-        """
+        """Return the agents that are set aside for `peer`'s bookings, but no more than `peer` may still lease."""
         if not (agents := self._calendar.claimable(peer, type_)):
             return []
         return agents[: max(0, self._entitlement.room(peer, booked=True))]

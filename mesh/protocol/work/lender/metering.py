@@ -49,7 +49,10 @@ class Metering:
         self._meters: dict[str, _Meter] = {}
 
     def has(self, name: str) -> bool:
-        """Return True if the run is still being metered, which it is until the runtime has finished with it."""
+        """Return True if the run is still being metered.
+
+        Metering continues until the runtime has finished with the run.
+        """
         return name in self._meters
 
     def run(self, name: str) -> Run | None:

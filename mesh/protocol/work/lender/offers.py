@@ -82,7 +82,7 @@ class OwnOffers:
     def served(self, peer: PeerId, type_: str) -> None:
         """Record that `peer` was granted a lease, and move the other waiting borrowers up in the ranking.
 
-        Otherwise the borrower with the lowest network latency would get every agent that becomes free.
+        Without this adjustment, the borrower with the lowest network latency would get every agent that becomes free.
         """
         others = self._invited.pop(type_, {}) | dict.fromkeys(self._waiters(type_))
         self._passed_over.update((other, type_) for other in others)
@@ -234,10 +234,10 @@ def _terms(offers: AgentOffers) -> list[Offer]:
 
 
 def _is_near(offer: Offer, last_sent: Offer) -> bool:
-    """Return True if the change from `last_sent` to `offer` is small enough that sending it can be delayed.
+    """Return True if `offer` is so similar to `last_sent` that the update can be delayed.
 
-    A change is small if the number of free agents is the same, or differs by less than a factor of two. A change to
-    or from a completely idle pool is never small.
+    Offers are similar if their numbers of free agents are equal or differ by less than a factor of two. However, an
+    update is never delayed if the pool has just become completely idle, or has just stopped being so.
     """
     fewer, more = sorted((offer.free, last_sent.free))
     return fewer == more or more < min(2 * fewer, offer.total)

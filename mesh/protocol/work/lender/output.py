@@ -106,7 +106,10 @@ class LiveOutput:
         return streams[-1].message() if streams else None
 
     def take_up(self, peer: PeerId, saved: TaskOutput, now: Instant, out: Outbox) -> None:
-        """Send an ended run's saved output to the borrower, unless the run's output stream is still in memory."""
+        """Send the borrower the saved output of a run that has ended.
+
+        Does nothing if the run's output stream is still in memory, because that stream sends the output itself.
+        """
         if not self.has(run_name(peer, saved.run)):
             self._end(stream := _Stream(peer, saved.run, saved.stream, deque(saved.lines), saved.first))
             self._send(stream, now, out)

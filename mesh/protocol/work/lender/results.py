@@ -87,7 +87,7 @@ class Results:
         return {name: kept for name, kept in self._kept.items() if kept.peer == peer}
 
     def size(self, peer: PeerId, type_: str) -> int:
-        """Return the bytes of a borrower's results from one pool."""
+        """Return the total size in bytes of a borrower's results from one pool."""
         return self._sizes[peer, type_]
 
     def delete(self, covers: Covers) -> list[bytes]:
@@ -140,7 +140,7 @@ class Results:
                 out.persist(RecordKind.RUN_RESULT, cbor.encode_struct(kept))
 
     def flush_soon(self, now: Instant) -> None:
-        """Delay the flush briefly, so that the next results can share a frame."""
+        """Schedule a flush after a short delay, so that results that follow soon can be sent in the same frame."""
         if self._context.timers.when("results") is None:
             self._context.timers.set("results", now + GATHER, self.flush)
 
@@ -152,7 +152,7 @@ class Results:
             self.repeat(name, now, out)
 
     def repeat(self, name: str, now: Instant, out: Outbox) -> bool:
-        """Resend one result. Return False if there is none."""
+        """Resend the result of the run `name`. Return False if no result is stored for it."""
         kept = self._kept.get(name)
         if kept is not None:
             self._direct.send(kept.peer, MessageType.TASK_RESULT, kept.result, now, out)

@@ -162,7 +162,7 @@ class Run:
 
     @property
     def allowed(self) -> Limits:
-        """The part of the run's budget (`limits`) that the borrower has authorized it to spend so far."""
+        """The part of the run's budget (`limits`) that the borrower has authorized so far."""
         return (self.order.allowance or Allowance()).after(self.spent_before)
 
 

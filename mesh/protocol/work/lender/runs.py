@@ -182,7 +182,8 @@ class Runs(Service):
     def stop(self, now: Instant, out: Outbox) -> None:
         """On shutdown, persist each run's final usage, so that its borrower can reclaim the unspent budget.
 
-        No result is stored for a run that migrated to this node, because such a run may resume after the restart.
+        The usage is saved in the run's turn record if it has one, and otherwise in a result that reports the run as
+        lost. A run that migrated to this node is not reported as lost, because it may resume after the restart.
         """
         runs = {run.name: run for run in self._lender.metering.runs()} | self._roster.runs
         for name, run in runs.items():
@@ -491,14 +492,20 @@ class Runs(Service):
         self._open_run(lent, order, now, out)
 
     def revision_refusal(self, peer: PeerId, order: TaskOrder, pool: Pool, now: Instant) -> TaskResult | None:
-        """Return why a revision cannot start now, or None if it can. If the refusal is `lost`, it can start later."""
+        """Return a result that explains why a revision cannot start now, or None if it can start.
+
+        If the result's `lost` flag is set, the refusal is temporary.
+        """
         if refusal := self._turn_refusal(peer, order, pool) or _unfit_refusal(order, pool):
             return refusal
         pause = self._lender.availability.pause(peer, pool, now)
         return pause and _for_later(order, pause.reason)
 
     def revise(self, lent: LentLease, order: TaskOrder, now: Instant, out: Outbox) -> None:
-        """Start a revision. The borrower does not know its run, so no progress, output or result is sent."""
+        """Start a run that revises a change.
+
+        The borrower does not track this run, so no progress, output or result is sent to it.
+        """
         self._stopped.pop((self._lender.entitlement.swarm_of(lent.borrower), order.task), None)
         self._open_run(lent, order, now, out)
 
@@ -527,11 +534,11 @@ class Runs(Service):
             self._context.timers.set(("on its way", run.name), now + SECOND, partial(self._tell_fetching, run))
 
     def _tell_fetching(self, run: Run, now: Instant, out: Outbox) -> None:
-        """Report to the borrower how far the transfer of the run's input files has progressed, and repeat every
-        second.
+        """Report the progress of fetching a run's input files to the borrower, checking once a second.
 
-        The percentage is that of the slowest directory, and is sent only if it has changed. It appears in the
-        progress note, because the numeric progress field is reserved for the agent's work.
+        The report gives the percentage for the least complete directory, and is sent only when it changes. The
+        percentage goes in the text of the progress note, because the numeric progress field is reserved for the
+        agent's work.
         """
         percent = min(map(self._lender.files.permille, _directories(run.order)), default=0) // 10
         note = str(frozen("note", Code.FETCHING_FILES, f": {percent}%" if percent else ""))  # older chats read it too
@@ -683,11 +690,10 @@ class Runs(Service):
         self._lender.metering.close(notice.run, now, out)
 
     def _agent_is_idle(self, notice: AgentReady | AgentGone, now: Instant, out: Outbox) -> None:
-        """Handle an agent becoming idle or exiting. Any of its runs that have not finished stopping are reported as
-        lost.
+        """Handle a notice that an agent is idle or has exited, and report its runs that are still stopping as lost.
 
-        The runtime always reports a run's saved work before it sends this notice, so there is nothing left to wait
-        for.
+        Those runs have no saved work to wait for, because the runtime always reports saved work before it sends this
+        notice.
         """
         self._grants.release_agent(notice.agent, now, out)
         for turn in self._unfinished.stopping():
@@ -908,10 +914,10 @@ def _is_private(run: Run) -> bool:
 
 
 def _progress_for(run: Run) -> Checkpoint:
-    """Return the saved progress that a run starts from.
+    """Return the checkpoint with the saved progress that a run starts from.
 
-    The checkpoint is empty if the run does not use saved progress, or if the progress is incomplete or from another
-    version of the agent.
+    Return an empty checkpoint if the run does not use saved progress, or if the progress is incomplete or was saved
+    by another version of the agent.
     """
     given = run.order.checkpoint
     if not run.saves_progress or given is None or given.coding_agent != lines_agent(run.lent.agent.version):

@@ -1,7 +1,7 @@
 """Pre-starts a coding agent's process while a borrower is typing a prompt.
 
 Each pool has at most one standby process (`mesh/agents/run/standby.py`). No lease is involved: the process belongs to
-no borrower or agent, and the next task from any borrower uses it. However many requests arrive, they cost only one
+no borrower or agent, and the next task from any borrower uses it. A flood of requests therefore costs at most one
 idle process per pool.
 """
 

@@ -116,8 +116,8 @@ class Steering:
 
         If a fetch fails, delivery resumes when the next TASK_STEER arrives.
 
-        The user's answers to questions are among these messages, although they are also forwarded separately. The
-        agent uses the question's ID to ignore an answer that it has already received.
+        The pending messages include the user's answers to questions, which `on_steer` may have forwarded already. The
+        agent recognizes a duplicate answer by its question ID and ignores it.
         """
         run, dialogue.fetching = dialogue.run, False
         if error or self._dialogues.get(run.name) is not dialogue:

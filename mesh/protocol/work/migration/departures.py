@@ -190,8 +190,8 @@ class Departures:
 def _needs(request: MoveRequest, permit: Permit | None) -> list[Feature]:
     """Return the protocol features that a destination must support to take over this work.
 
-    For example, a task with a price limit requires permit support, unless `--to` restricts it to specific swarms. An
-    older node would discard the permit, and could then move the task to a lender at any price.
+    For example, if a task has a price limit and may run at any swarm, the destination must support permits. The
+    permit carries the price limit, so a node that ignores permits could move the task on to a lender at any price.
     """
     only_a_budget = permit is not None and permit.swarms is None and permit.budget_milli is not None
     used = {

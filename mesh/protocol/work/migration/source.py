@@ -253,9 +253,10 @@ class Moves(Service):
                 self._hand_over(move, now, out)
 
     def unlinked(self, link: Link, now: Instant, out: Outbox) -> None:
-        """Abort the moves to a disconnected peer that have not been handed off, and resume their agents locally.
+        """Handle a disconnection by giving up on the moves to that peer that have not been handed off yet.
 
-        If nothing has been copied yet, another destination is tried first.
+        If a move has not copied any files yet, it tries another destination. Otherwise it is aborted, and its agent
+        resumes on this node.
         """
         for move in list(self._moves.values()):
             if move.destination == link.peer and move.state is MoveState.MOVING and move.handoff is None:

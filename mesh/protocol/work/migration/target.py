@@ -11,7 +11,8 @@ If HANDOFF arrives late, the borrower may have restarted the task elsewhere. In 
 the borrower has asked this node for the run.
 
 Every run needs the borrower's authorisation, which the run's permit gives in advance. A run has no permit if its
-borrower or an earlier lender is too old. Such a run also starts only when the borrower asks this node for it.
+borrower or an earlier lender runs an old version. Such a run also starts only when the borrower asks this node for
+it.
 """
 
 from __future__ import annotations
@@ -278,10 +279,10 @@ class Arrivals(Service):
             self._answer(peer, request, "", now, out)
 
     def _settle(self, peer: PeerId, request: MoveRequest, now: Instant, out: Outbox) -> None:
-        """Resolve earlier moves of the same lease, based on a new MOVE_REQUEST from `peer`.
+        """Clean up earlier moves of a lease when `peer` sends a new MOVE_REQUEST for that lease.
 
-        The request implies that the peer has received any handoff that this node sent it, and has aborted its own
-        earlier moves to this node.
+        The request proves that the peer has the lease. Any handoff that this node sent to the peer is therefore
+        marked as confirmed, and any earlier move from the peer that was not handed off is dropped.
         """
         self._moves.taken(peer, request, now, out)
         for arrival in [one for one in self._arrivals.values() if one.request.lease.id == request.lease.id]:
@@ -413,10 +414,10 @@ class Arrivals(Service):
             self._direct.send(arrival.source, MessageType.MOVE_COPIED, copied, now, out)
 
     def _ask_later(self, arrival: Arrival, now: Instant) -> None:
-        """Schedule the next check with the source on whether the move is still active.
+        """Set a timer to ask the source whether the move is still active.
 
-        If the source is unreachable at that point, the arrival is dropped. By then the borrower has also given up the
-        run, and restarts its task.
+        If the source is unreachable when the timer fires, the handoff is treated as overdue (see `_late`). By then,
+        the borrower has given up on the run and is restarting the task.
         """
 
         def ask(then: Instant, out: Outbox) -> None:
@@ -483,9 +484,9 @@ class Arrivals(Service):
         self._direct.send(peer, MessageType.MOVE_ACTIVE, MoveActive(move=handoff.move), now, out)
 
     def _take_conversation(self, arrival: Arrival, staged: Staged, now: Instant, out: Outbox) -> None:
-        """Store an incoming conversation's state as of its last completed turn.
+        """Store the state that an incoming conversation had after its last completed turn.
 
-        If a running turn is being moved too and is later lost, that turn restarts from this state.
+        If the move also includes a running turn, that turn can restart from this state should its run be lost.
         """
         request, conversations = arrival.request, self._lender.conversations
         if request.state is None or conversations.held(arrival.borrower, request.order.conversation):

@@ -314,10 +314,10 @@ class BestOf(Service):
             )
 
     def _follow(self, check: Task, winner: Task) -> None:
-        """Make a `task check` task inherit its settings from the winning task.
+        """Copy the settings of the winning task to `check`, the task that the `task check` command created.
 
-        If the user continues from the check task, the next turn uses the winner's files, so it needs the winner's
-        settings too.
+        If the user continues the conversation from `check`, the next turn starts from the winner's files, so it needs
+        the winner's settings too.
         """
         project = check.project
         clear_settings(check)

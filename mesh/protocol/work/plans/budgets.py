@@ -61,9 +61,9 @@ class Budgets:
         return step.earlier_reserved_micro_usd + own
 
     def _still_counting(self, step: Step) -> Task | None:
-        """Return a step's task if the task's usage may be more recent than the step's record, or None otherwise.
+        """Return a step's task if its usage can still change, or None if the usage in the step's record is final.
 
-        Usage can change while the step is open. It can also change after the task has ended, as long as budget is
-        still reserved for the step, because a lender may report usage late.
+        Usage can change until the step has ended and no budget is reserved for it. A reservation can outlast the
+        step, because a lender may report usage late.
         """
         return self._store.get(step.task) if step.state not in ENDED or step.reserved_micro_usd else None

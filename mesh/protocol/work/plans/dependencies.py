@@ -191,8 +191,8 @@ class Dependencies(Service):
     def _next_ready(self) -> Task | None:
         """Return the next task whose dependencies are done, or None.
 
-        A task is skipped while the results of one of its dependencies are being merged for another task. This
-        prevents a single slow result from occupying all of the COMBINING merge slots.
+        A task is skipped if it shares a dependency with a task whose inputs are being merged. At most `COMBINING`
+        merges run concurrently, and this rule prevents one slow dependency from occupying all of those slots.
         """
         busy = {id_ for task, _ in self._combining.values() for id_ in task.after}
         return next((task for task in self._ready.values() if busy.isdisjoint(task.after)), None)

@@ -301,10 +301,10 @@ class Plans(Service):
             self._file(name, task, now, out)
 
     def _file(self, name: str, task: str, now: Instant, out: Outbox) -> None:
-        """Update the index of open steps after `task`, which belongs to the plan called `name`, has changed.
+        """Update the index of the plan's open steps after the step indexed under `task` has changed.
 
-        The step is re-indexed under its current task, or removed if it has ended. If it was the last open step, the
-        plan ends.
+        An open step is re-indexed under its current task ID, and an ended step is removed. When the last open step is
+        removed, the plan ends.
         """
         steps = self._open[name]
         if (step := steps.pop(task)).state not in ENDED:

@@ -178,9 +178,9 @@ class ConversationList(Service):
 
 
 def _is_listed(last_turn: Task) -> bool:
-    """Return True if the conversation that ends with this turn appears in the conversation list.
+    """Return True if the conversation that ends with `last_turn` should appear in the conversation list.
 
-    Plan steps, best-of attempts, checks and questions to other projects are hidden until a further turn continues
-    them.
+    A conversation is hidden while its last turn is a plan step, a best-of attempt, a check or a question to another
+    project.
     """
     return not (last_turn.in_plan or last_turn.is_attempt or last_turn.best_of.is_check or last_turn.asked)

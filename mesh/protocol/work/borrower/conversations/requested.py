@@ -67,8 +67,9 @@ def outcome_of(request: Task, turn: Task) -> dict[str, str]:
 def add_request_outcomes(task: Task, earlier: Sequence[Task], store: TaskStore) -> None:
     """Add the outcomes of the conversation's change requests to a new turn, unless the agent already knows them.
 
-    `earlier` contains the conversation's previous turns, newest first. The agent is assumed to know an outcome only
-    if the turn that reported it succeeded. After a rewind, all outcomes are reported again. Raises StoreError.
+    `earlier` contains the conversation's previous turns, newest first. An outcome counts as known only if it was
+    included in a turn that succeeded. After the conversation is rewound, all outcomes are included again. Raises
+    StoreError.
     """
     task.told = next((turn.told for turn in earlier if turn.state is TaskState.DONE), ())
     if not task.raw or task.input.startswith(b"/") or len(task.input) > MAX_VALUE // 4:

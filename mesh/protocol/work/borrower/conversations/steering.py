@@ -5,7 +5,8 @@
 
 A steering message is part of its task. Every attempt, and every lender after a move, receives all of them. The agent
 records their IDs in its history, so the model sees each one once, whichever checkpoint it starts from. The final
-result lists the delivered messages. The others become the next turn if the task succeeds, and fail with it otherwise.
+result lists the delivered messages. Undelivered messages start the next turn if the task succeeds, and are dropped
+otherwise.
 
 An answer is a steering message with its question's ID. It repeats the question, in case the agent is no longer
 waiting.
@@ -156,7 +157,7 @@ class Steering(Service):
         self._answers.reply(request_id, self._answers.row(task, now, results=False), now, out)
 
     def _judge_later(self, last: Task, operation: TaskAnswer, now: Instant, out: Outbox) -> Task:
-        """Start a new turn that approves or rejects the plan that the agent proposed at the end of the last turn."""
+        """Start a new turn that tells the agent whether the user approved the plan from its last turn."""
         id_, short = self._id(last, operation.key), last.id[:8]
         words = "\n\n".join(filter(None, (APPROVED if operation.approve else REJECTED, operation.text)))
         if (known := self._store.with_key(id_)) is not None:

@@ -103,7 +103,7 @@ class HeldBookings(Service):
         out.notify(AgentsMayBeFree())
 
     def _release(self, operation: ReleaseBooking, now: Instant, out: Outbox) -> Outcome:
-        """Release a booking. An offline lender is informed when it reconnects."""
+        """Release a booking. If its lender is offline, the lender is told when it reconnects."""
         found = [one for one in self._bookings.values() if one.id.hex().startswith(operation.booking)]
         if len(found) != 1:
             message = f"{'multiple bookings match' if found else 'no booking matches'} the ID {operation.booking}"
@@ -136,9 +136,10 @@ class HeldBookings(Service):
             out.notify(AgentsMayBeFree())
 
     def _as_reported(self, booking: HeldBooking, state: BookingState | None, now: Instant) -> HeldBooking:
-        """Return the booking updated with the start time or the early end that the lender reports.
+        """Return a copy of the booking, updated from the lender's report of it (`state`).
 
-        The agreed duration, agent count and cost do not change.
+        The lender can shift the booking's start time or end the booking early. It cannot change the agreed duration,
+        agent count or cost.
         """
         if state is None or state.ended:
             return replace(booking, ended=UNKNOWN if state is None else state.ended)

@@ -33,7 +33,10 @@ class Deadlocks:
         self._waiting: dict[int, Task] = {}  # by request
 
     def watch(self, request_id: int, parent: Task, now: Instant) -> None:
-        """Start watching a call from `parent` for deadlocks, if the call is waiting for subtasks."""
+        """Start checking for deadlocks that involve this call from `parent`.
+
+        Does nothing unless it waits for subtasks.
+        """
         if self._tasks.waiters.awaited(request_id):
             if not self._waiting:
                 self._context.timers.set("deadlocks", now + CHECK_EVERY, self._check)

@@ -174,11 +174,13 @@ class Budget:
         )
 
     def reserve(self, *, in_parts: bool = True, shared: Sequence[Limits] = ()) -> None:
-        """Reserve half of the free budget for the current run, keeping the other half for a retry if the run is lost.
+        """Reserve half of the unreserved budget for the current run. The other half is kept for a retry.
 
-        `shared` lists the remaining amounts of any limits that the task shares with other runs. Even if those limits
-        are fully reserved, the run gets enough to start one model request. Without this minimum, a parent task that
-        is only waiting could starve its subtasks.
+        If `in_parts` is false, reserve all of the unreserved budget.
+
+        `shared` lists what remains of each limit that the task shares with other runs, such as its parent's limit.
+        Even if nothing remains of those limits, the run gets enough to start one model request. Without this minimum,
+        a parent task could starve its subtasks by holding a reservation while it waits for them.
         """
 
         def part(free: int | None, others_leave: list[int | None]) -> int:
@@ -247,8 +249,8 @@ class Budget:
     def count_replaced(self, last: Record) -> None:
         """Carry over the spending of an old conversation that this conversation replaces.
 
-        `last` is the old conversation's last turn. Amounts that the old conversation had reserved are counted as
-        spent, because this conversation will never learn their actual usage.
+        `last` is the old conversation's last turn. Any budget that was still reserved there counts as spent, because
+        later usage reports will not reach this conversation.
         """
         if (limit := self._task.conversation_limit) is None:
             return
@@ -273,7 +275,8 @@ class Budget:
 def _spent_by(turns: Sequence[Record]) -> int:
     """Return the total cost of these turns, in millionths of a dollar.
 
-    The total includes the cost of earlier turns that have been removed, which the remaining turns keep a record of.
+    The total also covers earlier turns that have been removed, because each turn records how much was spent before
+    it.
     """
     spent = sum(Budget(turn).micro_usd_spent for turn in turns)
     for turn in turns:

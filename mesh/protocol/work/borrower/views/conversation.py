@@ -145,9 +145,9 @@ class Turn:
             self.pin_to_lender(attempt.lender)
 
     def progress_for(self, lender: str) -> Checkpoint | None:
-        """Return the checkpoint from which the next attempt should start at `lender`.
+        """Return the checkpoint from which the next attempt should start at `lender`, or None.
 
-        If the previous attempt ran at a different lender, the checkpoint's sequence number is reset to 0.
+        If the previous attempt ran at a different lender, the returned copy has its sequence number reset to 0.
         """
         saved = self._task.saved_progress
         if saved is None or self._task.attempts[-1].lender == lender:

@@ -86,13 +86,13 @@ class Change:
 
     @property
     def waits(self) -> bool:
-        """True while the change is waiting for the owner's review, or is being revised for another review."""
+        """True while the change is waiting for the project owner's review, or is being revised after a review."""
         review = self._task.review
         return review is not None and review.state is ReviewState.WAITING
 
     @property
     def is_cut(self) -> bool:
-        """True if this node has only the beginning of the diff."""
+        """True if this node's copy of the diff is truncated."""
         review = self._task.review
         return review is not None and review.cut
 
@@ -115,8 +115,8 @@ class Change:
     def build_on(self, turns: Sequence[Record]) -> None:
         """Record which earlier conversations this task builds on, given the `turns` that precede it.
 
-        A conversation is included if one of `turns` proposed a change to a lender's project in it. The conversations
-        that `turns` themselves build on are included too.
+        For each turn that proposed a change to a lender's project, the task builds on that turn's conversation. The
+        task also inherits the conversations that each of `turns` builds on.
         """
         proposed = [one for turn in turns for one in turn.builds_on]
         proposed += [Proposed(turn.swarms[0], turn.conversation) for turn in turns if turn.review is not None]

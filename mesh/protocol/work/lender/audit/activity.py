@@ -83,6 +83,9 @@ def _size(texts: Sequence[str]) -> int:
 
 
 def _fitted(text: str) -> str:
-    """Truncate a long text in the middle, because a script often writes a file first and runs it at the end."""
+    """Shorten a long text by removing its middle.
+
+    Both ends are kept because a script often writes a file at its start and runs that file at its end.
+    """
     text, half = escaped(text), MAX_TEXT // 2
     return text if len(text) <= MAX_TEXT else f"{text[:half]}‹{len(text) - MAX_TEXT:,} more characters›{text[-half:]}"

@@ -1,8 +1,8 @@
 """The history of runs that used the lender's API key or projects: borrower, task, time, models, activity and cost.
 
-Only runs with a gateway or a project are recorded. Other agents spend nothing, and may run thousands of tasks a
-second. An entry is written whenever it changes, so even after a crash the history includes every cost that is in the
-ledger.
+Only runs with a gateway or a project are recorded. Other runs are omitted because they cost nothing, and there may be
+thousands of them per second. An entry is written whenever it changes, so even after a crash the history includes
+every cost that is in the ledger.
 """
 
 from __future__ import annotations
@@ -210,7 +210,7 @@ class History(Service):
             self._change(entry, now, out, outcome=outcome, error=error[:SUMMARY])
 
     def stopped(self) -> list[Entry]:
-        """Return the runs that the lender has stopped, the oldest first."""
+        """Return the runs that the lender has stopped, oldest first."""
         return [entry for entry in self._entries.values() if entry.outcome == "stopped"]
 
     def delete_texts(self, swarm: bytes, is_named: Callable[[str], bool], out: Outbox) -> None:

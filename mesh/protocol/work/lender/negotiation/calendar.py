@@ -103,9 +103,10 @@ class Calendar:
         return None
 
     def promise(self, agent: Agent, duration_s: int, now: Instant) -> int:
-        """Return for how many seconds a lease on this agent can be guaranteed.
+        """Return the number of seconds for which a lease on this agent can be guaranteed.
 
-        This is `duration_s`, shortened if a later booking needs the agent sooner, but at least one second.
+        This is normally `duration_s`. If a booking needs the agent sooner, it is the time until then, with a minimum
+        of one second.
         """
         if not self.bookings:
             return duration_s

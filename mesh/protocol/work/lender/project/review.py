@@ -56,7 +56,11 @@ REVIEWS = Transitions[ReviewState](
 
 
 class Review(Struct, frozen=True, array_like=True, kw_only=True):
-    """The body of a REVIEW record. The fields before `state` describe the change, and are fixed until deletion."""
+    """The body of a REVIEW record.
+
+    The fields before `state` describe the change under review. They are not modified until the review's content is
+    deleted.
+    """
 
     id: Bytes16
     swarm: str  # the borrower's name at that time
@@ -124,7 +128,7 @@ class Review(Struct, frozen=True, array_like=True, kw_only=True):
         return replace(self, draft=draft, change=counts, answer="", earlier_answers=(), check=None, result=owed)
 
     def revised(self) -> Review:
-        """Return a trimmed copy of this review, to store once the review of the revised change has superseded it."""
+        """Return a copy of this review without its diff and result, to store after a revision has superseded it."""
         return replace(self, revising=False, result=None, inherited=False, change=replace(self.change, diff=""))
 
     def report(self, revised: Revised) -> ReportedReview:

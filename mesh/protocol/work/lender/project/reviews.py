@@ -283,7 +283,7 @@ class Reviews(Service):
         return [review for review in self._reviews.values() if review.revising]
 
     def reopen(self, review: Review, why: str, now: Instant, out: Outbox) -> Review:
-        """Give up on a review's revision, so that the owner can decide on the unrevised change again."""
+        """Abandon a revision and reopen the review, so that the owner can decide on the unrevised change."""
         if (request := self.requests.get(*review.draft.key)) is not None:
             self.requests.change(request, now, out, revised_at=request.version + 1)
         pool, note = self._roster.pools.get(review.draft.type), clipped(f"{FAILED}: {' '.join(why.split())}", 512)
@@ -365,8 +365,8 @@ class Reviews(Service):
     def close_all(self, covers: Covers, now: Instant, out: Outbox) -> list[bytes]:
         """Close the reviews of changes requested by a former member, and return the root hashes of those changes.
 
-        Each review's content is deleted, and only its outcome is kept. If this node's own swarm is the one that left
-        the federation, open reviews are kept, because the project's owner can still decide on them.
+        Each review's content is deleted, and only its outcome is kept. As an exception, open reviews stay open if it
+        is this node's swarm that left the federation, because the project's owner can still decide on them.
         """
         for review in [one for one in self._covered(covers) if one.revising]:
             self._step(review, ReviewState.WAITING, now, out, revising=False, comment="", decided_ms=0)
@@ -449,9 +449,10 @@ class Reviews(Service):
             out.reply(request_id, _too_late(review))
 
     def _was_amended(self, review: Review, prefix: str) -> bool:
-        """Return True if the request ID `prefix` may have referred to another change when the owner read it.
+        """Return True if the change with request ID `prefix` may no longer be the one that the owner read.
 
-        The borrower can replace, withdraw or delete a review, and then submit another change under the same ID.
+        This is possible because a borrower can replace, withdraw or delete a change, and then submit a different
+        change under the same request ID.
         """
         others = (one for one in self._of(review.draft.borrower) if one.draft.key == review.draft.key)
         is_amended = any(one.id != review.id and one.state is not ReviewState.SENT_BACK for one in others)
@@ -596,7 +597,8 @@ class Reviews(Service):
     def _is_older(self, borrower: PeerId) -> bool:
         """Return True if the borrower is connected but runs a version too old to support REQUEST_REPORT.
 
-        This can change during a request, for example after a failover to a backup that runs an older version.
+        The result can change while a change request is open, for example if the borrower fails over to a backup that
+        runs an older version.
         """
         return self._direct.reaches(borrower) and not self._direct.knows(borrower, Feature.REQUESTS)
 
