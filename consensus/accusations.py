@@ -5,8 +5,8 @@
 
 A single accusation proves little, because the link between two nodes may be down, or the accuser may be lying. A
 certificate confirms that a swarm has failed, and Byzantine voters with less than a third of the weight cannot create
-one. A certificate is valid only in its epoch, so old accusations do not count against a swarm that has returned. It
-also expires, because the accused may have recovered.
+one. A certificate is valid only in its epoch, so old accusations do not count against a swarm that has returned. A
+certificate also has a time limit, because the accused may have recovered.
 
 `incarnation` counts how often the accused has refuted accusations in this term. A new incarnation voids all earlier
 accusations (SWIM, Das et al. 2002, §4.2). `seq` and `head` identify the end of the accuser's copy of the accused's

@@ -58,9 +58,9 @@ class CertBody(Struct, frozen=True, array_like=True, forbid_unknown_fields=True)
 def year_from(wall_ms: int, known_ms: int = 0) -> int:
     """Return the expiry time of a new certificate, normally one year from now.
 
-    `known_ms` is a timestamp from the federation. If it is about a year or more ahead of the local clock, the year is
-    counted from `known_ms` instead. Expiry is checked against the federation's time, so a certificate based on the
-    local clock would already be expired, or nearly so.
+    `known_ms` is a timestamp from the federation, whose time determines when certificates expire. If `known_ms` is
+    more than about 11 months ahead of the local time `wall_ms`, the result is one year after `known_ms`. A year
+    counted from the local time would give a certificate that has already expired, or is about to.
     """
     return (known_ms if known_ms > wall_ms + YEAR_MS - 30 * DAY_MS else wall_ms) + YEAR_MS
 

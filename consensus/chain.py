@@ -6,9 +6,10 @@ After the block with GOVERN, the queens of the epoch's active members certify bl
 A ticket names one block of the inviter's chain, the anchor. A swarm that joined by ticket refuses a chain with
 another block at that height, and does not trust a chain until it reaches the anchor.
 
-A node that is far behind can skip blocks by state sync. It knows the validators of its epoch, and each block names
-the hash of the state before it. So with a snapshot of that state it can jump to any block of the epoch. The last
-block of an epoch, appended as usual, defines the next validators. No epoch can be skipped.
+A node that is far behind can skip blocks by state sync. The node knows the validators of its own epoch, so it can
+verify any block of that epoch. Each block contains the hash of the state before it, so the node can also verify a
+snapshot of that state, and jump straight to the block. Epochs cannot be skipped, because the last block of each epoch
+defines the validators of the next.
 
     chain = Chain.from_genesis(raw)
     chain.append(block, certificate)         # verifies everything; RemoteError leaves the chain as it was
@@ -144,8 +145,8 @@ class Chain(Reader):
     def resume(self, saved: SavedCheckpoint, records: Sequence[HistoryRecord]) -> int:
         """Load the checkpoint `saved` into an empty chain. Return how many of `records` come before the checkpoint.
 
-        `records` must come from this node's own storage, because they are assumed to be verified already. The
-        checkpoint's state is verified against the block that follows it.
+        `records` are assumed to be valid, so they must come from this node's own storage. Only the checkpoint is
+        verified: its state must match the state hash in the block that follows it.
 
         Raises:
             RemoteError: the checkpoint does not match the records.
@@ -189,8 +190,9 @@ class Chain(Reader):
     def whole(self) -> bool:
         """Whether this copy of the chain is complete enough to run a node.
 
-        A copy may be incomplete after state sync. It needs the proposal outcomes, which a light snapshot omits. It
-        also needs enough consecutive recent blocks, because new transactions refer to them.
+        After state sync, a copy can be incomplete in two ways. It may lack the outcomes of past proposals, because
+        some snapshots omit them. It may also have too few recent blocks to validate the transactions that refer to
+        such blocks.
         """
         return self._has_outcomes and (self.first == 1 or self.height - self.first + 1 >= PROMOTE_HEIGHTS)
 
@@ -431,8 +433,8 @@ class Chain(Reader):
     def _known(self, block: Block, raw: bytes, certificate: bytes) -> bool:
         """Check whether a block received for an already decided height proves a fork.
 
-        Raises Equivocation if it does, and returns False otherwise. Any peer can send such a block, so the check must
-        be cheap: the validators for that height come from an index.
+        Raises Equivocation if it does, and returns False otherwise. Any peer can send an old block, so this check
+        must be cheap. It looks up the validators of that height in an index, rather than replaying the chain.
         """
         known = self._history.at(block.height)
         if known is None or known.block == raw:  # a fork is proven only if we hold a different block there

@@ -4,9 +4,10 @@ Chain time is normally the wall clock, but it never goes backwards. If a block w
 its timestamp can be years in the future. Chain time then advances from that timestamp at the rate of the monotonic
 clock, until the wall clock catches up. Deadlines, tickets and certificates all use chain time.
 
-Each node keeps its own estimate and resets it after a restart, so nodes can differ. A node adopts the timestamp of
-each new block, unless the timestamp is ahead of its estimate by at most `WINDOW_MS`. Without this exception, a leader
-could push the time forward by one window per block.
+Each node keeps its own estimate of chain time and resets it after a restart, so estimates can differ. When a block
+arrives, the node normally sets its estimate to the block's timestamp. The exception is a timestamp that is only
+slightly ahead of the estimate (by up to `WINDOW_MS`), which leaves the estimate unchanged. Otherwise a leader could
+push chain time forward by `WINDOW_MS` with every block.
 """
 
 from __future__ import annotations

@@ -7,8 +7,9 @@
 | two BALLOT | same (proposal, its hash, voter, term), another choice |
 | two BATCH headers | same (swarm, term, seq), other bytes |
 
-Repeating a statement is no offence, and neither are statements that only look odd. In particular, a queen may vote on
-two proposals with the same ID, of which at most one can be on the chain. Only their proposer is at fault.
+Nothing else counts as equivocation, including a repeated statement. For example, a queen may vote on two different
+proposals that have the same ID, although at most one of them can be on the chain. In that case only the proposer is
+at fault.
 """
 
 from __future__ import annotations

@@ -150,9 +150,9 @@ class CheckpointIndex:
         return None if turn is None else snapshot.decode(self.turns.snapshot(turn), genesis, turn.epoch)[0]
 
     def newest(self, height: int) -> int | None:
-        """Return the height of the latest checkpoint that is followed by more than `_LEAST` blocks, or None.
+        """Return the height of the latest checkpoint that is old enough to use for state sync, or None.
 
-        `height` is the height of the chain head.
+        A checkpoint is old enough if it is more than `_LEAST` blocks behind the chain head, which is at `height`.
         """
         return max(self._settled(height), default=None)
 
@@ -173,12 +173,14 @@ class CheckpointIndex:
     def course(self, history: History, height: int, pass_not: int) -> list[HistoryRecord]:
         """Return the records that let a node at `height` skip ahead to a checkpoint by state sync.
 
-        The target is the latest checkpoint at or below the height `pass_not` that is followed by more than `_LEAST`
-        blocks.
+        The target is the latest checkpoint that is at or below the height `pass_not`, and is more than `_LEAST`
+        blocks behind the chain head.
 
-        If there is no such checkpoint, the result is normally empty, and the requester fetches ordinary blocks. If
-        this node cannot serve those blocks either, it returns the last block of each epoch up to `pass_not`. The
-        result is also empty if a required snapshot is too large.
+        Without such a checkpoint, the result depends on whether this node has the block after `height`. If it does,
+        the result is empty, and the requester fetches blocks as usual. If it does not, the result leads to the end of
+        each epoch up to `pass_not`.
+
+        The result is always empty if one of the required snapshots is too large.
         """
         found = [at for at in self._settled(history.height) if height <= at <= pass_not]
         if not found:  # no checkpoint: if we lack the next blocks, send the epoch ends up to `pass_not`
@@ -193,9 +195,9 @@ class CheckpointIndex:
     def proof(self, history: History, height: int) -> list[HistoryRecord]:
         """Return the records that prove the block at `height` to a node that has only the genesis.
 
-        To keep the proof short, snapshots normally replace the blocks within each epoch and those before the nearest
-        checkpoint. If this history has a gap or a snapshot is too large, the proof contains every record up to
-        `height`.
+        To keep the proof short, it normally uses snapshots to skip to the end of each earlier epoch, and then to the
+        last checkpoint before `height`. If this history has a gap, or a snapshot is too large, the proof contains
+        every record up to `height`.
         """
         if history.first > 1:
             return history.up_to(height)

@@ -5,10 +5,12 @@ The learner gets a vote once its node has caught up, provided that the inviter h
 reached, the learner needs an approved `set_weight` proposal. Once the inviter's group has `MAX_WITHOUT_VOTE`
 non-voting members, the members must vote on each further join.
 
-A group is a member admitted by the creator or by a proposal, plus everyone it invited, directly or indirectly, even
-through members that have left. A chain of invitations therefore cannot bypass the limits. The creator belongs to no
-group, because a new federation has no other voters to approve the creator's invitees. Only
-`max_unvouched_per_inviter` limits how many of them get a vote.
+A group starts with one member that was admitted by the creator or by a proposal. It includes everyone that this
+member invited, directly or indirectly, even through members that have since left. A chain of invitations therefore
+cannot bypass the limits.
+
+The creator belongs to no group, because a new federation has no other voters to approve the creator's invitees. For
+those invitees, the only limit on votes is `max_unvouched_per_inviter`.
 """
 
 from __future__ import annotations
@@ -43,8 +45,8 @@ def against_vote(
 ) -> str:
     """Return why an invited member cannot get a vote without a proposal, or "" if it gets one automatically.
 
-    `guest` is the member that `inviter` invited, and defaults to the next swarm to join. `most` is the maximum number
-    of voters that one member may invite.
+    `guest` is the invited member. If it is omitted, the check is for a new member that `inviter` might invite next.
+    `most` is the maximum number of voters that one member may invite.
     """
     voters = [m for m in membership.members() if m.inviter == inviter and m.certified_weight]
     if len(voters) >= most:

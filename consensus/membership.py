@@ -8,10 +8,11 @@ Frequent lookups (members, by name, by peer) are computed once per value and cac
 needs the weights only once, so individual changes do not update the weights. `weighed` does that afterwards.
 
 Only voting members have a weight. With four or more members, each weight is capped at ⌊(W-1)/3⌋ of the total W, so
-that no single member can block decisions. All weights above the cap are reduced to the same value. With up to four
-members, a SUSPENDED member does not vote but its weight stays in the total, because an absence must not shrink the
-quorum. An EXPIRED member's weight stays in the total at any size, because the passage of time must not shrink it
-either.
+that no single member can block decisions. All weights above the cap are reduced to the same value.
+
+SUSPENDED and EXPIRED members do not vote, but their weight can still count towards the total, so that an outage or an
+expired certificate does not shrink the quorum. A SUSPENDED member's weight counts only in a federation of up to four
+members. An EXPIRED member's weight always counts.
 
 A learner with a certified weight of 0 is a member without a vote: see `consensus.invitations`.
 
@@ -300,9 +301,10 @@ class Membership:
 
     @staticmethod
     def _late_bump(member: Member, cert: MemberCert) -> RemoteError:
-        """Return the error for a term bump that reuses a term number.
+        """Return the error for a request to start the term in `cert`, when `member` has already reached that term.
 
-        The error is Stale if the same bump is already on the chain, and ProtocolViolation if it is a different one.
+        If the chain already has that term with the same queen, the request is a harmless repeat and the error is
+        Stale. Otherwise the error is ProtocolViolation.
         """
         detail = f"{member.name} is already in term {member.term}"
         known = member.terms.get(cert.term)
@@ -350,8 +352,9 @@ class Membership:
         Weight 0 makes the member a learner that is never promoted automatically. A quarantined member stays
         quarantined.
 
-        When a member loses its vote, all other non-voting members are marked `no_vote` too. Otherwise a waiting
-        invitee, such as a second node run by the same owner, would automatically get a vote in its place.
+        If this takes away a member's vote, every other member with weight 0 is also marked `no_vote`, which prevents
+        automatic promotion. Otherwise an invited member that is waiting for a vote, such as a second node of the same
+        owner, would automatically receive the freed vote.
         """
         member = self._require(swarm)
         state = member.state if weight or member.state is MemberState.QUARANTINED else MemberState.LEARNER

@@ -4,8 +4,9 @@
     weak quorum  3w ≥ W     holds at least one honest member
     majority     2w > W
 
-With up to three members no rule tolerates a Byzantine one, so by default a majority decides there. Then one crashed
-member of three does not stop the other two. The rule depends on the epoch, never on which members are reachable.
+With up to three members, no quorum rule can tolerate a Byzantine member. Such small federations therefore decide by
+simple majority by default, so that two of three members can continue if the third crashes. The rule is fixed for each
+epoch, and never depends on which members are reachable.
 """
 
 from __future__ import annotations

@@ -3,9 +3,10 @@
 A ballot refers only to its proposal, not to a block. So an attacker could resubmit an evicted proposal before its
 deadline, together with the ballots from old blocks, and have it decided again without any voter's consent.
 
-This index is not a validity rule, because a node that caught up by state sync does not have it. Like the clock check,
-it only affects how a queen votes: the queen neither votes for a block that reopens such a proposal, nor casts a
-ballot on the proposal. The replay cannot be decided if queens with a third of the weight remember the proposal.
+This module keeps an index of evicted proposals. Block validation cannot depend on the index, because a node that
+caught up by state sync does not have it. The index affects only how a queen votes: the queen does not vote for a
+block that reopens an evicted proposal, and casts no ballot on the proposal. The replay fails as long as queens with a
+third of the weight remember the proposal.
 """
 
 from __future__ import annotations

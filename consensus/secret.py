@@ -68,7 +68,10 @@ class Secret:
         return hmac.compare_digest(proof, self.proof(sender, receiver))
 
     def proposal_id(self, body: ProposalBody) -> ProposalId:
-        """Return a proposal ID that proves knowledge of the secret. Without the secret, it looks random."""
+        """Derive the proposal's ID from `body` and the secret, which proves that the proposer knows the secret.
+
+        To anyone who does not know the secret, the ID looks random.
+        """
         return self._mac("proposal", body.federation, body.proposer, body.created_ms, body.action, body.details)[:16]
 
     def marks(self, body: ProposalBody) -> bool:

@@ -206,7 +206,8 @@ def _member_row(member: Member) -> Sequence[object]:
 def _without_unset(row: Sequence[object]) -> Sequence[object]:
     """Drop the last field of a snapshot row if it is unset, to keep the encoding compatible with older nodes.
 
-    The last two fields of a member and the last field of a policy were added in later rules versions.
+    Later rules versions appended two optional fields to member rows and one to policy rows. Older nodes do not know
+    these fields.
     """
     return row if row[-1] else row[:-1]
 

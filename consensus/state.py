@@ -7,9 +7,9 @@ A block is applied in three steps. First, proposals past their deadline expire. 
 voters of the block's epoch tally every open proposal, and approved ones take effect. A block that changes the
 membership or transfers governance to the queens starts an epoch.
 
-While the queens govern, a block may change only one voter or a sixth of the weight, so that two consecutive epochs
-share a quorum. An approved action that would change more waits for the next block. Moving one vote to
-another member counts as one change, like replacing a voter's key.
+While the queens govern, one block may change only one voter, or at most a sixth of the voting weight. This ensures
+that the quorums of consecutive epochs overlap. An approved action that would exceed the limit waits for the next
+block. Moving a vote from one member to another counts as a single change, and so does replacing a voter's key.
 """
 
 from __future__ import annotations

@@ -5,15 +5,16 @@
     a root-signed certificate with other backups or a later expiry ──► RENEW
     a block's time passes the expiry ──► EXPIRE: it has no vote until RENEW or a new term
 
-Only older nodes submit a SUSPEND. It stays valid, because their chains hold it.
+Only older releases submit SUSPEND transactions. They remain valid because existing chains contain them.
 
 The root key names the backups in the member certificate beforehand. A backup is passive until a FAILOVER signed by
-its key is ordered. If several try, the chain's order picks one, since the next term starts only once. Like a
-TERM_BUMP, the statement names the last valid batch of the old term. This fences the old queen: its later batches
-belong to a closed log. The replaced queen becomes the last backup.
+its key is ordered. If several backups try to take over, the first FAILOVER on the chain wins. Like a TERM_BUMP, the
+statement names the last valid batch of the old term. This fences the old queen: its later batches belong to a closed
+log. The replaced queen becomes the last backup.
 
-Accusations must be fresh by the block's time, since a node that was silent may have recovered. For a suspended swarm
-the chain has already confirmed the failure, and only the backup's own statement must be fresh.
+Accusations must be recent, measured against the block's time, because a node that was silent may have recovered. A
+suspended swarm needs no accusations, because the chain has already confirmed its failure. In that case only the
+backup's own statement must be recent.
 """
 
 from __future__ import annotations
@@ -47,8 +48,8 @@ def suspend(view: View, tx: SuspendTx) -> Membership:
 def suspends(tx: bytes, swarm: SwarmId) -> bool:
     """Whether `tx` asks to suspend `swarm`. Signatures are not verified. Raises RemoteError if `tx` is malformed.
 
-    A replica uses this to avoid voting for its own suspension. If the suspension needed its vote, the other voters
-    would have no quorum without it, and could never reactivate it.
+    A replica uses this to avoid voting for its own suspension. If a suspension can pass only with the suspended
+    replica's vote, the remaining voters do not form a quorum, and could never undo the suspension.
     """
     body = decode_tx(tx)
     if not isinstance(body, SuspendTx):

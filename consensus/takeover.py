@@ -21,14 +21,18 @@ govern. It has the earliest valid time, and its supporters are sorted. So two ta
 identical, or they conflict and more than a third of the members signed both. The signatures are in the certificate,
 so the block is the same whichever of them were collected.
 
-A root key has no vote journal: its holder must know what it may sign. Each member has one vote here, since weights
-apply only to queens. Nothing can prove that the creator is lost, so it always counts in the total. With three members
-all must sign, including the creator's root key.
+Signatures by root keys are not recorded in a vote journal, so each key's holder must avoid signing conflicting
+blocks. In a takeover, each member has one vote, because weights apply only to queens. Nothing can prove that the
+creator is lost, so the creator always counts in the total. For example, with three members, all three root keys must
+sign, including the creator's.
 
-With two voters, both agree to a RESTORE: the restored member's root key signs within the transaction. The other voter
-took part in every decision, so none is undone unless only the lost queen knew of it. With a single voter, blocks that
-only the lost queen had are undone, and blocks that it sent to members without a vote cause a fork. So the operator
-must confirm that there are none, and no node restores automatically.
+With two voters, a RESTORE has the consent of both: the restored member's root key signs inside the transaction, and
+the other voter certifies the block. The other voter took part in every decision, so a decision can be undone only if
+the lost queen was the only node that knew of it.
+
+With a single voter, a RESTORE undoes any blocks that only the lost queen had. If that queen sent such blocks to
+non-voting members, the chain forks. A node therefore never restores automatically: the operator must confirm that no
+such blocks exist.
 """
 
 from __future__ import annotations

@@ -148,9 +148,10 @@ def parse_ticket(text: str) -> Ticket:
 
 
 def fleet_ticket_id(ticket_key: bytes) -> bytes:
-    """Derive a ticket's ID from its key, which marks it as issued to a machine that knows the fleet secret.
+    """Derive the ID of a fleet ticket from the ticket's key.
 
-    All other tickets have random IDs.
+    A fleet ticket is issued to a machine that knows the fleet secret. All other tickets have random IDs, so the ID
+    shows whether a ticket is a fleet ticket.
     """
     return tagged_hash("zenmesh/fleet-ticket", ticket_key)[:16]
 

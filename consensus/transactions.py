@@ -121,9 +121,10 @@ def _join(view: View, tx: JoinTx) -> Membership:
 
 
 def withholds_vote(membership: Membership, grant: bytes | None) -> bool:
-    """Whether a ticket admits its holder without a vote. The grant is not verified.
+    """Whether the ticket with this `grant` admits its holder as a non-voting member.
 
-    Every ticket issued by a non-voting member is non-voting.
+    This is the case if the grant says so, or if the inviter is marked `no_vote`. The grant's signature is not
+    verified.
     """
     if grant is None:
         return False
@@ -275,7 +276,8 @@ def _open_bump(tx: TermBumpTx, federation: bytes, verify: keys.Verify) -> tuple[
 def _check_fenced(member: Member | None, signer: bytes, what: str) -> None:
     """Raise Stale if `signer` was the member's queen in an earlier term.
 
-    Stale does not penalize the sender, because the old queen may not know that it has been replaced.
+    The sender is not penalized for a Stale error. That is appropriate here, because the old queen may not know that
+    it has been replaced.
     """
     earlier = () if member is None else (known for term, known in member.terms.items() if term < member.term)
     if any(known.queen_key == signer for known in earlier):

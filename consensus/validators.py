@@ -49,7 +49,10 @@ class ValidatorSet:
 
     @cached_property
     def total(self) -> int:
-        """The total voting weight, including that of suspended or expired members who still count (`silent`)."""
+        """The total voting weight: the validators' weights plus `silent`.
+
+        `silent` is the weight of suspended or expired members that cannot vote but still count towards the total.
+        """
         return self.silent + sum(validator.weight for validator in self.validators)
 
     @cached_property

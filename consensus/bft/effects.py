@@ -28,7 +28,7 @@ class Say:
 
 @dataclass(frozen=True, slots=True)
 class Submit:
-    """Forward a pending transaction to a validator, even if this replica did not originally submit it."""
+    """Forward the pending transaction `tx` to the validator `to`. `tx` may have come from another replica."""
 
     tx: bytes
     to: SwarmId

@@ -120,7 +120,10 @@ class NewView(Struct, frozen=True, array_like=True):
 
 
 class Heard(Struct, frozen=True, array_like=True):
-    """A HEARD message, which echoes the receiver's own undecided votes, view changes and ballots back to it."""
+    """A HEARD message, which sends the receiver its own signed statements about heights that are not decided yet.
+
+    The statements are votes, view changes and ballots. The receiver checks that its journal has not lost any.
+    """
 
     statements: Annotated[tuple[Shown, ...], Meta(max_length=MAX_HEARD)]
 

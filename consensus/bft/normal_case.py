@@ -103,9 +103,12 @@ class NormalCase:
         """Whether this replica may PREPARE the block. Raises RemoteError if no honest leader would propose it.
 
         A block that is proposed again after a view change may already have been decided. For such a block, this
-        method skips the checks whose result can differ between replicas: the block's time, replayed proposals
-        (`Chain.replays`), each member's hourly byte limit (`consensus.growth`), and whether the block suspends this
-        replica.
+        method skips the following checks, because their results can differ between replicas:
+
+        - The block's time is close to this replica's clock.
+        - The block does not replay an old governance proposal (`Chain.replays`).
+        - No member exceeds its hourly byte limit (`consensus.growth`).
+        - The block does not suspend this replica.
         """
         state = self._state
         forced = state.forced()
@@ -198,8 +201,8 @@ class NormalCase:
     def batch_deadline(self) -> Instant | None:
         """Return the time until which the leader waits for more transactions.
 
-        Ballots arrive about one round after their governance proposal. Waiting lets the leader include the proposal
-        and its ballots in the same block.
+        The ballots on a governance proposal arrive about one consensus round after the proposal itself. By waiting,
+        the leader can put the proposal and its ballots into the same block.
         """
         state = self._state
         oldest = state.pool.oldest()
@@ -230,8 +233,8 @@ class NormalCase:
     def _draft(self, now: Instant, wall_ms: int) -> bytes | None:
         """Draft the next block, or return None if it is not time to propose one yet.
 
-        A block is drafted without waiting for more transactions if it closes a governance proposal or needs no
-        ballots.
+        The leader normally waits until `batch_deadline` for more transactions. It does not wait if the block closes a
+        governance proposal, or contains a transaction other than a proposal or a ballot.
         """
         state = self._state
         time_ms = state.chain.clock(now, wall_ms)

@@ -6,8 +6,9 @@ T0 is four times the duration of the slowest recent round, clamped between `floo
 bound, a faulty leader could inflate the timeout by always responding just in time, and then stall consensus for a
 minute.
 
-Both bounds grow with the number of validators (`scale`), because rounds take longer with more validators. In an
-unnecessary view change, every validator sends a message to every other, which would slow the next round even more.
+Both bounds grow with the number of validators (`scale`), because rounds take longer with more validators. A timeout
+that is too short would trigger needless view changes. In a view change, every validator sends a message to every
+other, which slows the next round even more.
 """
 
 from __future__ import annotations

@@ -1,9 +1,11 @@
 """The bounded pool of pending transactions, in order of arrival.
 
-Each transaction is validated on arrival against the next block's state, with the earlier ones applied. So a ballot
-can follow its proposal into the same block. A ballot that arrives first is parked until its proposal arrives,
-alone or in a block. After each block the pool validates everything again. It drops the transactions that were ordered
-or became invalid, so that no replica waits for them.
+Each transaction is validated on arrival, as if the earlier pending transactions had already been applied. This lets a
+ballot go into the same block as its proposal. A ballot that arrives before its proposal is set aside ("parked") until
+the proposal reaches the pool or the chain.
+
+After each block, the pool validates all its transactions again. It drops those that are now on the chain or have
+become invalid, so that no replica waits for them.
 """
 
 from __future__ import annotations

@@ -13,8 +13,9 @@ The replica does no I/O. It takes messages and the time, and returns effects in 
 `Views` runs view changes. With more than `all_to_all` validators, votes go only to the leader, which broadcasts
 certificates.
 
-A message of an earlier height or epoch is answered with blocks. One of a later height or epoch triggers a request for
-blocks. A message that cannot be validated yet waits in a bounded buffer.
+If a message is for an earlier height or epoch, the replica sends the blocks that the sender lacks. If it is for a
+later height or epoch, the replica requests blocks from the sender. A message that cannot be validated yet waits in a
+bounded buffer.
 """
 
 from __future__ import annotations
@@ -275,8 +276,8 @@ class Replica:
     def _process_held(self, now: Instant, wall_ms: int) -> None:
         """Retry the buffered messages if the replica's height or view has changed, or its view has started.
 
-        A buffered message that turns out to be invalid is dropped without a penalty, because it was sent when the
-        replica was in a different state.
+        If a buffered message turns out to be invalid, it is dropped. Its sender is not penalized, because this
+        replica's state has changed since the message was sent.
         """
         if self._judged_at == self._position:
             return
@@ -290,8 +291,8 @@ class Replica:
     def _said(self) -> list[Signed]:
         """Return this replica's signed messages that other replicas may still need.
 
-        Once the view has started, the result omits VIEW_CHANGE and NEW_VIEW. A resent VIEW_CHANGE would make every
-        receiver reply with the NEW_VIEW, and the NEW_VIEW is resent separately by `Views.send_new_view`.
+        Once the current view has started, the result omits two kinds of message. VIEW_CHANGE is omitted because every
+        receiver would reply to it with the NEW_VIEW. NEW_VIEW is omitted because `Views.send_new_view` resends it.
         """
         state = self._state
         over = (MessageType.VIEW_CHANGE, MessageType.NEW_VIEW) if state.entered else ()
@@ -300,13 +301,15 @@ class Replica:
     def _repeat(self, now: Instant) -> None:
         """Retransmit this replica's messages when nothing has been decided for a while.
 
-        Overdue transactions are also forwarded to the leader. Without this, a replica that is the only one to know of
-        a transaction would time out and leave the view, and the view would lose that replica's vote.
+        Overdue transactions are also forwarded to the leader, which may not have received them. Otherwise this
+        replica could time out waiting for such a transaction and leave the view alone, so its vote would be lost.
 
-        A VIEW_CHANGE can carry a block, so broadcasting it is expensive. The leader needs it to start the view and
-        receives every retransmission. The other replicas only count view changes, so they receive it at increasing
-        intervals. With many voters, votes are throttled in the same way and the first broadcast is delayed, because
-        n² retransmissions would make a slow round even slower.
+        A VIEW_CHANGE can carry a block, so broadcasting it is expensive. Every retransmission goes to the leader,
+        which needs the message to start the view. The other replicas only count view changes, so they receive it at
+        increasing intervals.
+
+        With many voters, votes are throttled in the same way, and the first retransmission to all voters is delayed.
+        If every voter kept resending to every other, a slow round would become even slower.
         """
         state, leader = self._state, self._state.leader().swarm
         times = state.round.repeated[state.view] = state.round.repeated.get(state.view, 0) + 1

@@ -150,8 +150,8 @@ class ReplicaState:
     def check_vote_height(self, sender: SwarmId, phase: Phase, core: Core) -> None:
         """Start a catch-up (`check_height`) if a vote shows that its sender or this replica is behind.
 
-        A vote that is off by exactly one height is ignored the first time, because consecutive rounds overlap and
-        such votes are normal. It indicates that one side is behind only if it is retransmitted.
+        Consecutive rounds overlap, so it is normal to receive a vote for the previous or the next height. Such a vote
+        starts a catch-up only when it arrives a second time.
         """
         said = (sender, phase, core.height)
         if abs(core.height - self.height) == 1 and said not in self.round.neighbours:

@@ -11,7 +11,8 @@ A slot is (phase, view, height) within an epoch. Each message comes with its jou
 on disk before the message is sent. A second request for the same slot returns the same bytes and no record. After a
 restart `restore` reads the records back, so a process that was killed cannot sign a conflicting message.
 
-`SafetyRules` does not trust its caller. A broken rule is a bug in this node, and stops it.
+`SafetyRules` does not trust its caller. A request that violates these rules indicates a local bug, and stops the
+node.
 """
 
 from __future__ import annotations
@@ -70,7 +71,10 @@ class Signed:
 
 @dataclass(frozen=True, slots=True)
 class Lock:
-    """A block that a quorum prepared at the open height. View changes carry it, so that it is proposed again."""
+    """A block that a quorum prepared at the height being decided, with the certificate that proves it.
+
+    A replica attaches its lock to each VIEW_CHANGE, so that the next leader can propose the block again.
+    """
 
     view: int
     digest: Digest

@@ -3,9 +3,11 @@
     timeout, or a weak quorum of VIEW_CHANGE for higher views ──► persist a VIEW_CHANGE and send it to all
     a quorum of VIEW_CHANGE for one view ──► its leader sends NEW_VIEW ──► replicas recompute its plan, then enter
 
-A leader puts a view change into its NEW_VIEW only once it has every block that the view change reports as decided. So
-a Byzantine view change that invents blocks cannot hold up the view. A replica that restarts within a view resends its
-signed VIEW_CHANGE, and gets the NEW_VIEW in reply.
+Each VIEW_CHANGE reports its sender's last decided block. A leader includes a VIEW_CHANGE in its NEW_VIEW only if the
+leader's own chain has reached that block. This way, a Byzantine replica cannot stall the new view by reporting blocks
+that do not exist.
+
+A replica that restarts within a view resends its signed VIEW_CHANGE, and gets the NEW_VIEW in reply.
 """
 
 from __future__ import annotations
@@ -50,9 +52,9 @@ class Views:
     def give_up(self, now: Instant) -> None:
         """Handle a view timeout by moving to the next view.
 
-        During a view change, the replica advances only after a quorum has reached its current view. Without this
-        rule, a partitioned replica would run many views ahead, and could not vote until the rest of the replicas
-        caught up.
+        If a view change is already in progress, the replica moves on only once a quorum has reached the view that it
+        is changing to. Without this rule, a partitioned replica would run many views ahead, and could not vote until
+        the other replicas caught up.
         """
         state = self._state
         if state.entered or self._voted_here() or self._quorum_followed():
@@ -63,9 +65,9 @@ class Views:
     def _voted_here(self) -> bool:
         """Whether this replica is in the current view without having sent a VIEW_CHANGE for it.
 
-        This happens if the replica joined the view through a NEW_VIEW, voted, and then restarted. On a timeout, such
-        a replica must move to the next view instead of waiting for the NEW_VIEW, which no replica may have any more.
-        The other replicas need its VIEW_CHANGE to start a higher view.
+        This happens if the replica joined the view through a NEW_VIEW, voted, and then restarted. It is possible that
+        no replica still has that NEW_VIEW, so waiting for it could take forever. On a timeout, this replica must
+        therefore send a VIEW_CHANGE for the next view, which the other replicas need in order to start that view.
         """
         return self._state.me not in self._changes
 

@@ -2,12 +2,15 @@
 
     ACTIONS[name] = Action(subject, layout, effect)
 
-Details are maps with text keys: JSON for people, and deterministic CBOR in a signed proposal. They name swarms by
-their ID in hex. They are validated twice: against the layout when the proposal is made and admitted, and against the
-state when it is approved. An action that has become impossible (say, its member was expelled) leaves the state
-unchanged, and the outcome says why.
+An action's details are its arguments, as a map with text keys. Users see them as JSON, and a signed proposal contains
+them as deterministic CBOR. Swarms are identified by their hex IDs.
 
-A proposal of the subject CUSTOM has an action of the user's own, with any JSON object. It has no effect here.
+Details are validated against the layout when a proposal is created or received, and against the chain state when it
+is approved. An action may have become impossible by then, for example because the member that it affects was
+expelled. The state is then left unchanged, and the proposal's outcome gives the reason.
+
+A proposal with the subject CUSTOM carries a user-defined action, whose details are any JSON object. This module
+applies no effect for such an action.
 """
 
 from __future__ import annotations
@@ -100,7 +103,8 @@ class SetPriority:
 class Admit:
     """Admit the swarm of a member certificate as a learner. `inviter` vouches for it.
 
-    `fleet` is true if the swarm has proven the fleet secret, which allows it to expire.
+    `fleet` is true if the swarm has proven that it knows the fleet's shared secret. Such a member can later be
+    removed for being unreachable (see `consensus.governance.autopilot`).
     """
 
     certificate: Hex
@@ -250,7 +254,8 @@ def _expel(context: ActionContext, details: Expel) -> Changed:
 def _expelled_with(context: ActionContext, details: Expel) -> list[Member]:
     """Return the target of an expulsion, then its direct and indirect invitees.
 
-    Only current members and expired workers, which could otherwise return, are listed.
+    The result contains only current members and expired workers. Expired workers are included because they could be
+    readmitted later unless they are expelled too.
     """
     first = SwarmId(bytes.fromhex(details.swarm))
     group = with_invitees(context.membership, first, context.creator)

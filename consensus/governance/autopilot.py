@@ -44,14 +44,14 @@ class ReplaceVoter:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ExpireWorkers:
-    """Remove non-voting members that joined with the fleet secret. Other members in `swarms` are skipped."""
+    """Remove each member in `swarms`, provided that it has no vote and joined with the fleet secret."""
 
     swarms: _Workers
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ReadmitWorkers:
-    """Readmit expired workers, without a vote. Other swarms in `swarms` are skipped."""
+    """Readmit the expired workers in `swarms` as non-voting members. Swarms that have not expired are skipped."""
 
     swarms: _Workers
 
@@ -60,9 +60,10 @@ class ReadmitWorkers:
 class RestoreMajority:
     """Recompute the quorum rule from the current number of voters, instead of the highest number so far.
 
-    `voters` is the `voters_digest` of the current voters. The action has no effect if the `quorum` parameter is
-    `byzantine` by the time the proposal is approved. In contrast, a proposal that sets `quorum` to `auto` would
-    overwrite that setting.
+    `voters` is the `voters_digest` of the current voters.
+
+    The action has no effect if the `quorum` parameter is `byzantine` when the proposal is approved. This makes it
+    safer than proposing `quorum = auto`, which also recomputes the rule but would overwrite a `byzantine` setting.
     """
 
     voters: _Digest

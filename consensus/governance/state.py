@@ -54,9 +54,9 @@ class OpenProposal:
 class Outcome:
     """The result of a proposal. `void` explains why an approved action had no effect, and is otherwise empty.
 
-    The state hash covers only whether `void` is set. However, its text is stored in snapshots and decision files, and
-    verifying a decision file recomputes it. Rewording an error that an action can raise therefore breaks that
-    verification between releases.
+    The state hash depends on whether `void` is empty, but not on its text. The text is still stored in snapshots and
+    decision files, and is recomputed when a decision file is verified. So if you reword an error that an action can
+    raise, decision files from other releases that contain the error will fail verification.
     """
 
     proposal: Proposal
@@ -164,9 +164,10 @@ class GovernanceState:
     def write_limit(self, swarm: SwarmId) -> tuple[int, int] | None:
         """Return the position in a swarm's log after which its shared writes are ignored, or None if unlimited.
 
-        The position is a (term, sequence number) pair. It comes from the `positions` of the policy that revoked the
-        swarm's write permission. A policy without `positions` predates write limits and restricts nobody. A swarm
-        that is not listed joined after the policy was set, so all of its writes are ignored.
+        The position is a (term, sequence number) pair. A policy that revokes write permission records in `positions`
+        how far each swarm's log had reached. If the swarm is not listed there, it joined after the policy was set,
+        and all of its writes are ignored. A policy with no `positions` at all was created before write limits
+        existed, and imposes no limit.
         """
         policy = self.policy_of(swarm)
         if policy.write or not policy.positions:
