@@ -1,10 +1,14 @@
 """Corrects the timestamps of a log whose author's clock was wrong.
 
-A log's HLC stamps never decrease. So after a fast clock is corrected, the stamps stay ahead until the wall clock
-catches up. To compensate, the author records a clock correction. It contains the last stamp from the wrong clock
-(`end`), the time that this stamp represented until now (`showed_ms`), and the correct time (`wall_ms`). From then on,
-stamps increase by one per millisecond until the wall clock catches up. Each correction applies on top of the earlier
-ones:
+A log's hybrid logical clock (HLC) stamps never decrease. So when a clock that ran fast is set back, the stamps stay
+in the future until the wall clock catches up. To compensate, the author records a clock correction with three fields:
+
+- `end`: the last stamp issued by the wrong clock.
+- `showed_ms`: the time that `end` stood for before this correction.
+- `wall_ms`: the correct time.
+
+From then on, stamps increase by one per millisecond until the wall clock catches up. Each correction applies on top
+of the earlier ones:
 
 | stamp | corrected time |
 |---|---|

@@ -1,15 +1,16 @@
 """One owner log's share of a shared counter: what its swarm added, and what it observed and removed.
 
-A swarm writes only its own totals, so nobody can change another's. The counter is the sum over all logs. Removing it
-subtracts from each total the amount that the remover observed. Unobserved additions stay.
+A swarm writes only its own totals, so it cannot change another swarm's. The counter's value is the sum over all logs.
+Deleting the counter subtracts the amounts that the deleting swarm had seen, so concurrent additions survive.
 
-Totals are kept per *actor* (`crdt.types.dots`): swarm, term, and the stamp of the first change. If a log claims to
-have removed more than an actor ever added, the swarm starts a new actor, so that its later additions count again.
+Totals are kept per *actor* (`crdt.types.dots`), which is identified by a swarm, a term, and the stamp of the actor's
+first change. A faulty log could claim to have removed more than an actor ever added, which would cancel that actor's
+future additions. In that case, the actor's swarm switches to a new actor.
 
     entry = CBOR [PNCounter added, PNCounter taken, removed, ids]
 
-`ids` makes additions idempotent. Each ID is a hash prefix of the name that a user gave an addition. The entry keeps
-the latest IDs, concatenated, and an addition with one of them is not applied again.
+`ids` makes additions idempotent. A user can give an addition an idempotency key, and `ids` holds the hash prefixes of
+the most recent keys, concatenated. An addition whose key is already listed is not applied again.
 """
 
 from __future__ import annotations

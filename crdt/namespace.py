@@ -4,9 +4,9 @@ A register's value is the write with the greatest (term, hlc, dot). The term is 
 queen cannot win because its clock is ahead. A deletion in a newer term leaves a tombstone, which is ordered like a
 write.
 
-A set contains each element that some term added, unless a newer term observed and removed it. Observing a dot also
-covers the earlier dots of the same term at the same path, so a partial or truncated log cannot bring back a removed
-element.
+A set contains each element that some term added, unless a newer term observed and removed it. A removal lists the
+dots (write IDs) that it observed. Each listed dot also covers the earlier writes to that element in the dot's term,
+so a partial or truncated log cannot bring back a removed element.
 
 Data from before a fork stays readable, and is marked as forked.
 """
@@ -77,9 +77,9 @@ class Namespace:
     def observed(
         self, author: Author, collection: str, key: str, element: bytes | None = None
     ) -> tuple[tuple[int, int, int], ...]:
-        """Return the dots of the entries that the swarm's earlier terms wrote for this key or element.
+        """Return the dots (write IDs) with which `author`'s swarm wrote a key or set element in earlier terms.
 
-        To remove the key or element, `author` must list these dots in its op.
+        An op by `author` that removes the key or element must list these dots.
         """
         path = key_path(collection, key) if element is None else element_path(collection, key, element)
         older = [log for log in self._terms(author.swarm) if log.author.term < author.term]

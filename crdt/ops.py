@@ -1,9 +1,9 @@
 """Operations of an owner log, the entries they make, and the dots that name them.
 
-An *author* is a swarm in one term. It is the only writer of its log. So its state is a pure function of a log prefix
-and needs no tombstones: a deletion just removes the entry. A deletion can meet another log's entry only across the
-terms of one swarm. It then leaves a tombstone that names the dots that it observed (ORSWOT: Bieniusa et al., "An
-optimized conflict-free replicated set", 2012).
+An *author* is a swarm in one term, and is the only writer of its log. A log's state therefore depends only on the ops
+in that log, and a deletion can simply remove the entry. The exception is an entry that the same swarm wrote in an
+earlier term, which is in a different log. Deleting such an entry leaves a tombstone that lists the dots (write IDs)
+being deleted (ORSWOT: Bieniusa et al., "An optimized conflict-free replicated set", 2012).
 
     address = CBOR [collection, key]            of a register (put, del)
               CBOR [collection, key, element]   of a set element (add, rm)

@@ -1,8 +1,8 @@
 """One author's log and the state that results from it.
 
-The state (entries by path, and their trie) is a pure function of the log prefix. Recent batches are retained with
-undo records, for two reasons. Lagging peers get them instead of a snapshot. And a fork or the end of a term can
-rewind the state exactly. Older batches are dropped, and only their entries remain.
+The state (entries by path, and their trie) is a pure function of the log prefix. Recent batches are retained, so that
+a lagging peer can fetch them instead of a snapshot. Each has an undo record, so that the state can be rewound after a
+fork or at the end of a term. Older batches are dropped, and only their entries remain.
 
 A batch is fully validated before anything changes, except for its state root, which is known only after applying it.
 If the root does not match, the change is undone and the batch is refused.

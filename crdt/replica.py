@@ -229,8 +229,8 @@ class Replica(Namespace):
     def _cuts_more(self, author: Author, known: int, seq: int) -> bool:
         """Return True if a new fork at `seq` would remove more of this node's batches than the fork at `known` did.
 
-        Other fork proofs are ignored because they would change nothing. Accepting them would let a malicious author
-        flood the node with proofs for sequence numbers that its log never reached.
+        If this returns False, the new proof changes nothing and is ignored. Accepting such proofs would let a
+        malicious author flood the node with proofs for sequence numbers that its log never reached.
         """
         log = self.logs.get(author)
         return seq < known and log is not None and seq <= log.seq
@@ -287,11 +287,12 @@ class Replica(Namespace):
     def advances(self, author: Author, seq: int) -> bool:
         """Return True if a snapshot of `author`'s log at `seq` should be installed.
 
-        The snapshot must be newer than the local copy, unless that copy is invalid (`OwnerLog.stranded`). If the log
-        has forked or closed, the snapshot must not extend past the log's last valid batch.
+        The snapshot must be newer than the local copy, unless the local copy is stranded, meaning that it includes
+        batches that are no longer valid. If the log has forked or closed, the snapshot must not extend past the last
+        valid batch.
 
-        A node that has no copy of the log accepts any snapshot. If that snapshot extends too far, the log is stranded
-        until a peer sends the valid state.
+        A node with no copy of the log accepts any snapshot. If the snapshot includes invalid batches, the log stays
+        stranded until a peer sends the valid state.
         """
         log, cut = self.logs.get(author), self.cut_of(author)
         if log is None or log.head is None:
@@ -309,8 +310,8 @@ class Replica(Namespace):
     def room_for(self, author: Author) -> OwnerLog:
         """Create an empty log for `author`, without adding it to `logs`.
 
-        Raises ProtocolViolation if the node has reached its limit on the total number of logs and the author's swarm
-        has also used up its own share. Reaching only one of the two limits is not an error.
+        Raises ProtocolViolation only if two limits are both reached: the total number of logs on this node, and the
+        number of logs of `author`'s swarm.
         """
         if author not in self.logs and len(self.logs) >= self.limits.owners:
             terms = sum(1 for known in self.logs if known.swarm == author.swarm)

@@ -9,13 +9,14 @@ in whatever order the logs arrived:
 | set | ADD and RM in `shared-set` | the elements whose newest op is ADD |
 | count | PUT in `shared-count` | the sum of what each swarm counted (`crdt.counts`) |
 
-Writes are ordered by the batch's stamp, then by swarm. A writer picks a stamp above all that it sees at the key, so
-the last writer wins whatever its term or clock. A writer whose clock was ahead records a correction in its log
-(`crdt.clock_corrections`). Until then, readers ignore its writes whose stamps are ahead of their own clocks.
+Writes are ordered by the batch's stamp, then by swarm. A writer picks a stamp later than every stamp that it has seen
+for the key, so the last writer wins regardless of its term or clock. A writer whose clock was ahead records a
+correction in its log (`crdt.clock_corrections`). Until then, readers ignore its writes whose stamps are ahead of
+their own clocks.
 
-An RM or DEL stays as a tombstone while other logs hold entries that it hides. Its `observed` names their dots.
-Removing a whole set is one PUT in `shared-set`, which records how far the remover saw each log. Unseen additions
-stay.
+An RM or DEL stays as a tombstone for as long as other logs hold entries that it hides. The op's `observed` field
+lists the dots (write IDs) of those entries. A whole set is cleared by a single PUT in `shared-set`, which records how
+much of each log the clearing swarm had seen. Additions that it had not seen survive.
 
 A swarm can have a write limit, which is a position in its log. Its later entries are stored and replicated as usual,
 but are hidden while the limit holds.
@@ -47,7 +48,10 @@ _EVER = 1 << 64  # no stamp is larger
 
 
 class Kind(StrEnum):
-    """The type of the value at a key. If swarms concurrently gave it two types, the first one listed here wins."""
+    """The type of a shared value.
+
+    If swarms concurrently write different types to one key, COUNT wins over SET, and SET wins over VALUE.
+    """
 
     COUNT = "count"
     SET = "set"

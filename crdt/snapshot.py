@@ -53,9 +53,10 @@ def encode_snapshot(replica: Replica, author: Author) -> bytes:
 
 
 def load_snapshot(replica: Replica, raw: bytes) -> Author:
-    """Apply a snapshot's fork proof, then install its log if it is better than the local copy.
+    """Load a snapshot: apply its fork proof, if any, then install its log if `Replica.advances` accepts it.
 
-    The proof is applied first, because an older snapshot is preferable to a local copy that extends past the fork.
+    The order matters. The proof may show that the local copy extends past a fork, and in that case even an older
+    snapshot must replace the local copy.
 
     Raises:
         RemoteError: the snapshot is corrupt or forged, or its author is not on the chain. Nothing was changed.

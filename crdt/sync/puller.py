@@ -147,7 +147,7 @@ class Puller:
 
     @property
     def asked(self) -> bool:
-        """Whether this node needed any of the peer's logs, including logs left for another session to fetch."""
+        """Whether the peer had any log data that this node needed, even if another session is the one fetching it."""
         return bool(self._wanted or self.left)
 
     def next_message(self) -> bytes | None:

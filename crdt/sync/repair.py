@@ -37,7 +37,8 @@ class Repair:
     def _start(self) -> None:
         """Restart the trie comparison at the root.
 
-        Entries that were already fetched for an earlier target are first merged into the local state.
+        If the target has changed, the entries fetched for the previous target are kept, so that they need not be
+        fetched again.
         """
         self._base |= self._fetched
         self._trie.update({path: entry_digest(entry) for path, entry in self._fetched.items()})

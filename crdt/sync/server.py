@@ -86,7 +86,7 @@ class Server:
     def want(self, wants: Sequence[Want]) -> None:
         """Queue the peer's `Want` requests. Raises ProtocolViolation if there are too many.
 
-        A repeated request gets an empty response.
+        A second request for the same log in one session gets an empty response.
         """
         self._heard += len(wants)
         if self._heard > MAX_WANTS:

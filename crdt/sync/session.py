@@ -152,7 +152,10 @@ class SyncSession:
         return []
 
     def _hello(self) -> bytes:
-        """Build our HELLO. When replying to the peer's HELLO, omit live logs that are identical on both sides."""
+        """Build this node's HELLO message, which contains its version vector.
+
+        A reply to the peer's HELLO omits the rows that are identical on both sides, except for forked or closed logs.
+        """
         rows = self._replica.rows()
         if self._peer_rows:
             rows = [row for row in rows if row.flag is not Flag.LIVE or row[:5] not in self._peer_rows]

@@ -1,9 +1,9 @@
 """Stages the entries of a full sync between sessions, so that an interrupted sync can resume with another peer.
 
 Staged entries are neither trusted nor visible until they match a root that their owner signed. Entries from several
-peers may belong to different versions of a log. They are then repaired against the signed state, and no peer is
-blamed for another's data. Each log is bounded by its owner's quota, and the number of logs is bounded too. The least
-recently updated log is dropped first.
+peers may belong to different versions of a log. Any mismatch is then fixed by Merkle repair (`crdt.sync.repair`), so
+that no peer is blamed for data that another peer sent. Each log is bounded by its owner's quota, and the number of
+logs is bounded too. The least recently updated log is dropped first.
 """
 
 from __future__ import annotations
@@ -61,9 +61,10 @@ class Staging:
     def add(self, author: Author, entries: Mapping[bytes, bytes], limits: Limits, stream: object = None) -> None:
         """Add `entries` to the staging area for `author`'s log.
 
-        `stream` identifies the stream that delivered the entries, or is None if a Merkle repair fetched them. If the
-        staged log now exceeds its owner's quota, it is discarded: a valid log fits the quota, so the staged copy must
-        include entries that the owner has since deleted.
+        `stream` identifies the stream that delivered the entries, or is None if a Merkle repair fetched them.
+
+        If the staged entries now exceed the owner's quota in `limits`, they are all discarded. A valid log always
+        fits the quota, so some of them must be outdated.
         """
         staged = self._staged.pop(author, None) or _Staged()
         if staged.stream is not stream:

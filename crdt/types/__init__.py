@@ -1,7 +1,8 @@
 """Replicated data types with many writers: any actor can change them, and copies merge without coordination.
 
-Nodes use only `counters` from here, with `dots` and `codec`: their values and sets are in `crdt.shared`, and an owner
-log has one writer and needs no such type. The others stay for programs that import them.
+A node uses only `counters` from this package, along with its helpers `dots` and `codec`. The node's shared values and
+sets are implemented in `crdt.shared`, and an owner log has a single writer, so it needs no merging. The remaining
+modules are kept for programs that import them.
 
 Each type is an immutable value in a join semilattice: `join` is commutative, associative and idempotent. So copies
 that saw the same changes are equal, in whatever order and however often those arrived.

@@ -5,10 +5,10 @@ larger is the newer (Shapiro et al., "A comprehensive study of convergent and co
 INRIA RR-7506, 2011, §3.1.2, specification 6). A `PNCounter` is a pair of them (§3.1.3, specification 7). Neither can
 go back to zero: a concurrent addition would bring the old total back.
 
-An `ORCounter` can: it remembers each addition by its dot, so a reset takes away exactly the additions that it
-observed and no others. That precision costs one dot per addition until the next reset. Totals per actor would be
-smaller, but then a reset either misses or swallows concurrent additions (Baquero, Almeida, Lerche: "The problem with
-embedded CRDT counters and a solution", PaPoC 2016). Use `PNCounter` for frequent changes, `ORCounter` inside maps.
+An `ORCounter` can be reset to zero. It remembers each addition by its dot, so a reset removes exactly the additions
+that it observed. That precision costs one dot per addition until the next reset. Per-actor totals would be smaller,
+but a reset would then mishandle concurrent additions (Baquero, Almeida, Lerche: "The problem with embedded CRDT
+counters and a solution", PaPoC 2016). Use `PNCounter` for frequent changes, and `ORCounter` inside maps.
 
     GCounter  = CBOR [3, [[actor, total], …]]       PNCounter = CBOR [4, [[actor, up], …], [[actor, down], …]]
     ORCounter = CBOR [5, vector rows, cloud rows, [[[actor, counter], amount], …]]

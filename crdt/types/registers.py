@@ -5,9 +5,9 @@ specification 10; the dots replace its version vectors). An `LWWRegister` shows 
 (§3.2.1, specification 8, with a total order in place of a timestamp): the term comes first, so that a writer of a
 closed term cannot win by its clock, and the dot last, so that no two writes tie.
 
-In an `LWWRegister`, a write removes only the smaller writes that it observed. Concurrent ones stay hidden until a
-greater write observes and removes them. Dropping them during a merge would make the result of a later reset depend on
-the merge order.
+In an `LWWRegister`, a write removes only the smaller writes that it has observed. A concurrent write that loses is
+hidden rather than removed, until a greater write observes it. If a merge dropped the losing writes, the result of a
+later reset would depend on the order of merges.
 
     MVRegister  = CBOR [7, vector rows, cloud rows, [[[actor, counter], value], …]]
     LWWRegister = CBOR [6, vector rows, cloud rows, [[[actor, counter], [term, hlc, value]], …]]

@@ -6,10 +6,12 @@ later state for each place and dot:
 
     kept = (mine ∩ theirs) ∪ (mine ∖ seen by them) ∪ (theirs ∖ seen by me)
 
-So add wins over a concurrent remove, because a remove moves only the dots that it names; and nothing is kept of what
-was removed, because the context remembers it in one number per actor. The three shapes are those of Almeida et al.
-2018 (dot stores and causal CRDTs): a set of dots, a function from dots to values, a map from keys to stores. Stores
-nest, and all of a value's dots live under one context.
+An addition wins over a concurrent removal, because a removal affects only the dots that it has seen. Removed values
+need no tombstones, because the context records their dots in one number per actor.
+
+There are three kinds of store, as in Almeida et al. 2018 (dot stores and causal CRDTs): a set of dots, a function
+from dots to values, and a map from keys to stores. Stores can be nested, and all the stores of one value share one
+context.
 
     encoding = CBOR [kind, vector rows, cloud rows, store]
     DotSet   = [[actor, counter], …]            DotFun = [[[actor, counter], value], …]
