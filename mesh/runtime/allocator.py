@@ -1,8 +1,9 @@
 """Reduces the node's memory use and latency: returns freed memory to the system, and enables huge pages.
 
-By default, glibc keeps one arena per thread and returns little of the memory that startup used. One arena is enough
-for a process whose threads mostly wait for the disk, and trimming after startup releases what imports and key
-handling left behind. On a C library that lacks these calls, nothing happens.
+By default, glibc keeps one malloc arena per thread, and returns little of the memory used during startup. This module
+configures a single arena, which is enough because the node's threads mostly wait for the disk. It also trims the heap
+after startup, to release the memory freed after imports and key handling. Both steps are skipped if the C library
+does not support them.
 
 A node wakes for about a millisecond at a time, with cold CPU caches, and its objects are spread over thousands of
 pages. Huge pages make address translation faster for this pattern. They require Linux 6.1.

@@ -4,9 +4,10 @@
     node ◄──host─── helper         the address that the node's connection comes from; empty if it refuses
     node ◄──ports── helper         the ports on which the helper reached the node
 
-The node does not specify a host. The helper dials only the address that it observes, only for a peer that it may
-relay for, and at a limited rate. It does not report a port on which another program is listening. It disconnects
-after the Noise handshake, so no link is created or replaced.
+The node cannot choose which host is dialled: the helper dials only the address that the request came from. The helper
+rate-limits requests, and accepts them only from peers for which it would relay. It reports a port only if the
+requesting node itself answers there. It disconnects right after the Noise handshake, so the test does not create or
+replace a link.
 """
 
 from __future__ import annotations

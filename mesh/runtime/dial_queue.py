@@ -38,14 +38,18 @@ _patience: ContextVar[_Patience | None] = ContextVar("patience", default=None)
 
 
 def await_answer() -> None:
-    """Let the current dial hold its dial queue slot slightly longer. Call this once the TCP connection is open."""
+    """Let the current dial keep its slot in the dial queue a little longer, while it waits for the peer to respond.
+
+    Call this once the TCP connection is open.
+    """
     _extend(ANSWER_STEP_S)
 
 
 def keep_slot() -> None:
-    """Let the current dial hold its dial queue slot longer. Call this once the peer has begun the handshake.
+    """Extend the time for which the current dial may keep its slot in the dial queue.
 
-    An open TCP connection is not enough for this extension, because proxies and frozen nodes also accept connections.
+    Call this only once the peer has begun the handshake. An open TCP connection does not show that the peer is
+    responsive, because proxies and frozen nodes also accept connections.
     """
     _extend(HANDSHAKE_STEP_S)
 

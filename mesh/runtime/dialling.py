@@ -2,9 +2,9 @@
 
 Attempts overlap as in RFC 8305 ("happy eyeballs"): the next attempt starts when the previous one fails, or after a
 short delay, so an unresponsive address does not hold up the others. Only the TCP connects overlap. Handshakes run one
-at a time (`own_turn`), because the peer would otherwise see several links open and close. The next handshake waits
-only a limited time for a slow one, because some servers, proxies and firewalls accept every connection and then send
-nothing.
+at a time (`own_turn`), because the peer would otherwise see several links open and close. If one handshake stalls,
+the next starts anyway after a limited wait, because some servers, proxies and firewalls accept every connection and
+then send nothing.
 
 Mobile and cloud networks may have only IPv6 and a NAT64 gateway. On such a network, an IPv4 address is dialled
 through the gateway's prefix, which is discovered by resolving a well-known host name (RFC 7050).
@@ -75,7 +75,8 @@ async def overlapping(attempts: Iterable[Callable[[], Awaitable[bool]]], pause: 
 async def own_turn() -> None:
     """Wait until this connection attempt may start its handshake.
 
-    Overlapping attempts to reach one peer perform their handshakes one at a time, but wait at most `TURN_S` seconds.
+    Concurrent attempts to reach one peer take turns to perform their handshakes. If this attempt's turn has not come
+    after `TURN_S` seconds, it proceeds anyway.
     """
     turn = _turn.get()
     if turn is not None:

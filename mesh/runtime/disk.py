@@ -1,12 +1,15 @@
 """Writes to the store inline while the disk is fast, and in a thread while it is slow.
 
-If a write takes less than `QUICK_S`, switching to a thread costs more than the write itself, and each decision needs
-several writes. A shared disk has occasional slower writes, so slow inline writes may take up to `SLOW_SHARE` of the
-time. Beyond that, the following writes go to a thread, so that the node can keep serving its links. An inline write
-is then tried again, and each slow trial doubles the number of threaded writes before the next trial. As a result, a
-stalling disk seldom blocks the node, and then only for one write.
+A fast write (under `QUICK_S` seconds) costs less than switching to a thread, and each consensus decision needs
+several writes. Writes therefore normally run inline, blocking the event loop.
 
-Snapshots and files are rare or large, and are always written in a thread.
+A shared disk is occasionally slow, so slow writes may block the loop for a fraction `SLOW_SHARE` of the time. Once
+they exceed that budget, the next several writes go to a thread, so that the node can keep serving its links. The node
+then tries one inline write. If that write exceeds the budget too, twice as many writes go to a thread before the next
+try. As a result, a stalling disk seldom blocks the node, and only for one write at a time.
+
+Only journal records are written inline. Snapshots and other files are large or rarely written, so they always use a
+thread.
 """
 
 from __future__ import annotations

@@ -8,9 +8,10 @@ The answer is submitted to the node as an ordinary `Vote`. If no quorum is reach
 proposal's deadline. The node never waits for the hook.
 
 The queue length, the number of concurrent processes, their running time and their output size are all limited, and
-exceeding a limit is a failure. After a failure, the operator must vote manually. Failures are counted, and logged
-without the program's input, output or arguments. The hook runs at most once per proposal in the life of the node's
-process. If a proposal is decided while its hook is running, the hook is killed, which does not count as a failure.
+exceeding a limit counts as a hook failure. If the hook fails, the operator must vote on that proposal manually.
+Failures are counted, and logged without the program's input, output or arguments. The hook runs at most once per
+proposal in the life of the node's process. If a proposal is decided while its hook is running, the hook is killed,
+which does not count as a failure.
 """
 
 from __future__ import annotations

@@ -2,7 +2,7 @@
 
 A source is a peer, the gossip that a peer forwards, or this node's own network layer. A stream reader waits while its
 source's queue is full, so a peer that floods slows down only itself. The node takes one event from each source in
-turn. Events that may be lost are dropped when the queue is full (`offer`). Link events, which are rare, are always
+turn. Events that are safe to lose are dropped if the queue is full (`offer`). Link events, which are rare, are always
 queued (`post`). While nothing is queued and the node has room, an event is passed to the node directly (`take`),
 which saves a task switch.
 """

@@ -180,9 +180,9 @@ def dialable(
     The default-route addresses in `first` are listed first. Bridges are listed last, so that container bridges do not
     displace a VPN. Older interfaces come before newer ones, and within an interface IPv4 comes before IPv6.
 
-    If there is no default route, as on a direct cable without DHCP, link-local addresses are announced for interfaces
-    that have no others. Loopback is announced only if the machine has no other address, so that the node is still
-    reachable locally.
+    If there is no default route, as on a direct cable without DHCP, an interface that has only link-local addresses
+    announces those. Loopback is a last resort for a machine with no other address, where it keeps the node reachable
+    locally.
     """
     candidates = [entry for entry in addresses if entry.version in versions]
     by_scope = {scope: [entry for entry in candidates if entry.scope is scope] for scope in Scope}

@@ -1,16 +1,17 @@
 """Outbound queues: one ordered, bounded queue and one persistent stream (a `Lane`) per peer and channel.
 
-Each stream is one-way. The sender opens it on first use and keeps it open, except on JOIN, where the receiver allows
-only a few streams. Up to 50 messages that were queued during a write are sent as one frame, so an idle queue adds no
-delay, and a busy one shares framing and compression.
+Each stream is one-way. The sender opens it on first use and keeps it open. Streams on the JOIN channel are not kept
+open, because the receiver allows only a few of them. Up to 50 messages that were queued during a write are sent as
+one frame, so an idle queue adds no delay, and a busy one shares framing and compression.
 
-When a queue is full, MESH drops its oldest message, which anti-entropy later repairs. PRIORITY does the same, since a
-late probe is useless. SYNC, BULK and JOIN must not lose messages, so a full queue closes the link. PRIORITY messages
-that contain a block have their own queue and stream (see `has_block`), so that they neither delay nor displace votes
-and probes.
+What happens when a queue is full depends on its channel. MESH drops its oldest message, and anti-entropy later
+repairs the loss. PRIORITY also drops its oldest message, since a late probe is useless. SYNC, BULK and JOIN must not
+lose messages, so a full queue closes the link. PRIORITY messages that contain a block have their own queue and stream
+(see `has_block`), so that they neither delay nor displace votes and probes.
 
-The node corks the queues during each round. When an idle queue is uncorked with only a few small messages, they are
-written immediately, without waking the queue's task (see `mesh.runtime.hardening.short_path`).
+During each round of the node loop, the queues are corked: they collect messages without sending them. When an idle
+queue is uncorked with only a few small messages, they are written immediately, without waking the queue's task (see
+`mesh.runtime.hardening.short_path`).
 
 A write is never cancelled while the connection stays open, because that would leave half a frame on the connection.
 """

@@ -183,9 +183,8 @@ class NodeLoop:
     async def run(self, first: list[Effect]) -> None:
         """Execute the effects in `first`, then run the loop until cancelled.
 
-        A round that has begun always finishes, and nothing that it awaits can be cancelled. The state machine has
-        already handled the round's events, and `stop` marks the store as clean, which promises that their records are
-        on disk.
+        Cancellation takes effect only between rounds: a round that has begun always finishes. This is necessary
+        because `stop` marks the store as clean, which guarantees that the records of every handled event are on disk.
 
         Raises Halted if the state machine stopped itself, and StoreError if the disk failed.
         """
@@ -204,8 +203,8 @@ class NodeLoop:
     async def stop(self) -> None:
         """Execute the state machine's final effects, and mark the store as clean. Call this after `run` is cancelled.
 
-        Queued events are dropped, except for usage reports, because the machine is about to record its counts as
-        final.
+        Queued events are dropped, except for the agents' usage reports. Those are still processed, because the state
+        machine is about to record its final usage totals.
         """
         self._stopping = True
         spent = [event for event in self._inbox if isinstance(event, Notice) and isinstance(event.body, RunUsage)]
@@ -347,7 +346,10 @@ class NodeLoop:
                 raise Halted(reason)
 
     def _remember(self, event: InEvent) -> None:
-        """Track the current links and addresses, so they can be replayed to the node that replaces the joiner."""
+        """Track the current links and addresses, so that they can be replayed when the state machine is replaced.
+
+        A joining node switches to the full state machine once it has been admitted.
+        """
         match event:
             case AddressesChanged():
                 self._addresses = event

@@ -208,7 +208,8 @@ class Libp2pNetwork:
     def send(self, peer: PeerId, channel: Channel, message: bytes) -> None:
         """Queue a message for `peer`.
 
-        Without a link it is dropped silently, as the node receives `PeerDown` anyway.
+        If there is no link to `peer`, the message is dropped without an error. The node learns of a lost link from
+        the `PeerDown` event.
         """
         link = self._links.get(peer)
         if link is None:
@@ -386,7 +387,8 @@ class Libp2pNetwork:
     async def _close_politely(self, peer: PeerId, link: _Link) -> None:
         """Flush the link's outbound queues, then close the link.
 
-        A link without queues is closed immediately, because a delay would let a non-member keep sending.
+        A link that has no outbound queues is closed immediately. It has nothing to flush, and waiting would only give
+        a non-member more time to send data.
         """
         if link.lanes:
             with trio.move_on_after(FLUSH_S):
@@ -398,9 +400,9 @@ class Libp2pNetwork:
         await self._close(peer, link)
 
     async def _close(self, peer: PeerId, link: _Link) -> None:
-        """Close the connections of `link` one by one. Any that the peer opens meanwhile are kept, as a new link.
+        """Close the connections of `link` one by one. Connections that the peer opens meanwhile form a new link.
 
-        libp2p's `close_peer` is not used, because it would stop tracking the new connections and leave them open.
+        libp2p's `close_peer` is not used, because it would lose track of those new connections without closing them.
         """
         link.leaving = True
         if self._links.get(peer) is link:
@@ -435,7 +437,8 @@ class Libp2pNetwork:
     async def _try(self, peer: PeerId, addresses: list[str], pause: float, timeout_s: float) -> bool:
         """Dial `addresses` until one connects, and report each failure.
 
-        A failure is marked as final only once all direct addresses have failed.
+        Each failure is posted as a `DialFailed` event. Its `final` flag is set only on the last failure, and only if
+        that address is direct rather than relayed.
         """
         failures = 0
 
@@ -539,8 +542,8 @@ class Libp2pNetwork:
     def open_everywhere(self) -> tuple[str, ...]:
         """Return the wildcard listen addresses.
 
-        Peers on the LAN need these even if an external address is announced, because few home routers support hairpin
-        NAT.
+        These are advertised on the LAN even if the node announces an external address. LAN peers often cannot reach
+        the external address, because few home routers support hairpin NAT.
         """
         return tuple(filter(is_wildcard, self._listening()))
 

@@ -60,7 +60,8 @@ def remote_address(connection: Any, muxed: Any) -> str:
 def untranslated(address: str) -> str:
     """Convert a NAT64 multiaddr to the IPv4 multiaddr that it stands for. Other addresses are returned unchanged.
 
-    This is needed because a ticket must not contain a NAT64 address.
+    The result may end up in an invitation ticket, which must not contain a NAT64 address: such an address works only
+    on a network with a NAT64 gateway.
     """
     if not address.startswith(_TRANSLATED):
         return address

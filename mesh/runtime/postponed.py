@@ -3,10 +3,12 @@
 When another swarm writes continuously, each of its batches would cost this node an fsync and an acknowledgement. So
 if a batch arrives within `DELAY` of the previous one, it is applied immediately, but its disk write and
 acknowledgement are held back and combined with those of later batches. Any other effect, such as a reply to a reader,
-flushes the held effects. Nothing therefore leaves the node before its records are durable.
+flushes the held effects. This ensures that no message leaves the node before the records that it depends on are
+durable.
 
-The delay would only slow down a sender that waits for each acknowledgement. As with TCP's delayed ACKs, such a sender
-is detected when no second batch arrives during a delay. Delaying is then disabled for the duration `PROMPT`.
+If a sender waits for each acknowledgement before it sends its next batch, the delay adds latency and saves nothing.
+As with TCP's delayed ACKs, such a sender is detected when no second batch arrives during a delay. The node then stops
+delaying effects for 250 ms (`PROMPT`).
 """
 
 from __future__ import annotations

@@ -1,14 +1,15 @@
 """Reads frames from inbound streams, emits events, and closes streams that violate the format.
 
-A frame may take any time to start, but must then complete promptly. The limits count messages and decompressed bytes,
-since a kilobyte on the wire may expand to megabytes. Non-members are limited to smaller frames, a byte budget and a
-low message rate. Members have a message budget far larger than an honest node needs. Reading pauses while a peer's
-bucket is empty. A non-member's limits are lifted once it is recognised as a member.
+A stream may be idle for any length of time, but once a frame starts to arrive, it must complete promptly. The limits
+count messages and decompressed bytes, since a kilobyte on the wire may expand to megabytes. Non-members are limited
+to smaller frames, a byte budget and a low message rate. Members have a message budget far larger than an honest node
+needs. Each budget is a token bucket, and reading pauses while the peer's bucket is empty. A non-member's limits are
+lifted once it is recognised as a member.
 
 An invalid length, invalid compression, invalid CBOR or an exceeded non-member byte budget produces a `StreamOffence`
 event and closes the stream. A flood from a member counts as one offence per second of excess messages, and the stream
-stays open. Task messages have their own bucket, and exceeding it only throttles the sender, because an honest batch
-sends these messages as fast as the agents respond.
+stays open. Task messages have their own budget. Exceeding it slows the sender down but is not an offence, because an
+honest node that runs a batch of tasks sends these messages as fast as the agents respond.
 
 A member's small frames take the fast path (`take_now`) while they are well within every limit. All other frames are
 read by `Reader.run`.

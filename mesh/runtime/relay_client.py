@@ -119,7 +119,8 @@ class RelayClient:
     def _set(self, relay: _Relay, state: RelayState) -> None:
         """Record and report the outcome of a connection attempt.
 
-        Only one attempt per relay runs at a time, so the relay's other addresses are marked as disconnected.
+        A relay can have several addresses, but the node uses only one at a time. All addresses other than the one in
+        `state` are therefore marked as disconnected.
         """
         states = {one: RelayState(one, error=old.error) for one, old in relay.states.items()}
         if state.relay in states:

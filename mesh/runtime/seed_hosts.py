@@ -33,8 +33,9 @@ Connect = Callable[[PeerId, str], Awaitable[None]]
 class SeedHosts:
     """Probes each host indefinitely, and reports the peers that it finds. `hosts` are multiaddrs without a peer ID.
 
-    A node that finds itself among the hosts may create a new federation. Its own ID is therefore reported only after
-    all hosts have been tried, in case a host that is slower to respond already belongs to a federation.
+    If this node is itself one of the `hosts`, it may create a new federation when it finds its own peer ID. That ID
+    is therefore reported only after every host has been tried, because a slower host may already belong to a
+    federation that this node should join.
     """
 
     def __init__(

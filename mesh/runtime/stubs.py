@@ -1,8 +1,8 @@
 """Imports py-libp2p without the parts that the daemon never uses, which would take a third of the daemon's memory.
 
 `import libp2p` loads every transport, key type and discovery service that the library supports, along with their
-dependencies. zenmesh uses only TCP, Noise, Yamux and Ed25519. Before anything else imports libp2p, the daemon's entry
-point therefore makes the following call, which library code must never make:
+dependencies. zenmesh uses only TCP, Noise, Yamux and Ed25519. The daemon's entry point therefore makes the following
+call before anything else imports libp2p. Code that is imported as a library must never make this call.
 
     import_libp2p_lean()
 
@@ -13,7 +13,7 @@ other library gets the real package, whatever its future releases import.
 
 If libp2p later calls a stub, `StubUsed` is raised. Untrusted peers can trigger this. A handshake with an RSA or
 secp256k1 key simply fails. A gossip message signed with an RSA key raises the exception in the validator, which is
-why gossip validation must catch all exceptions. libp2p also cannot resolve host names.
+why gossip validation must catch all exceptions. With the stubs in place, libp2p cannot resolve host names either.
 
 libp2p's own dependencies are not pinned, so they never receive stubs. The modules in `DEFERRED` are imported lazily,
 on first attribute access. `ip_codecs.py` replaces one more dependency. Set ZENMESH_NO_STUBS=1 to disable all of this.
@@ -91,7 +91,11 @@ class StubUsed(Exception):
 
 
 class _HollowClass(type):
-    """The metaclass of stub classes. A stub has every attribute, but can be instantiated only if it is in `INERT`."""
+    """The metaclass of stub classes.
+
+    Looking up any attribute of a stub class returns another stub. Instantiating a stub class raises `StubUsed`,
+    unless the class is listed in `INERT`.
+    """
 
     def __getattr__(cls, name: str) -> _HollowClass:
         return _hollow_class(f"{cls.__module__}.{cls.__qualname__}", name)

@@ -1,8 +1,8 @@
 """Token buckets, which limit the burst size and the rate at which a peer may send.
 
 Taking more tokens than a bucket holds creates a debt, and `take` returns the time until the debt is repaid. The
-caller decides how to respond: a non-member in debt has committed an offence, a member must wait, and gossip is
-dropped.
+caller decides how to respond: it may report an offence (for a non-member), pause reading (for a member), or drop the
+message (for gossip).
 """
 
 from __future__ import annotations

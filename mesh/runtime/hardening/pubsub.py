@@ -8,7 +8,7 @@ the peer is trusted.
 
 The library also adds a signed record of the sender's addresses to each RPC, and verifies that signature up to twice.
 These records are not part of GossipSub, and zenmesh learns addresses in other ways. This module therefore ignores
-incoming records, and sends its own only with subscriptions.
+incoming records, and attaches this node's own record only to subscription messages.
 """
 
 from __future__ import annotations
@@ -194,7 +194,10 @@ class MeshGossipSub(GossipSub):
         self._pending_messages.pop(peer_id, None)
 
     async def send_recent_messages(self, peer_id: ID, topic: str) -> None:
-        """Send nothing, because the library would bypass the peer's queue. Anti-entropy catches up new peers."""
+        """Do nothing. The library's version would write recent messages to a new peer, bypassing that peer's queue.
+
+        New peers get the missed data through anti-entropy sync instead.
+        """
 
     async def _do_px(self, px_peers: Any) -> None:
         """Ignore peer exchange. Addresses come from certificates, announcements and mDNS."""

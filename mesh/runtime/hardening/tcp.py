@@ -6,8 +6,8 @@ descriptors that the store needs. One source network (see `source_network_of`) g
 slots. TCP keepalive and a user timeout close connections to hosts that have silently disappeared. Ports are bound
 exclusively, because the library's SO_REUSEPORT would let two nodes share a port.
 
-The segment size is small enough for tunnels. A path that has a small MTU and drops ICMP errors (an MTU black hole)
-loses every large packet, so a link over it would otherwise never come up.
+The TCP maximum segment size is set low enough for tunnels. Otherwise no link could be established across an MTU black
+hole: a network path that has a small MTU and drops ICMP errors, and so silently loses every large packet.
 """
 
 from __future__ import annotations

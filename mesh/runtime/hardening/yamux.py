@@ -2,20 +2,23 @@
 
 The library's read loop responds to pings and new streams by writing, and waits for that write. If both directions are
 saturated, the two peers' read loops wait for each other forever. With the patch, a separate task performs such
-writes. A peer that lets more than `MAX_REPLIES` of them pile up is not reading, and is disconnected.
+writes. If more than `MAX_REPLIES` such writes pile up, the peer has stopped reading, and is disconnected.
 
 The library does not enforce the receive window. With the patch, a connection is closed if a data frame would take its
 unread data over `MAX_UNREAD`. The maximum stream window is also reduced, so that well-behaved peers stay far below
 that limit.
 
-Frames are limited to the size of one Noise message. The library's frames exceed it by 17 bytes, so each needs two.
-The library also sends a window update after each read, which costs more than a consensus message of a few hundred
-bytes. With the patch, an update is sent once half of the window has been read, as in the Go implementation.
+The library's largest frames are 17 bytes too big for one Noise message, so each needs two messages. With the patch,
+every frame fits into one. The library also sends a window update after each read, which costs more than a consensus
+message of a few hundred bytes. With the patch, an update is sent once half of the window has been read, as in the Go
+implementation.
 
-On a slow network, each frame waits for everything written before it. Control frames and the frames of urgent streams
-(see `prioritize_stream`) therefore wait for at most one other frame, and other frames shrink until each takes at most
-`FRAME_S` to send. The library fails a write if the window stays closed for five seconds. That is too short on a
-shared network, so the patch waits for `WINDOW_S`.
+On a slow network, each frame waits for everything written before it. With the patch, control frames and the frames of
+urgent streams (see `prioritize_stream`) wait for at most one ordinary frame. Ordinary frames are made small enough to
+be sent within `FRAME_S` seconds.
+
+The library fails a write if the window stays closed for five seconds. That is too short on a shared network, so the
+patch waits for `WINDOW_S`.
 
 The library sends GO_AWAY before it closes a connection. On a dead connection with a full buffer, that write blocks
 until the kernel times out, which delays the next dial. With the patch, the socket is closed after `GO_AWAY_S`.
@@ -161,7 +164,8 @@ async def _read_data_body_if_room(self: Any, length: int) -> Any:
 async def _read_header(session: Any, size: int) -> Any:
     """Read a frame header, first passing any small frames to the fast path.
 
-    This replaces the library's `read_exactly`, which is called only for headers once `_read_data_body` is patched.
+    This replaces the `read_exactly` function in the library's Yamux module. Frame bodies are read by the patched
+    `_read_data_body`, so the only remaining calls are for headers.
     """
     if path := getattr(session, "_zenmesh_short_path", None):
         await path.read_small_frames()

@@ -60,8 +60,8 @@ _OF_INSTANCES = (Kind.TXT, Kind.SRV, Kind.A, Kind.AAAA, Kind.ANY)
 class Advertisement:
     """What a node advertises on the LAN: its multiaddrs, best first and without `/p2p/…`, and `zm.…` attributes.
 
-    `open_everywhere` lists the node's wildcard listen addresses. For those, each network interface advertises its own
-    IP addresses.
+    `open_everywhere` lists the node's wildcard listen addresses. When the node advertises on a network interface, it
+    replaces each wildcard with that interface's IP addresses.
     """
 
     peer: PeerId

@@ -189,7 +189,7 @@ class Mdns:
     def _remind(self, advertisement: Advertisement) -> None:
         """Report all known peers again if this node's advertised attributes have changed.
 
-        The node may now be interested in peers that it previously ignored.
+        With its new attributes, the node may want to connect to peers that it previously ignored.
         """
         if self._advertised is not None and advertisement.attributes != self._advertised.attributes:
             for event in self._table.take_events():

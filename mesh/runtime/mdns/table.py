@@ -1,9 +1,10 @@
 """The table of peers found on the LAN, which decides when to report each peer.
 
-There is one entry per instance name. A node picks a new name at each start, and an entry cannot be changed without
-knowing its name. Answers received on different interfaces or IP versions may differ, so they are stored separately
+There is one entry per instance name. A node picks a new name at each start, and only a sender that knows the name can
+change the entry. Answers received on different interfaces or IP versions may differ, so they are stored separately
 and reported together. Entries expire after their TTL, which is capped. A sender that makes up peers can fill only its
-own share of the table. It cannot lock other peers out, because the least recently heard entry is evicted.
+own share of the table. A full table does not lock new peers out, because the least recently heard entry is evicted to
+make room.
 
 A peer is reported again when its answer changes, and when it returns after a goodbye or an expiry. It is also
 reported once a minute, in case the listener ignored the earlier report.

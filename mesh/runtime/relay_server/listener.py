@@ -1,9 +1,9 @@
 """A relay's TCP listener, which limits the cost of connections that have not been admitted.
 
-A handshake costs the relay a few milliseconds of CPU. Each source network therefore has a handshake budget, and a
-handshake that ends in admission is refunded. A source with no budget left is disconnected immediately. Only a few
-connections may wait for admission, for a short time and with a small byte limit. If too many are waiting, a
-connection from the source with the most failed handshakes is closed.
+A handshake costs the relay a few milliseconds of CPU. Each source network therefore has a handshake budget, and
+handshakes that lead to admission do not count against it. A source with no budget left is disconnected immediately.
+Only a few connections may wait for admission, for a short time and with a small byte limit. If too many are waiting,
+a connection from the source with the most failed handshakes is closed.
 """
 
 from __future__ import annotations
@@ -57,7 +57,10 @@ class RelayListener(MeshTCP):
             pending.budget.take(-1, trio.current_time())
 
     def expect_proof(self, remote: tuple[str, int]) -> None:
-        """Allow the connection from `remote` to send a membership proof. Its deadline is not extended."""
+        """Raise the byte limit of the pending connection from `remote`, so that it can send a membership proof.
+
+        The deadline by which the connection must be admitted stays the same.
+        """
         if (pending := self._waiting.get(remote)) and not pending.proves:
             pending.proves = True
             pending.stream.allowance += PROOF_BYTES

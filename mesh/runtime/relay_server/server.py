@@ -212,8 +212,8 @@ async def _request(stream: Any, limit: int) -> AdmissionRequest:
 async def _answer(stream: Any, reply: AdmissionReply) -> None:
     """Send the reply to a node's admission request.
 
-    For an older node, the reason for a refusal is replaced by a text that the node recognises. Otherwise that node
-    would retry immediately.
+    A node that uses the older admission protocol recognises only certain refusal texts, and retries immediately after
+    any other. For such a node, the reason for a refusal is replaced by a text that it recognises.
     """
     if stream.get_protocol() == ADMISSION:
         is_full = recognise("relay", reply.refusal) == Code.RELAY_FULL
