@@ -10,9 +10,9 @@ A chunk is a file named by its hash. It is written under a temporary name, fsync
 absent. `settle` fsyncs many chunks together. Each read checks the hash. A corrupt chunk is removed and can be fetched
 again.
 
-Unreferenced chunks form a cache, which `drop` keeps in bounds. A file's modification time is the chunk's last use, so
-its age survives a restart. `put` and `has` count as a use, but `get` does not.
-`delete` removes chunks immediately, when their owner asks for their deletion.
+Unreferenced chunks form a cache, and `drop` limits its size. The time of a chunk's last use is stored as the file's
+modification time, so it survives a restart. `put` and `has` count as a use, but `get` does not. `delete` removes
+chunks immediately, for when a user asks to delete the data.
 
 One store serves one directory; all its methods may be called from any thread.
 """
@@ -74,7 +74,10 @@ class ChunkStore:
         read_only: bool = False,
         wall: Callable[[], float] = time.time,
     ) -> None:
-        """Open the store, which leaves `spare` bytes of the disk free. Raises StoreError if it cannot be opened."""
+        """Open the store. Raises StoreError if it cannot be opened.
+
+        `spare` is the number of bytes of disk space that the store must leave free.
+        """
         self._directory = directory
         self._fs = fs
         self._clock = clock
@@ -196,8 +199,8 @@ class ChunkStore:
         """Evict cached chunks that are not in `keep`, and return how many were removed. Raises StoreError.
 
         Chunks that have been unused for `idle_s` seconds are removed. The least recently used chunks are then removed
-        until the rest fit in `room` bytes. A chunk is never evicted during a grace period after its last use, or
-        after the store was opened.
+        until the rest fit in `room` bytes. Recently used chunks are exempt for a grace period. When the store is
+        opened, all existing chunks count as just used for this purpose.
         """
         now, wall, cached, dropped = self._clock(), self._wall(), [], 0
         with disk_errors(self._directory):
@@ -220,13 +223,15 @@ class ChunkStore:
         return dropped
 
     def delete(self, names: Container[bytes], keep: Container[bytes]) -> bool:
-        """Durably remove the chunks in `names`, along with other unreferenced chunks. Raises StoreError.
+        """Durably remove the chunks in `names`, and other unreferenced chunks too. Raises StoreError.
 
-        The chunks in `keep` are still referenced, and are never removed. A chunk that is not in `names` is also kept
-        if a local writer used it within the last `OWN_GRACE_S` seconds.
+        Two kinds of chunk are kept:
 
-        Return False, without removing anything, if one of the chunks to be removed was used very recently. A writer
-        may be about to reference that chunk, so the caller must try again with an updated `keep`.
+        - Chunks in `keep`, which are still referenced.
+        - Chunks outside `names` that a local writer used within the last `OWN_GRACE_S` seconds.
+
+        If a chunk that would be removed was used very recently, a writer may be about to reference it. In that case,
+        this removes nothing and returns False, and the caller must try again with an updated `keep`.
         """
         self.settle()
         with self._lock:

@@ -1,7 +1,7 @@
 """Encodes a directory as a delta against directories that the receiver has, and unpacks deltas into a chunk store.
 
-A delta is only an optimization. The receiver afterwards requests any chunks that are still missing, so the sender may
-omit parts that are not worth sending, and may be wrong about what the receiver has.
+A delta is only an optimization: after unpacking it, the receiver requests any chunks that are still missing. It is
+therefore harmless if the sender omits some chunks, or is wrong about what the receiver has.
 """
 
 from __future__ import annotations
@@ -66,8 +66,8 @@ def pack_delta(root: bytes, bases: Sequence[bytes], store: ChunkStore) -> Delta 
 def unpack_delta(delta: Delta, allowed: Collection[bytes], store: ChunkStore, limit: int) -> int:
     """Store the chunks in `delta`, and return their total size in bytes.
 
-    A part is skipped if it refers to a base outside the `allowed` directories. If the directory's files exceed
-    `limit` bytes, only its root is stored.
+    A part is skipped if it refers to a base outside the `allowed` directories. If the files in the directory being
+    received exceed `limit` bytes, only its root chunk is stored.
 
     Raises DecodeError if the delta exceeds a limit or contains a chunk that is not in the directory, and StoreError
     if a disk operation fails.
@@ -131,8 +131,8 @@ class _Earlier:
     def new_chunks(self, root: bytes, bases: Sequence[bytes]) -> Iterator[tuple[bytes, tuple[Slice, ...], bool]]:
         """Yield (name, slices, is_list) for each chunk in `root` that the bases appear to lack.
 
-        `slices` are the parts of earlier chunks that this chunk replaces. `is_list` is true for a root or manifest
-        page, which later chunks depend on.
+        `slices` are the parts of earlier chunks that this chunk replaces. `is_list` is true if the chunk lists other
+        chunks rather than holding file content, that is, if it is the root chunk or a manifest page.
         """
         top = read_root(self._store.get(root))
         self._choose(top.origin, [base for base in bases if base != root])

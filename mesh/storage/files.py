@@ -1,11 +1,12 @@
 """Crash-safe files that detect their own corruption.
 
-All disk access goes through `FileSystem`. Crash safety depends only on the order of its calls. Tests use it to fill
-the disk, to fake an fsync, or to stop between any two calls.
+All disk access goes through `FileSystem`. Crash safety depends only on the order in which its methods are called.
+Tests substitute their own implementation to simulate a full disk, an fsync that does nothing, or a crash between any
+two calls.
 
 To replace a file, write a hidden temporary file beside it, fsync that, rename it over the old one and fsync the
-directory. The name always holds the complete old or new content. The temporary file is new and has a random name, so
-no other writer in the directory can have it open.
+directory. The path always refers to a complete file, either the old one or the new one. The temporary file is new and
+has a random name, so no other writer in the directory can have it open.
 
 A **sealed file** also detects bit rot:
 

@@ -5,8 +5,9 @@
     record  = magic (4) ‖ sequence u32 ‖ length u32 ‖ kind u8 ‖ header crc ‖ body crc ‖ body   21 bytes + body
 
 All integers are big-endian. Both checksums of a record start from the segment's random salt and cover the sequence
-number. Peers choose the bodies, so a body may look like a record. The salt keeps a reader from accepting it while it
-searches for the next good record after damage. The search costs one short checksum per candidate.
+number. After a damaged region, the reader searches for the next valid record. Record bodies can come from peers, so a
+body could be crafted to look like a record. Peers do not know the salt, so such a forgery fails the checksum. The
+search costs one short checksum per candidate.
 
 The reader distinguishes a crash from a failing disk:
 

@@ -1,8 +1,9 @@
 """The scrub: slowly rereads the store's files, to detect corruption while a good copy is still in memory.
 
-Without a scrub, bit rot would go unnoticed until a file is needed, when the file is the only copy left. A running
-node therefore rereads its files periodically. It repairs damage immediately, either from its peers or by compaction,
-which rewrites everything from memory. The scrub only verifies checksums, and does not interpret the files.
+Without a scrub, bit rot would go unnoticed until a file is needed, and by then there may be no other copy of the
+data. A running node therefore rereads its files periodically. The node repairs any damage immediately, either by
+fetching the data from peers or by compacting the store, which rewrites everything from memory. The scrub only
+verifies checksums, and does not interpret the files.
 
 The scrub is a generator. It yields `None` after each piece that it reads, so that the caller can pause, and a
 `Damage` for each corrupt file. A file that is replaced or removed during the scrub does not count as damaged.

@@ -22,10 +22,10 @@ file name if the process is killed between the rename and the directory sync. If
 rewrites the journal and the snapshots when it opens. The `in-use` marker itself need not be durable, because after a
 reboot all readable data is on the disk.
 
-**Doubt.** After a torn write or corruption, this node may have lost something that it signed. The next start would
-find a repaired journal, although the data is still lost, so the doubt is itself stored as a record. The store reports
-`cut`, and does not treat any shutdown as clean, until `settle` is called. The node calls `settle` once other nodes
-have confirmed that nothing is missing.
+**Doubt.** After a torn write or corruption, this node may have lost something that it signed. Repairing the journal
+would hide this loss from the next start, so the store writes a record of the possible loss, called the doubt. Until
+`settle` is called, every `open` sets `Recovered.cut`, and no shutdown counts as clean. The node calls `settle` once
+other nodes have confirmed that nothing is missing.
 """
 
 from __future__ import annotations
@@ -319,7 +319,10 @@ def _interpret(directory: Path, found: Scan, recovered: Recovered) -> None:
 
 
 def _rewrite_snapshots(directory: Path, names: Sequence[str], fs: FileSystem, good: Mapping[str, bytes]) -> None:
-    """Rewrite the undamaged snapshots to make them durable. The next segment write syncs the directory."""
+    """Rewrite the undamaged snapshots, to ensure that their content is on disk.
+
+    This does not sync the directory. That happens afterwards, when the journal segment is rewritten.
+    """
     for file, suffix in _sealed(names):
         name = name_of(file, suffix)
         if suffix == SNAPSHOT and name in good:

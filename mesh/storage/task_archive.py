@@ -348,9 +348,9 @@ def _expire(database: sqlite3.Connection, order: WriteArchive) -> None:
 
 
 def _forget_effects(database: sqlite3.Connection, keys: set[str]) -> None:
-    """Delete the records of once-only side effects for each task key in `keys`.
+    """Delete the records of once-only side effects for the task keys in `keys`.
 
-    The records are kept if another archived task has the same key.
+    Several tasks can share a key. A key's records are kept as long as any task in the archive still has that key.
     """
     query = "DELETE FROM effects WHERE task_key = :key AND NOT EXISTS (SELECT 1 FROM tasks WHERE key = :key)"
     database.executemany(query, ({"key": key} for key in sorted(keys)))
