@@ -1,9 +1,9 @@
 """A cache for parsing the same small byte strings repeatedly.
 
-Signed data is parsed more than once. A gossip message is parsed to relay it and to use it. A ballot is parsed on
-arrival, when its block is validated, and when its block is decided. The results are immutable and depend only on the
-arguments, so recent ones are cached. The cache holds few and small inputs, so that no peer can fill the memory.
-Errors are not cached.
+Signed data is parsed more than once. A gossip message is parsed once before it is relayed, and again when it is
+processed. A ballot is parsed on arrival, when its block is validated, and when its block is decided. The results are
+immutable and depend only on the arguments, so recent ones are cached. The cache limits both the number and the size
+of its entries, so that a peer cannot use it to exhaust memory. Errors are not cached.
 """
 
 from __future__ import annotations
