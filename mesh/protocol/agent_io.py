@@ -155,10 +155,10 @@ class Pool:
         return self.mode is Mode.ACP or self.runs_code or (self.closed and shell)
 
     def start_ref(self, branch: str) -> str:
-        """Return the git ref from which agents start, given the base `branch`.
+        """Return the git ref that agents start from, given the base `branch`.
 
-        Normally this is the branch itself. If the pool has `follow` enabled, it is zenmesh's own ref to the commit
-        that was last fetched for that branch.
+        Normally this is `branch` itself. If the pool has `follow` enabled, it is `refs/zenmesh/follow/<branch>`,
+        which points to the most recently fetched commit of that branch.
         """
         return f"refs/zenmesh/follow/{branch}" if self.follow and branch else branch
 
@@ -249,7 +249,10 @@ _Root = Annotated[bytes, msgspec.Meta(min_length=32, max_length=32)]
 
 
 class Earlier(msgspec.Struct, frozen=True, array_like=True):
-    """The outcome of a task that this task depends on. `answer` and `diff` were written by another agent."""
+    """The outcome of a dependency: a task that had to finish before the current one.
+
+    `answer` and `diff` were written by the agent that ran the dependency.
+    """
 
     task: _Name
     name: _Name = ""
@@ -517,8 +520,8 @@ class DeleteKept(msgspec.Struct, frozen=True, kw_only=True):
     def covers(self, owner: str) -> bool:
         """Whether this order deletes the data labelled `owner` (see `RunTask.owner`).
 
-        A label contains a borrower and, optionally, a conversation. Data without a conversation is deleted by every
-        order for its borrower.
+        The label has the form `borrower` or `borrower/conversation`, and its borrower must match the order's. If the
+        label includes a conversation and the order lists `conversations`, that conversation must be in the list.
         """
         borrower, _, conversation = owner.partition("/")
         named = self.conversations is None or not conversation or conversation in self.conversations
@@ -585,7 +588,7 @@ class DropRun(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Before(StrEnum):
-    """The state of an at-most-once side effect that an earlier run was already permitted to perform.
+    """The state of an earlier run's attempt to perform an at-most-once side effect.
 
     RUNNING and UNCONFIRMED are reported only to agents that poll (`EffectAsked.polls`).
     """
@@ -599,7 +602,8 @@ class Before(StrEnum):
 class AnswerEffect(msgspec.Struct, frozen=True, kw_only=True):
     """The response to `EffectAsked`: whether the run may perform the at-most-once side effect `key`.
 
-    If an earlier run was already permitted to perform it, `before` is the state of that attempt (see `Before`).
+    If an earlier run already received permission for the same side effect, `before` holds the state of that earlier
+    attempt (see `Before`).
     """
 
     run: str
@@ -631,9 +635,9 @@ class CheckDependencies(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class PoolsChanged(msgspec.Struct, frozen=True, kw_only=True):
-    """Reports the new list of pools.
+    """Reports that the node's pools have changed, and lists the current pools.
 
-    It is sent before any `AgentReady` for new agents. Agents that were removed still finish their current runs.
+    This report precedes the `AgentReady` reports of any new agents. Removed agents still finish their current runs.
     """
 
     pools: tuple[Pool, ...]

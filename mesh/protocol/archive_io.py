@@ -1,7 +1,7 @@
 """The interface between a node and its archive of finished tasks.
 
-The node reads the archive directly, by index. It writes through an `Instruct` effect, so it never waits for an fsync:
-each `WriteArchive` is answered by one `ArchiveWritten`. Writes are atomic and idempotent.
+Reads are direct, indexed lookups. Writes are sent as `Instruct` effects, so the node never waits for an fsync. Each
+`WriteArchive` is answered by one `ArchiveWritten`. Writes are atomic and idempotent.
 """
 
 from __future__ import annotations
@@ -41,7 +41,10 @@ class ArchivedTask(NamedTuple):
 
 
 class ArchivedEffect(NamedTuple):
-    """An archived once-only effect. It is removed only by age or by `task rm`, never to free space."""
+    """An archived at-most-once side effect.
+
+    The record is removed when it expires or when the user runs `task rm`. It is never evicted to free space.
+    """
 
     task_key: str
     key: str
@@ -117,7 +120,8 @@ class TaskArchive(Protocol):
     def roots(self, since_ms: int, last_since_ms: int | None = None) -> list[bytes]:
         """Return the root hashes of the file trees used by tasks that ended at or after `since_ms`.
 
-        `last_since_ms` is a separate cutoff for a conversation's latest turns: those that no completed turn follows.
+        If `last_since_ms` is given, it is the cutoff for each conversation's latest turns. A turn counts as one of
+        the latest if no later turn of its conversation has completed.
         """
         ...
 

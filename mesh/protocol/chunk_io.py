@@ -104,7 +104,10 @@ class DeleteChunks(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ChunksDeleted(msgspec.Struct, frozen=True, kw_only=True):
-    """The response to `DeleteChunks`. If `done` is False, retry: there was a disk error, or a chunk is in use."""
+    """The response to `DeleteChunks`.
+
+    `done` is False if there was a disk error or a chunk was in use. The node must then repeat the order.
+    """
 
     done: bool = True
 

@@ -94,7 +94,7 @@ NO_LIMITS = Limits()
 
 
 class Allowance(Struct, frozen=True, array_like=True):
-    """How much a run may spend before its borrower must grant more. None means no limit."""
+    """How much a run may spend before it needs the borrower's approval to spend more. None means no limit."""
 
     tokens: Tokens | None = None
     micro_usd: MicroUsd | None = None

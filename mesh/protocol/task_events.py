@@ -68,7 +68,10 @@ class ToolEnd:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Diff:
-    """A tool call has changed a file. `text` is the beginning of the hunks; the counts cover the whole diff."""
+    """A tool call has changed a file.
+
+    `text` holds the start of the diff, but the line counts cover the whole diff.
+    """
 
     call: Call
     path: str
@@ -94,9 +97,9 @@ class Todos:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Wait:
-    """The lender has started waiting for something or, if `over` is set, has stopped.
+    """The lender has started waiting for something. If `over` is true, the wait has ended.
 
-    `text` has details, such as the command that is running.
+    `text` gives details, such as the command that is running.
     """
 
     what: Awaited
@@ -106,7 +109,7 @@ class Wait:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Cost:
-    """The spending of all attempts so far. `usd` is an estimate, or None if no price is known."""
+    """The total spending of all of the task's attempts so far. `usd` is an estimate, or None if no price is known."""
 
     input_tokens: Count
     output_tokens: Count
@@ -157,7 +160,7 @@ class Field:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Question:
-    """A question from the agent, which waits until the `Answered` event."""
+    """A question from the agent. The agent waits for an answer until an `Answered` event closes the question."""
 
     id: Name
     text: str
@@ -166,7 +169,7 @@ class Question:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Plan:
-    """A plan in Markdown, which awaits approval until the `Answered` event.
+    """A plan that the agent submits for approval, in Markdown. An `Answered` event closes it.
 
     If `text` is truncated, the preceding line events contain the full plan.
     """
@@ -195,7 +198,10 @@ class Reviewed:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Asked:
-    """A question to another project was sent, was answered or failed. `text` is the question, answer or error."""
+    """A status update on a question that was sent to another project.
+
+    `text` holds the question when it is sent, the answer when it is answered, or the error if it fails.
+    """
 
     id: Name  # the ID of the question's task
     project: str

@@ -1,7 +1,8 @@
 """Decides when to believe members' unproven claims about their chain height and log lengths.
 
-Less than a third of the weight may be Byzantine, so a claim made by at least a third is true. A claim with less
-support is believed only for `claim_patience`, which gives the claimant time to prove it.
+The protocol assumes that Byzantine members hold less than a third of the voting weight, so a claim is true if members
+with at least a third of the weight make it. A claim with less support is believed only for `claim_patience`, which
+gives the claimant time to prove it.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ def _quarantined(context: Context) -> bool:
 
 
 def height_of_many(context: Context) -> int:
-    """Return the greatest chain height that an honest member is certain to have reached."""
+    """Return the greatest chain height that at least one honest member is known to have reached."""
     said: list[SwarmId] = []
     for link in sorted(context.links.members(), key=lambda link: -link.height):
         if link.height <= context.chain.height:

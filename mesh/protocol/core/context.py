@@ -135,9 +135,9 @@ class Context:
     def latest_stamp(self, now: Instant) -> int:
         """Return the latest hybrid logical clock (HLC) timestamp that this node currently accepts.
 
-        The limit is based on the later of two clocks: the local clock, and the median clock of this node and its
-        connected members. With the median, a node whose clock is slow still accepts every write, and a single fast
-        clock cannot raise the limit.
+        The limit is based on the local time or the median time, whichever is later. The median is taken over this
+        node and its connected members. Using the median lets a node with a slow clock accept other members' writes,
+        and prevents a single fast clock from raising the limit.
         """
         offsets = sorted([0, *self._offsets()])
         return _until(self.wall_ms(now) + max(0, offsets[(len(offsets) - 1) // 2]))
@@ -176,9 +176,9 @@ class Context:
         return next((swarm for swarm, node in self.returning.items() if node == peer), None)
 
     def nodes_of(self, member: Member) -> tuple[PeerId, ...]:
-        """Return the swarm's past and present queens and its backups.
+        """Return the peer IDs of the member's current queen, former queens and backups.
 
-        This node, and nodes that now belong to a different swarm, are omitted.
+        The result excludes this node, and any node that now belongs to a different swarm.
         """
         nodes = [*(term.peer for term in member.terms.values()), *(PeerId(one.peer) for one in member.backups)]
         own = (node for node in nodes if node != self.me.peer and self.swarm_of(node) in (None, member.swarm))
@@ -190,9 +190,9 @@ class Context:
         return self._successors
 
     def successor_of(self, peer: PeerId) -> PeerId:
-        """Return the node that now owns the work that `peer` borrowed.
+        """Return the node that is now responsible for the tasks that `peer` submitted.
 
-        If `peer` is a queen that was replaced, this is its swarm's current queen. Otherwise it is `peer` itself.
+        If `peer` is a former queen, this is its swarm's current queen. Otherwise it is `peer` itself.
         """
         return self.successors().get(peer, peer)
 
@@ -204,9 +204,10 @@ class Context:
         return self.swarm_of(self.successor_of(peer))
 
     def speaks_for(self, peer: PeerId) -> tuple[PeerId, ...]:
-        """Return the nodes whose borrowed work `peer` owns: `peer` itself, followed by the queens that it replaced.
+        """Return the nodes whose submitted tasks `peer` is responsible for.
 
-        The result is empty if `peer` has itself been replaced.
+        The result is `peer` itself, followed by the former queens that it replaced. It is empty if `peer` has itself
+        been replaced.
         """
         successors = self.successors()
         return () if peer in successors else (peer, *(one for one, queen in successors.items() if queen == peer))
@@ -279,7 +280,10 @@ class Context:
         return self.chain.member_state(self.me.swarm) is MemberState.LEFT and not self.has_expired()
 
     def has_expired(self) -> bool:
-        """Return True if the fleet has removed this swarm as a dead worker. It keeps its data, and asks to return."""
+        """Whether this swarm was removed from its fleet for being offline too long.
+
+        An expired swarm keeps its data, and asks to be readmitted when it is back online.
+        """
         return self.chain.state.membership.has_expired(self.me.swarm)
 
     def is_out(self) -> bool:

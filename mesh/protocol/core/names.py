@@ -4,7 +4,7 @@ A new member may reuse the name of a departed swarm, but must not inherit anythi
 name resolves only if exactly one swarm has ever used it. A string in the form of an ID is never treated as a name,
 because a swarm could otherwise impersonate another by using its ID as a name.
 
-Names from federations that this home belonged to earlier also count as used.
+A name also counts as used if it was used in a federation that this node previously belonged to.
 """
 
 from __future__ import annotations

@@ -15,7 +15,7 @@ from zenmesh import results
 
 
 class Linked(Struct, frozen=True):
-    """Both ends of a link have sent HELLO as members. Services get this notice as `Service.linked`."""
+    """The HELLO exchange with a member has completed. This notice is delivered by calling `Service.linked`."""
 
     link: Link
 
@@ -27,13 +27,16 @@ class HelloHeard(Struct, frozen=True):
 
 
 class MemberGone(Struct, frozen=True):
-    """The peer of an established link is no longer a member. Services get this notice as `Service.unlinked`."""
+    """A connected peer is no longer a member. This notice is delivered by calling `Service.unlinked`."""
 
     link: Link
 
 
 class Departed(Struct, frozen=True):
-    """A swarm, possibly this one, has left or was expelled. Each service durably deletes its state for that swarm."""
+    """A swarm, possibly this node's own, has left or was expelled.
+
+    On receiving this notice, each service permanently deletes its state for that swarm.
+    """
 
     swarm: SwarmId
     name: str
@@ -41,7 +44,7 @@ class Departed(Struct, frozen=True):
 
 
 class QueenReplaced(Struct, frozen=True):
-    """Another node has become a swarm's queen, and takes over everything that the swarm's earlier queens borrowed."""
+    """A swarm has a new queen, which takes over the leases and tasks of the swarm's previous queens."""
 
 
 class LinkClosed(Struct, frozen=True):

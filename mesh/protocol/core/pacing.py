@@ -1,6 +1,7 @@
-"""Rate-limits direct messages to nodes of the first release, which advertise no features.
+"""Rate-limits direct messages to nodes that run the first zenmesh release, which advertises no features.
 
-Such a node bans a member that keeps sending more than 500 messages per second, which a batch of short tasks would do.
+These nodes ban any member that keeps sending more than 500 messages per second. Without this module, a batch of short
+tasks would exceed that rate.
 """
 
 from __future__ import annotations
@@ -26,7 +27,11 @@ class Pacing:
         self._last: dict[PeerId, Instant] = {}  # the send time of the last message
 
     def send(self, link: Link, kind: MessageType, payload: bytes, now: Instant, out: Outbox) -> None:
-        """Send a message as soon as the rate limit allows, unless the link has closed by then."""
+        """Send a message as soon as the rate limit allows.
+
+        The message is dropped if the delay would exceed `MAX_DELAY`, or if the link closes before the message is
+        sent.
+        """
         peer, timers = link.peer, self._context.timers
         last = self._last.get(peer, now - BURST)
         turn = max(last, now - BURST) + GAP * (1 + len(payload) // UNIT)

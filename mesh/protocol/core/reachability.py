@@ -174,10 +174,10 @@ def common_reach(context: Context, now: Instant) -> Reach:
 
 
 def failure_tolerance(context: Context, now: Instant) -> int:
-    """Return how many more voters can fail without blocking decisions. It is 0 if there is no quorum.
+    """Return how many more voters can fail before the quorum is lost, or 0 if it is already lost.
 
-    This assumes the worst case, in which the voters with the highest weights fail first. A voter that is reachable
-    but cannot vote, or that reports that it cannot reach a quorum, has already failed.
+    This assumes the worst case, in which the voters with the highest weights fail first. A reachable voter counts as
+    failed if it is unable to vote, or if it reports that it cannot reach a quorum.
     """
     voters, of_swarm = context.chain.validators(), context.links.of_swarm
     able = [one for one in reach(context, now).able if (link := of_swarm(one)) is None or link.quorate is not False]

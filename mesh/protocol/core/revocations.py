@@ -1,8 +1,8 @@
 """Ticket revocation. A revocation is an entry in the inviter's log, so offline members receive it later.
 
 Revocation is not a chain rule, because older nodes that do not know about it must still be able to follow the chain.
-A node that has the revocation neither forwards nor proposes a join with that ticket, but still accepts a block that
-contains such a join.
+Once a node has received a revocation, it does not forward or propose joins that use the ticket. It still accepts a
+block that contains such a join.
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
-"""Confirms with pings that a quorum is reachable before running a command that makes a commitment for this swarm.
+"""Pings the voters to confirm a quorum before running a command that commits this swarm, such as a vote.
 
-A resting link (one without regular pings) counts as reachable even though its last response may be old. That is
-enough for `status`, but a node that was just partitioned must not accept a vote. So the command waits until a quorum
-has either responded or become unreachable. To stay within the control API's timeout, the command fails if this takes
-longer than `roll_call_patience`.
+In a large federation most links are not pinged regularly, so a member can count as reachable although its last
+response is old. That is good enough for `status`, but a node that has just been partitioned off must not accept a
+vote. The command therefore waits until the pings show whether a quorum is reachable. To stay within the control API's
+timeout, the command fails if this takes longer than `roll_call_patience`.
 """
 
 from __future__ import annotations

@@ -38,8 +38,8 @@ def sendable(kind: MessageType, body: Body) -> tuple[Body, bytes]:
 def for_earlier_versions(body: msgspec.Struct) -> bytes:
     """Encode a message body for an old node, omitting the fields added in `Feature.CHECKPOINTS` or later.
 
-    Old nodes ignore unknown fields, but still count them towards their limit on items per message, and ban a sender
-    that exceeds the limit. Each struct with newer fields specifies its original field count in `EARLIER_FIELDS`.
+    An old node ignores unknown fields, but counts them towards its limit on items per message, and bans any sender
+    that exceeds the limit. A struct that has gained fields declares its original field count in `EARLIER_FIELDS`.
     """
 
     def fields_of(value: object) -> object:

@@ -44,7 +44,7 @@ class Inbound(NamedTuple):
 class Gossip(NamedTuple):
     """The handlers for a signed message that any peer may forward, by gossip or on a link.
 
-    `verify` returns whether the message may be relayed, which is False if this node cannot verify it yet. `handle`
+    `verify` returns True if the message may be relayed, or False if this node cannot verify it yet. `handle`
     processes the message. Both raise RemoteError if the message is forged.
     """
 
@@ -100,7 +100,7 @@ class Service:
     def begin(self, now: Instant, out: Outbox) -> None:
         """Called when the node starts, after all records have been restored from disk.
 
-        For services on the borrower's side, `restore` and `begin` are called again when the node takes over as queen.
+        When a backup takes over as queen, it calls `restore` and `begin` again on its borrower services.
         """
 
     def linked(self, link: Link, now: Instant, out: Outbox) -> None:
@@ -113,7 +113,10 @@ class Service:
         """Called after new blocks, which may have changed members, terms or policies."""
 
     def end_step(self, now: Instant, out: Outbox) -> None:
-        """Called after each event or timer. This runs very often: prefer a notice or a timer."""
+        """Called after each event or timer.
+
+        This hook runs very often, so use a notice or a timer instead where possible.
+        """
 
     def stop(self, now: Instant, out: Outbox) -> None:
         """Called when the node shuts down cleanly."""

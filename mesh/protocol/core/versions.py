@@ -1,4 +1,6 @@
-"""Checks and messages for the federation's rules version, which only a `set_protocol_version` proposal changes.
+"""Checks whether nodes support the federation's rules version, and builds the related messages.
+
+The rules version changes only through a `set_protocol_version` proposal.
 
 A queen approves only a version that it supports. The proposal requires a quorum, so once it passes, a quorum is able
 to follow the new rules. A queen that is too old does not vote until its node is upgraded, whatever its voting policy

@@ -12,8 +12,8 @@ member with one link learns all addresses from one response.
 There are two fallbacks. A node with few links dials any member, because in a large federation it may have addresses
 only for members that are not its neighbours. A node with no links dials every peer in its address book. This recovers
 from a disk loss, after which the node's chain lists only the creator, and no member will dial the node if it has been
-replaced in the meantime. A node that has links but no quorum still dials the peers that its chain does not list,
-because all of its links may lead to nodes that have also missed the replacement of the voters.
+replaced in the meantime. A node that has links but no quorum dials the peers that its chain does not list. The voters
+may have been replaced while it was offline, and the nodes that it is connected to may have missed that change too.
 """
 
 from __future__ import annotations
@@ -102,10 +102,10 @@ class AddressQuery(Service):
         return self._context.swarm_of(peer) is None and not self._context.chain.belonged(peer)
 
     def found(self, found: PeerFound, now: Instant, out: Outbox) -> None:
-        """Record the addresses of a discovered peer, if it is a member or claims to be one.
+        """Record the addresses of a discovered peer, if it is a member, claims to be one, or is a bootstrap peer.
 
-        If the peer appears at another member's old address, that member may need a search too, because restarted
-        containers can swap addresses.
+        This also reschedules the search for missing members. Restarted containers can swap addresses, so the peer's
+        new address may be the one that this node has stored for another member.
         """
         context, peer = self._context, found.peer
         ours = found.attributes.get("zm.fed", "") == context.federation.hex()
@@ -118,11 +118,11 @@ class AddressQuery(Service):
             self._set_timer(now)
 
     def on_seek(self, link: Link, seek: Seek, now: Instant, out: Outbox) -> None:
-        """Answer a SEEK with any announcements newer than the requester's, subject to a per-link rate limit.
+        """Answer a SEEK with the announcements that are newer than the requester's, subject to a per-link rate limit.
 
-        If more than `full_mesh` of this node's neighbours are unreachable, most of them are probably gone
-        permanently. The reply then covers only connected members, so that the requester does not waste dials on the
-        rest.
+        If this node is disconnected from more than `full_mesh` of its neighbours, it replies only with the
+        announcements of connected members. Most of the others are probably gone permanently, and dialling them would
+        waste the requester's time.
         """
         if link.sought is not None and now < link.sought + self._context.config.seek_pause // 2:
             self._context.counters["seeks_too_often"] += 1

@@ -213,11 +213,11 @@ class Announcing(Service):
         return self._context.config.profile.announce * (self._context.population() if is_large(self._context) else 1)
 
     def _head_announced(self, body: Heartbeat, now: Instant) -> bool:
-        """Whether this node can skip sending a HEARTBEAT to announce the latest block.
+        """Whether this node can skip the HEARTBEAT that announces the latest block.
 
-        It can if another HEARTBEAT has already announced the block. In a large federation, it also skips the block
-        unless it is one of a few randomly selected nodes. Otherwise, on a slow network, every node would announce the
-        block before receiving another node's announcement.
+        Return True if another HEARTBEAT has already announced the block. In a large federation, only a few randomly
+        selected nodes announce a block, and the rest always return True. Without that selection, every node on a slow
+        network would announce the block before hearing that another node had done so.
         """
         if not is_randomly_selected(self._context):
             return True

@@ -4,8 +4,8 @@ A member keeps one link per peer ID, so the two nodes keep replacing each other'
 generates a new boot nonce for its HELLO. An earlier nonce can therefore reappear only if a second process is running.
 A member that sees this logs a warning and sends CLONED, so that both nodes warn too. mDNS can also reveal a clone.
 
-None of this is proof, so it only causes a warning and, for a voter's keys, fails the readiness check. If CLONED
-stopped a node from writing, any member could use it to silence another.
+These signs are not proof, so a suspected clone causes only a warning and, if the keys belong to a voter, a failed
+readiness check. CLONED does not stop a node from writing, because any member could then use it to silence another.
 """
 
 from __future__ import annotations
@@ -39,7 +39,10 @@ OTHER_CLONE_ADVICE = "run `zenmesh status` on those machines for the next steps"
 
 
 def fleet_clone_advice(home: str) -> str:
-    """Return advice for a fleet machine whose home was copied. With a new home, it rejoins by using the secret."""
+    """Return instructions for fixing a fleet machine whose home directory was copied from another machine.
+
+    The operator creates a new home, and the machine then rejoins with the fleet secret.
+    """
     home = home or "HOME"
     new, old = shlex.quote(home), shlex.quote(f"{home}.copied")
     keep_settings = f"sed '/^swarm *=/d' {old}/config.toml > {new}/config.toml"  # the name belongs to the original

@@ -185,8 +185,8 @@ class Relays(Service):
     def _take_news(self, now: Instant, out: Outbox) -> None:
         """Add the relays that other members have reported to the list of learnt relays.
 
-        If the list is full, the oldest failing relays are evicted. Some failing relays are always kept, because they
-        may recover soon.
+        If the list is full, the oldest unreachable relays are evicted to make room. The first half of the list is
+        never evicted, because an unreachable relay may recover soon.
         """
         known, announced = self.known(), dict.fromkeys(relay for relays in self._news.values() for relay in relays)
         news = [relay for relay in announced if relay not in known and not self._dropped(relay.peer)]
@@ -198,7 +198,8 @@ class Relays(Service):
     def _keep(self, relays: list[RelayAddress], now: Instant, out: Outbox) -> None:
         """Replace the list of learnt relays with `relays`, and persist it.
 
-        An address with a guest token is dropped if the same relay has accepted this node with a member's token.
+        If a relay has accepted this node with a member token, any address of that relay with a guest token is
+        omitted.
         """
         admitted = {relay.peer for relay in self._shared()}
         wanted = [relay for relay in dict.fromkeys(relays) if not self._dropped(relay.peer)]

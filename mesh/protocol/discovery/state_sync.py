@@ -1,12 +1,15 @@
 """State sync: a node that is far behind fetches the last checkpoint and its proof, instead of every block.
 
-The node sends CHAIN_REQUEST with `leaps` set. The CHAIN_BLOCKS response contains the last block of each missing epoch
-with the state before it, and the block after a checkpoint with the full state. The node repeats the request until it
-has all of these records.
+The node sends CHAIN_REQUEST with `leaps` set. It repeats the request until the CHAIN_BLOCKS responses have delivered
+all of these records:
 
-The records from each of a few peers are applied to a separate copy of the chain, and `consensus.chain` validates them
-like any block. Only the first complete copy is persisted and adopted, so an unfinished sync costs only bounded
-memory. A peer that sends an invalid record is penalized, and is asked only for plain blocks from then on.
+- for each missing epoch, its last block and the state before that block;
+- the block that follows the checkpoint, and the full state.
+
+The node can sync from a few peers concurrently. Each peer's records are applied to a separate copy of the chain, and
+`consensus.chain` validates them like any block. Only the first complete copy is persisted and adopted, so an
+unfinished sync costs only bounded memory. A peer that sends an invalid record is penalized, and is asked only for
+plain blocks from then on.
 """
 
 from __future__ import annotations

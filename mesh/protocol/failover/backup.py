@@ -105,7 +105,7 @@ class BackupQueen(Service):
         return FailureEvidence(since=gone, seq=0, accusations=()) if gone is not None and now >= gone else None
 
     def _log_head(self, member: Member) -> tuple[int, bytes]:
-        """Return the sequence number and hash of this node's copy of the current term's log."""
+        """Return the sequence number and hash of the last batch in this node's copy of the queen's current log."""
         head = self._context.replica.head(Author(member.swarm, member.term))
         return (head.seq, head.hash) if head else (0, ZERO_DIGEST)
 

@@ -230,17 +230,18 @@ class Detector(Service):
         return frozenset([member.swarm for member in members if member and not member.backups][MOST_ACCUSED:])
 
     def _in_touch(self, swarm: SwarmId, now: Instant) -> bool:
-        """Return True if this node is connected well enough to accuse `swarm` of having failed.
+        """Whether this node's own connectivity is good enough for it to accuse `swarm` of having failed.
 
-        For a full timeout period, this node must have been able to reach enough voting weight to confirm the failure.
+        Throughout the last timeout period, this node must have been in contact with enough voters to confirm a
+        failure.
         """
         return now >= self._cut_off.get(swarm, self._context.started) + self._probes.patience
 
     def _enter_epoch(self, epoch: int, others: list[SwarmId]) -> bool:
-        """If a new epoch has begun, clear the recorded accusations and return True.
+        """If `epoch` is a new epoch, clear the recorded accusations and return True.
 
-        `others` lists the voters that this node monitors in the new epoch. The records of all other swarms are
-        deleted, including the record of a queen that this node has just replaced.
+        `others` lists the voters that this node monitors in the new epoch. The detector forgets every swarm that is
+        not in this list. For example, a backup that has just taken over forgets the queen that it replaced.
         """
         if self._epoch == epoch:
             return False
@@ -379,7 +380,10 @@ class Detector(Service):
             return None
 
     def _keep_early(self, raw: bytes) -> None:
-        """Buffer an accusation from a later epoch if its accuser signed it. One is kept per accuser and accused."""
+        """Buffer an accusation for an epoch that this node has not reached yet, after checking the signature.
+
+        Only one accusation is kept for each (accuser, accused) pair.
+        """
         context = self._context
         body, key = open_statement(
             raw, ContentType.ACCUSE, Accusation, context.federation, MAX_ACCUSATION, context.verify
@@ -435,10 +439,10 @@ class Detector(Service):
         return known.incarnation if known is not None and known.term == term else 0
 
     def _forward_refutation(self, swarm: SwarmId, accuser: SwarmId, out: Outbox) -> None:
-        """Forward the refuting heartbeat of `swarm` to an accuser that has missed it.
+        """Forward the heartbeat in which `swarm` refuted an accusation to an accuser that has missed it.
 
-        Every member may have received the accusation, so in a large federation only a few randomly selected members
-        respond.
+        Every member that received the accusation could forward the heartbeat. To avoid a flood in a large federation,
+        only a few randomly selected members do.
         """
         context = self._context
         link = context.links.of_swarm(accuser)

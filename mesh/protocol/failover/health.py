@@ -91,9 +91,9 @@ class HealthBook:
         self._verdicts = Verdicts(context.chain)
 
     def of(self, member: Member, now: Instant) -> results.Health | None:
-        """Return a member's health state, the wall time when it began, and the accusers.
+        """Return a member's health state, the wall time at which it entered that state, and its accusers.
 
-        None if health is not tracked.
+        Return None if health is not tracked.
         """
         match member.state:
             case MemberState.SUSPENDED | MemberState.QUARANTINED:

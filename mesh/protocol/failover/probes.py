@@ -74,9 +74,9 @@ class Probes(Service):
             self._last_heard[link.swarm] = link.silent_since if link.missed else now
 
     def unheard_since(self, swarm: SwarmId, now: Instant) -> Instant | None:
-        """Return the time at which a member went silent, or None unless it has been silent for suspiciously long.
+        """Return the time at which a member went silent, if it has been silent for long enough to be suspected.
 
-        This looks only at the state of the member's link, and sends no probes.
+        Otherwise return None. This method sends no probes.
         """
         link = self._context.links.of_swarm(swarm)
         if link is not None:
@@ -189,7 +189,7 @@ class Probes(Service):
         return max(self._asked.get(swarm, {}).values(), default=None)
 
     def _ration(self) -> int:
-        """Return how long it takes to probe every silent member indirectly once, at the rate limit.
+        """Return how long one round of indirect probes of all silent members takes under the rate limit.
 
         Return 0 if so few members are silent that the rate limit does not apply.
         """
@@ -221,10 +221,10 @@ class Probes(Service):
                 out.send(other.peer, Channel.PRIORITY, MessageType.PROBE_REPORT, report)
 
     def on_report(self, report: ProbeReport, sender: Link | None = None) -> None:
-        """Handle a peer's report that it reached a member that this node could not reach.
+        """Handle a peer's report that an indirect probe succeeded: the silent member responded to that peer.
 
-        The member's silence timer restarts from the time of this node's request. If probes are rate-limited, it
-        restarts from the time at which the member's next probe is due.
+        The member's silence is then counted from the time at which this node requested the probe. If probes are
+        rate-limited, it is counted from the time at which the next probe is due.
 
         An unsolicited report is ignored, because a single Byzantine peer could otherwise hide every failure.
         """

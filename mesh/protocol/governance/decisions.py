@@ -30,9 +30,9 @@ def with_votes(context: Context, now: Instant) -> list[results.OpenProposal]:
 
 
 def decided(context: Context, since: int = 0, limit: int | None = None) -> list[results.Decision]:
-    """Return the retained decisions from height `since` on, oldest first.
+    """Return the stored decisions at or above the block height `since`, oldest first.
 
-    `limit` keeps only that many of the newest.
+    If `limit` is given, return only the newest `limit` decisions.
     """
     found = [outcome for outcome in context.chain.standing.outcomes.values() if outcome.height >= since]
     return [outcome_row(context, outcome) for outcome in (found[-limit:] if limit else found)]
@@ -46,8 +46,8 @@ def outcome_of(context: Context, proposal: ProposalId) -> Success:
 def outcomes_by_prefix(context: Context, prefix: str) -> list[Decision]:
     """Return the decisions whose proposal ID starts with `prefix`.
 
-    A proposal that needs a rules upgrade is deferred, and never reaches the chain if the upgrade fails. In that case,
-    its ID matches the decision on the upgrade instead.
+    A deferred proposal waits for a rules upgrade, and has no decision of its own if that upgrade fails. Searching for
+    such a proposal's ID returns the decision on the failed upgrade.
     """
 
     def matches(outcome: Decision) -> bool:
@@ -59,9 +59,9 @@ def outcomes_by_prefix(context: Context, prefix: str) -> list[Decision]:
 
 
 def adopted_rules(context: Context, proposal: Proposal) -> int | None:
-    """Return the rules version that `proposal` would upgrade to on behalf of a deferred proposal (`deferred.py`).
+    """If `proposal` is the rules upgrade that a deferred proposal is waiting for, return its target version.
 
-    Return None if it is not such an upgrade, or if the federation already uses that version.
+    Return None for any other proposal, or if the federation already uses that version. See `deferred.py`.
     """
     is_newer = context.chain.standing.protocol_version < CUSTOM_ACTIONS
     return CUSTOM_ACTIONS if is_newer and deferred.is_adoption(proposal) else None
@@ -99,7 +99,7 @@ def find(context: Context, beginning: str) -> Outcome:
 
 
 def undecided_by_prefix(context: Context, prefix: str) -> list[ProposalId]:
-    """Return the IDs with this prefix of the proposals that are open or deferred."""
+    """Return the IDs of the open or deferred proposals that start with `prefix`."""
     chain = context.chain
     ids = {*chain.standing.open, *deferred.undecided_ids(chain.standing, chain.time_ms)}
     return sorted(one for one in ids if one.hex().startswith(prefix))

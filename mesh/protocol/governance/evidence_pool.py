@@ -1,8 +1,8 @@
 """Keeps evidence of equivocation by former queens, which may become queen again.
 
-Evidence can convict only a swarm's current queen. If a backup replaces an equivocating queen before the evidence is
-ordered, the old queen has no vote to lose. However, the old queen becomes the last backup, and is queen again if the
-other backups fail. The evidence is submitted at that point.
+Evidence can be used only against a swarm's current queen. If a backup replaces an equivocating queen before the
+evidence is ordered, the old queen has no vote to lose. However, the old queen becomes the last backup, and is queen
+again if the other backups fail. The stored evidence is submitted if that happens.
 
 The evidence does not apply to a new key in a new term. The root key has revoked the old key, which may have been
 stolen, so the old key's signatures prove nothing against its successor. At most `MOST` pieces of evidence are kept,

@@ -5,9 +5,9 @@
     10 s later        every validator submits the same EXPIRE; once it is ordered, the member loses its vote
     RENEW             signed by the root key at any time; the member keeps or regains its vote
 
-A member keeps its vote as long as the other running voters could not form a quorum without it, since they could not
-order its RENEW either. This gives the expired key no extra power, because ordering the EXPIRE would require its vote
-too. Voters retry periodically.
+EXPIRE is postponed if the other online voters could not form a quorum without the member, because they would then be
+unable to order its RENEW. Postponing gives the expired key no extra power, since the EXPIRE could not be ordered
+without that key's vote anyway. The voters check again periodically.
 """
 
 from __future__ import annotations
@@ -76,9 +76,10 @@ class Expiry(Service):
         self._set_timer(now)
 
     def _dispensable(self, now: Instant) -> list[SwarmId]:
-        """Return the voters with expired certificates that can lose their votes while a quorum remains.
+        """Return the voters whose certificates have expired and whose votes can be removed without losing the quorum.
 
-        The voters are selected one at a time, earliest expiry first, so all of them can be removed together.
+        Voters are considered in order of expiry. Each check assumes that the voters selected so far are gone, so it
+        is safe to remove all of the returned voters together.
         """
         context = self._context
         ended = [m for m in context.chain.members() if m.state in VOTING and m.not_after_ms <= context.chain_ms(now)]

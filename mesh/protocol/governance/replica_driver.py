@@ -142,7 +142,7 @@ class ReplicaDriver(Service):
         return self._abstained
 
     def restore(self, kind: RecordKind, body: bytes) -> bool:
-        """Accept vote records without loading them: `mesh.protocol.node.assembly` has already read them."""
+        """Report vote records as handled, but skip them: `mesh.protocol.node.assembly` has already loaded them."""
         return kind is RecordKind.VOTE
 
     def records(self) -> list[tuple[RecordKind, bytes]]:
@@ -155,9 +155,8 @@ class ReplicaDriver(Service):
     def allow(self, signing: bool, now: Instant, out: Outbox) -> None:
         """Record whether this node may sign, and update whether the replica abstains from voting.
 
-        If the disk may have lost votes, the replica must not vote again until the next block has been decided without
-        it. That block's height is computed here, from the chain heights that the peers reported during the startup
-        check.
+        If the disk may have lost votes, the replica must abstain while the other voters decide the next block. This
+        method computes that block's height from the chain heights that the peers have reported.
         """
         self._signing = signing
         if signing and self._own_log.forgetful and self._abstains_until is None and self._caught_up(now):
@@ -209,9 +208,10 @@ class ReplicaDriver(Service):
         self._context.timers.cancel(("submit", tx))
 
     def on_transaction(self, tx: bytes, now: Instant, out: Outbox) -> bool:
-        """Handle another member's transaction. Return False if the local state rejects it.
-        A rejection is not an offence, because the sender may know other blocks and proposals. Raises RemoteError for
-        a transaction that no honest node submits.
+        """Handle a transaction from another member. Return False if it is invalid in this node's current state.
+
+        The sender is not penalized in that case, because it may have seen blocks or proposals that this node has not.
+        Raises RemoteError for a transaction that an honest node would never submit.
         """
         self._accuse([self.equivocations.heard(tx)], now, out)
         if self._restored(tx, now, out):
@@ -228,10 +228,10 @@ class ReplicaDriver(Service):
         return True
 
     def _restored(self, tx: bytes, now: Instant, out: Outbox) -> bool:
-        """In a federation with two voters, approve the other voter's new term by certifying a RESTORE block alone.
+        """In a federation with two voters, approve the other voter's new term without a quorum.
 
-        This is needed when the other voter has lost its queen, so that no quorum is possible. Nothing is done while a
-        peer has a longer chain. Return True if a block was appended.
+        If the other voter has lost its queen, no quorum is possible, so this node certifies a RESTORE block by
+        itself. It does not do this while any peer claims a longer chain. Return True if a block was appended.
         """
         context, body = self._context, decode_tx(tx)
         if not isinstance(body, TermBumpTx) or not self._signing or ahead(context, now):

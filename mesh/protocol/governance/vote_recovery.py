@@ -1,10 +1,10 @@
-"""Sends a reconnecting queen its own undecided votes and ballots, in case its disk lost them.
+"""Sends a reconnecting queen copies of its own undecided votes and ballots, in case its disk has lost them.
 
-When a link comes up, the queen receives these statements in a HEARD message:
+When a link comes up, the queen receives the copies in a HEARD message, and compares them with its own records:
 
-- If it knows every statement, it continues normally.
-- An unknown vote means that its disk was rolled back, so it abstains.
-- It adopts an unknown ballot as its own, and casts no other ballot on that proposal.
+- If it has a record of all of them, it continues normally.
+- If a consensus vote is missing from its records, its disk was rolled back, so it abstains.
+- If a ballot is missing, it restores that ballot, and casts no other ballot on the same proposal.
 
 HEARD precedes HELLO on the same channel, because a queen starts to sign once it has received HELLO from a majority.
 """

@@ -164,9 +164,9 @@ class Voting(Service):
         return [(RecordKind.BALLOT, ballot) for ballot in self._ballots.values()]
 
     def recall(self, ballot: bytes, out: Outbox) -> None:
-        """Adopt a ballot that this queen signed but its disk has lost, so that it does not cast a conflicting one.
+        """Restore a ballot that this queen signed but lost from its disk, so that it does not cast a conflicting one.
 
-        `ballot` was sent back by a peer. Raises RemoteError if it is forged.
+        `ballot` is a peer's copy of the lost ballot. Raises RemoteError if it is forged.
         """
         context = self._context
         body, signer = open_ballot(ballot, context.federation, context.verify)
@@ -375,7 +375,7 @@ class Voting(Service):
         return Success(result=result)
 
     def give_vote(self, member: Member, now: Instant, out: Outbox) -> Outcome:
-        """Propose granting a member a vote, and approve that proposal."""
+        """Propose giving `member` voting rights, and vote in favour of that proposal."""
         context, what = self._context, "cannot grant a vote"
         if reason := self._no_vote() or quorum_loss(context, now):
             return Failure(kind=FailureKind.REJECTED, message=f"{what}: {reason}")
@@ -391,9 +391,10 @@ class Voting(Service):
     def sponsor(
         self, what: str, action: str, details: Mapping[str, object], now: Instant, out: Outbox
     ) -> Failure | None:
-        """Create a FEDERATION_POLICY proposal and vote for it. If this swarm is the only voter, that decides it.
+        """Create a FEDERATION_POLICY proposal and vote for it.
 
-        Return None on success, or a failure whose message starts with `what`.
+        If this swarm is the only voter, its vote is enough to pass the proposal. Return None on success, or a failure
+        whose message starts with `what`.
         """
         deadline_s = self._context.config.admission_deadline_s
         try:
@@ -460,10 +461,10 @@ class Voting(Service):
         self._follow_adoptions(now, out)
 
     def _follow_adoptions(self, now: Instant, out: Outbox) -> None:
-        """Act on the rules upgrades (adoptions) that have been decided.
+        """Submit or discard each deferred proposal whose rules upgrade (its adoption) has been decided.
 
-        If an upgrade was approved and its deferred proposal is still waiting, submit that proposal. In all other
-        cases, discard the deferred proposal.
+        The proposal is submitted if the upgrade was approved and the proposal is still awaiting submission. Otherwise
+        it is discarded.
         """
         context, standing = self._context, self._context.chain.standing
         due = deferred.awaiting_submission(standing, context.chain.time_ms)
@@ -691,10 +692,10 @@ class Voting(Service):
         return Choice.APPROVE if within else None
 
     def _answered(self, proposal: Proposal) -> Choice | None:
-        """Return this queen's vote on an identical open proposal, if any, so that the same vote can be cast again.
+        """Return this queen's vote on an open proposal that is identical to `proposal`, or None if there is none.
 
-        When several operators admit a swarm at the same time, each creates its own proposal. If their votes were not
-        copied, none of those proposals would get enough votes.
+        The caller casts the same vote on `proposal`. This matters when several operators admit the same swarm
+        concurrently: each creates a separate proposal, and their votes would otherwise be split so that none passes.
         """
         if proposal.body.subject is not Subject.FEDERATION_POLICY or deferred.is_adoption(proposal):
             return None  # two identical allocations are still separate requests

@@ -77,9 +77,9 @@ class CreatorRule(Service):
     def allows_new_term(self, now: Instant) -> bool:
         """Whether this swarm may start a new term now.
 
-        A creator that still governs signs the block for its own new term. That would fork the chain if the other
-        members have taken over in the meantime. So the creator proceeds only if it knows of other members and none of
-        them has a longer chain.
+        A creator that still governs signs the block for its own new term. If the other members have meanwhile taken
+        over governance, that block would fork the chain. To prevent this, the creator waits until its chain lists
+        other members and no connected member claims a longer chain.
         """
         context = self._context
         if not self._governs():

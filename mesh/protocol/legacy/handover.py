@@ -1,13 +1,14 @@
 """Governance transfer from the creator to the queens. Members declare support, and the creator orders GOVERN.
 
 Each ACTIVE member sends a SUPPORT statement, signed by its queen, to the other members. The creator orders GOVERN
-once it has support from every active member or, after a timeout, from a quorum. The other members keep the statements
-for a TAKEOVER, in case the creator is lost.
+once it has support from every active member or, after a timeout, from a quorum. The other members keep the
+statements, which they need for a TAKEOVER if the creator is lost.
 
 A new federation transfers governance immediately, while it has one member, so most federations never wait for this.
 The module is for federations that were founded before queen governance, or that still have older nodes. A member that
-was not ready becomes a learner, and regains its weight once it proves liveness. A node with `govern = false` neither
-supports nor orders the transfer, so that operators can upgrade all nodes first.
+had not declared support by the time of the transfer becomes a learner (a member without a vote), and regains its vote
+once it proves that it is online. A node with `govern = false` neither supports nor orders the transfer, so that
+operators can upgrade all nodes first.
 """
 
 from __future__ import annotations
@@ -114,8 +115,10 @@ class Handover(Service):
         return mine | {swarm: self._supports[swarm].raw for swarm in ready}
 
     def on_support(self, link: Link, raw: bytes, now: Instant, out: Outbox) -> None:
-        """Record a queen's support. Raises RemoteError if the sender's queen did not sign it.
-        Support from a term that this chain does not know yet is kept, and checked when it is used.
+        """Record a queen's statement of support for the governance transfer.
+
+        Raises RemoteError if the statement was not signed by the sender's queen. If the statement is for a term that
+        is not on this node's chain yet, it is stored now and checked when it is used.
         """
         context = self._context
         envelope = cose.open_as(raw, ContentType.SUPPORT, context.federation, limit=_LIMIT, verify=context.verify)

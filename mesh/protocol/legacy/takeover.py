@@ -5,8 +5,8 @@
     `zenmesh takeover submit`  ── submit ─► the block is appended, persisted, and announced to all members
 
 Any member's node can draft or submit, and needs no key for it. `consensus.takeover` validates a takeover; this module
-has the commands and their refusals. A node cannot tell a lost creator from one that is cut off, but it refuses both
-commands while it is linked to the creator.
+implements the commands. A node refuses both commands while it is connected to the creator. It cannot otherwise tell
+whether the creator is permanently lost or only unreachable.
 """
 
 from __future__ import annotations

@@ -224,10 +224,10 @@ class Admission(Service):
             self._authority.apply(peer, request, now, out)
 
     def _returns(self, peer: PeerId, request: JoinRequest) -> bool:
-        """Whether a member's root key has certified `peer` as the queen of a later term.
+        """Whether `peer` has a root-signed certificate that makes it an existing member's queen in a later term.
 
-        If so, the peer is recorded as returning and treated as a member, because it needs a member link to submit the
-        new term. Raises RemoteError if the certificate is forged.
+        If it does, record the peer as returning. A returning peer is treated as a member, because it needs a member
+        link to submit its new term. Raises RemoteError if the certificate is forged.
         """
         context = self._context
         if request.certificate is None or request.federation != context.federation or context.swarm_of(peer):

@@ -1,8 +1,8 @@
 """Notifies the services when a swarm has left or was expelled, so that they delete its data.
 
 The notice is derived from the chain, so a node that was down receives it after catching up. A DEPARTED record
-prevents the notice from being sent twice. The record is written after all other services have handled the notice, so
-after a crash in between, the notice is repeated.
+prevents the notice from being sent twice. The record is written only after all other services have handled the
+notice. If the node crashes before then, the notice is sent again after the restart.
 
 When this swarm itself leaves, every other swarm is treated as departed, because none of them could ask this node to
 delete their data afterwards.

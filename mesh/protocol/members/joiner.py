@@ -1,14 +1,14 @@
 """The joiner: the state machine of a node that is not a member yet and is requesting admission.
 
-The joiner dials the peers specified by the ticket or the user, also through the ticket's relays, or the peers that
-mDNS finds. It sends JOIN_REQUEST, and repeats it after each PENDING, until it is accepted or rejected. An unreachable
-peer is redialled indefinitely, with backoff. If the user specified members to `ask` and their federation requires a
-ticket, the joiner starts a pairing, and starts a new one after each failure.
+The joiner dials the peers that the ticket or the user specifies, or the peers that mDNS finds. It also dials through
+any relays in the ticket. It sends JOIN_REQUEST, and repeats it after each PENDING, until it is accepted or rejected.
+An unreachable peer is redialled indefinitely, with backoff. If the user specified members to `ask` and their
+federation requires a ticket, the joiner starts a pairing, and starts a new one after each failure.
 
 A peer that responds with ACCEPTED must provide the chain from the genesis, whose hash must be the federation ID. Only
 a certified block that admits this swarm completes the join. The joiner then emits `Joined`, and the interpreter
-replaces it with the node. With no federation to join, it waits for a `Join` command and rejects commands that require
-a federation.
+replaces it with the node. If no federation has been specified, the joiner waits for a `Join` command and rejects
+commands that require a federation.
 """
 
 from __future__ import annotations
@@ -67,9 +67,10 @@ _UNNAMED = "waiting for `zenmesh backup add` to be run on the queen's node with 
 
 
 class Joiner:
-    """Drives one join. It implements `Machine`, as the node does.
+    """The state machine that performs one join. Like `Node`, it implements `Machine`.
 
-    `fetched` is the chain that was last extended with a peer's blocks. Pass it to a later joiner to resume from it.
+    `fetched` holds the chain downloaded so far. To resume the download in a later attempt, pass it to the new
+    `Joiner`.
     """
 
     def __init__(
@@ -414,9 +415,9 @@ class Joiner:
     def _joined(self, chain: Chain) -> Joined:
         """Build the `Joined` effect.
 
-        If an existing member is rejoining in a new term, the current chain head becomes its trust anchor, so the node
-        does not act until it has fetched the chain up to that block. With only the early blocks, it could wrongly
-        conclude that its swarm is the only member.
+        If an existing member is rejoining in a new term, the effect uses the current chain head as the trust anchor.
+        The new node does not act until it has fetched the chain up to that anchor. Otherwise it could see only the
+        earliest blocks, and wrongly conclude that its swarm is the only member.
         """
         member, genesis = chain.member(self._applicant.swarm), chain.genesis.raw
         if self._applicant.backup or member is None:
@@ -483,9 +484,9 @@ class Joiner:
                 self._add_target(PeerId(peer), [] if carrier_of(host) else [host], self._started, named=True)
 
     def _known_ms(self) -> int:
-        """Return the latest known federation timestamp: its founding time or the ticket's expiry, whichever is later.
+        """Return the federation's founding time or the ticket's expiry time, whichever is later, in milliseconds.
 
-        This node's certificate must be valid beyond that time.
+        This node's certificate must still be valid after that time.
         """
         ticket = self._intent.ticket if self._intent else None
         return max(self._founded_ms, ticket.expires_ms if ticket else 0)

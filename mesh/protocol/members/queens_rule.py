@@ -209,10 +209,11 @@ class QueensRule(Service):
     def _ask_for_votes(
         self, peer: PeerId, request: JoinRequest, cert: MemberCert, reason: str, now: Instant, out: Outbox
     ) -> None:
-        """Propose admitting an applicant, unless that was already proposed. A rejection is final for the applicant.
+        """Propose admitting an applicant, unless this queen has already proposed it.
 
-        Non-members must not be able to exhaust this queen's limit on open proposals. So only a few admission
-        proposals are open at a time, and at most one per ticket.
+        If the voters have recently rejected the applicant, it is refused without a new vote. Only a few admission
+        proposals may be open at a time, and at most one per ticket, so that non-members cannot exhaust this queen's
+        limit on open proposals.
         """
         self._conclude(now)
         if why := self._declined.get(cert.swarm):
@@ -249,8 +250,8 @@ class QueensRule(Service):
     def _conclude(self, now: Instant) -> None:
         """Stop tracking the admission proposals that have been decided, and remember the recent rejections.
 
-        A rejection is not final while another open proposal would admit the same swarm, for example as a non-voting
-        member.
+        A rejection is not recorded if another open proposal could still admit the same swarm, for example as a
+        non-voting member.
         """
         outcomes = self._context.chain.standing.outcomes
         for swarm, asked in list(self._proposed.items()):

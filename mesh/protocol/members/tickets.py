@@ -152,7 +152,11 @@ class Tickets(Service):
         return grant.ticket_id
 
     def _revoked(self, ticket_id: bytes) -> dict[str, object]:
-        """Build a revocation's result, listing the offline and older voters that could still accept the ticket."""
+        """Build the result of revoking a ticket.
+
+        The result lists the voters that could still accept the ticket, because they are offline or too old to support
+        revocation.
+        """
         context = self._context
         voters = [member for member in context.chain.members() if member.weight and member.swarm != context.me.swarm]
         links = {member.name: context.links.of_swarm(member.swarm) for member in voters}

@@ -236,9 +236,9 @@ def load_logs(replica: Replica, recovered: Recovered) -> tuple[int, list[bytes]]
 
     Return the number of invalid records, and the batches that could not be applied.
 
-    A batch cannot be applied if a corrupt record left a gap before it, or if a corrupt block left its author unknown.
-    Such batches are retried once at the end, because a batch that was fetched to fill a gap is stored after its
-    successors in the journal.
+    A batch cannot be applied if the batch before it is missing, or if its author is unknown because a block is
+    corrupt. Such batches are retried once after the replay, because the missing batch may have been fetched again and
+    appended later in the journal.
     """
     skipped = 0
     for name, blob in sorted(recovered.snapshots.items()):

@@ -38,7 +38,8 @@ class Directory:
     ) -> results.MemberAgents:
         """Build one member's row in the directory.
 
-        `report` is the member's report on its agents, if available, and `answer` says how the request for it ended.
+        `report` is the member's report on its agents, or None if it is unavailable. `answer` is the outcome of the
+        request for that report.
         """
         link = self._context.links.of_swarm(member.swarm)
         linked = link is not None or member.peer == self._context.me.peer

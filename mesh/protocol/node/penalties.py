@@ -1,4 +1,4 @@
-"""Counts and logs peers' protocol violations, which add up to a ban. A banned non-member is disconnected.
+"""Counts and logs protocol violations, and bans peers that commit too many. A banned non-member is disconnected.
 
 A new term ends a member's ban, because the swarm's root key signed the term and the other voters approved it.
 However, the member must sync before it can submit the new term, and a ban prevents syncing. So the ban is lifted as

@@ -1,9 +1,13 @@
-"""Decides whether a rolling update may continue after starting this node. `/readyz` reports the result.
+"""Decides whether this node is ready, so that a rolling update may move on to the next node.
 
-Every node must be operational and able to write. That is all for a worker, so that the loss of a voter does not take
-the workers out of service. A node that has a vote or was started with `--expect` also requires that the fleet has all
-its voters, that one more of them can fail, and that it has a copy of each reachable voter's shared memory. Such a
-node is also not ready while a second machine is using its keys, or those of a voter.
+`/readyz` reports the result. To be ready, a node must be operational and able to write. A worker has no further
+requirements, so that losing a voter does not take the workers out of service.
+
+A node that has a vote, or was started with `--expect`, must also meet these conditions:
+
+- The fleet has its expected number of voters, and could tolerate losing one more.
+- The node has synced the shared memory with every reachable voter.
+- No second machine is using the keys of this node or of any voter.
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
 """Ranks the known addresses of one peer.
 
 Anyone on a LAN can announce any number of addresses for a member, so addresses are ranked by trust: first those where
-a connection succeeded, then those that the member signed or the user specified, then unverified ones. Unverified
-addresses can displace trusted ones from at most a quarter of the list. Within a rank, newer addresses come first and
-failed addresses come last. Failed addresses are evicted first, then the oldest.
+a connection succeeded, then those that the member signed or the user specified, then unverified ones. When the list
+is full, unverified addresses can displace trusted ones from at most a quarter of its slots. Within a rank, newer
+addresses come first and failed addresses come last. Failed addresses are evicted first, then the oldest.
 """
 
 from __future__ import annotations

@@ -180,14 +180,18 @@ class Dialer:
         self._set_timer()
 
     def know_backups(self, peers: Iterable[PeerId]) -> None:
-        """Record the backups as nodes that can relay connections.
+        """Record which peers are backups, so that they can be used to relay connections.
 
-        This matters after a failover, when the old queen, now a backup, may be the only node with an open port.
+        This matters after a failover, when the old queen has become a backup but may still be the only node with an
+        open port.
         """
         self._backups = frozenset(peers)
 
     def know_voters(self, peers: Iterable[PeerId]) -> None:
-        """Record the voters, so that many offline non-voting members do not slow down reconnecting to a voter."""
+        """Record which peers are voters.
+
+        The dialer needs this so that reconnecting to a voter stays fast even if many non-voting members are offline.
+        """
         self._voters = frozenset(peers)
 
     def know_relays(self, relays: Mapping[PeerId, str], now: Instant, out: Outbox) -> None:
@@ -242,7 +246,7 @@ class Dialer:
     def closed(self, peer: PeerId, established: bool, cause: str, now: Instant) -> None:
         """Handle a closed connection.
 
-        If the link was `established`, the peer is redialled soon. If not, it counts as a failed dial.
+        If `established` is true, the peer is redialled soon. Otherwise the connection counts as a failed dial.
         """
         self._linked.pop(peer, None)
         contact = self._book.get(peer)
@@ -312,10 +316,11 @@ class Dialer:
         self._reindex(peer)
 
     def _relay_routes(self, peer: PeerId, contact: Contact) -> tuple[str, ...]:
-        """Return the relayed addresses at which to dial `peer`: through every relay, and a few connected members.
+        """Return the relayed addresses at which to dial `peer`: one for each relay, and one for each of a few
+        members.
 
-        Each attempt uses different members, and the previously used route is tried last. The order depends on a hash
-        of the peer IDs, which spreads the relaying load.
+        Each attempt selects different connected members. The route that was used most recently comes last. The other
+        routes are ordered by a hash of the peer IDs, to spread the relaying load.
         """
         direct = [one for one, carrier in self._linked.items() if carrier is None]
         near = [one for one in direct if one in self._wanted or one in self._backups]

@@ -278,8 +278,9 @@ class Links:
     def linking(self, now: Instant) -> bool:
         """Whether the number of links is still rising, as it does after startup or after a partition heals.
 
-        Only a new maximum counts, so a few peers that keep reconnecting cannot keep this true. Links to backups are
-        not counted, so that one member cannot keep it true by connecting more of its backups.
+        The number counts as rising only when it reaches a new maximum, so peers that repeatedly reconnect cannot
+        prolong this state. Links to backups are excluded, so a member cannot prolong it by connecting more backups
+        either.
         """
         return now < self._grew + _LINKING * self.timeout
 
@@ -318,7 +319,10 @@ class Links:
         return due, lost
 
     def _was_away(self, link: Link, now: Instant) -> bool:
-        """Whether our last ping or its response appears to be lost: the peer has since sent other messages."""
+        """Whether our last ping or its pong was probably lost.
+
+        This is assumed if the ping is long overdue, and the peer has sent other messages since.
+        """
         return link.last_heard > link.last_ping and now - link.last_ping > _LONGEST_TURN * self.ping_period()
 
     def _patience(self, link: Link) -> int:
@@ -346,7 +350,10 @@ class Links:
         return self._config.profile.period_of(len(self._established) - len(self._resting))
 
     def pinged(self, link: Link, now: Instant) -> None:
-        """Record a ping from the peer, and postpone our own next ping unless we are still waiting for a pong."""
+        """Record a ping from the peer, and postpone our next ping to it.
+
+        Nothing is postponed while one of our own pings is unanswered.
+        """
         if link.ping_sent is None and not link.resting:
             turn = min(now + self.ping_period(), link.last_ping + _LONGEST_TURN * self._usual_period())
             link.next_ping = max(link.next_ping, turn)

@@ -2,8 +2,8 @@
 
     /dns4/relay.example.org/tcp/4151/p2p/12D3KooW…/token/SECRET
 
-The peer ID pins the relay: the token is sent only on a connection that is authenticated with that ID. A ticket gets
-a guest token instead of the real one. The relay can check it, and it expires with the ticket.
+The token is sent only after the relay has authenticated with the peer ID in the address. Tickets contain a guest
+token instead of the real token. The relay can verify a guest token, which expires together with its ticket.
 """
 
 from __future__ import annotations

@@ -114,7 +114,10 @@ class Places:
         self._held.pop(peer, None)
 
     def ask(self, peer: PeerId, request: AdmissionRequest, now_ms: int) -> Verdict:
-        """Apply the membership proof in `request`, then admit `peer`, let it keep its slot, or reject it."""
+        """Handle a node's request for a slot on this relay.
+
+        Any membership proof in `request` is applied first. The verdict then says whether `peer` gets or keeps a slot.
+        """
         if not admits(self._token, request.token, now_ms / 1000):
             return Verdict(AdmissionReply(self._refuse(peer, REFUSED)))
         learnt = self._learn(request)
@@ -184,9 +187,9 @@ class Places:
         return [peer for peer in judged if peer not in self._held]
 
     def _make_room(self, peer: PeerId, claim: _Claim, evicted: list[PeerId]) -> str:
-        """Find a slot for `claim`, and return "", or return the reason why there is none.
+        """Find a slot for `peer`. Return "" on success, or the reason why no slot is available.
 
-        If a lower-ranked node has to be displaced, it is added to `evicted`.
+        If the relay is full, a node ranked below `claim` is removed and appended to `evicted`.
         """
         vouchers = (other.voucher for one, (_, other) in self._held.items() if one != peer)
         if claim.voucher and claim.voucher in vouchers:

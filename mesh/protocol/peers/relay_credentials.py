@@ -67,15 +67,18 @@ class Credentials:
 
     @classmethod
     def of_member(cls, peer: PeerId, chain: Chain, certificate: bytes) -> Credentials:
-        """Return the credentials of a node with a chain. `certificate` is included until the node is on the chain."""
+        """Return the credentials of a node that has a copy of the chain.
+
+        `certificate` is included only if the chain does not list `peer` yet.
+        """
         unnamed = certificate if certificate and chain.member_by_peer(peer) is None else None
         return cls(federation=chain.federation_id, chain=chain.copy(), certificate=unnamed)
 
     def updated(self, later: Credentials) -> Credentials:
-        """Return whichever credentials should be presented from now on: normally the newer ones, `later`.
+        """Choose between these credentials and the newer ones, `later`.
 
-        The current credentials are kept if `later` has a chain at an earlier epoch. That happens just after a join,
-        while the new node fetches the chain again from the start.
+        Return `later`, unless its chain is at an earlier epoch than the current one. That happens just after a join,
+        while the new node downloads the chain again from the start.
         """
         return self if self.chain and later.chain and later.chain.epoch < self.chain.epoch else later
 

@@ -1,8 +1,9 @@
 """Peer scores: penalties accumulate and decay, and a peer with too many is banned temporarily.
 
 Each offence costs points, scores halve every ten minutes, and at `BAN_AT` a peer is banned for ten minutes. A ban
-closes a non-member's link. A member keeps its priority channel (pings, consensus and failure detection), because only
-a federation decision can silence a member. The table is bounded, and the mildest scores are evicted first.
+closes a non-member's link. A banned member keeps its priority channel (pings, consensus and failure detection),
+because only a federation decision can silence a member. The table is bounded, and the peers with the smallest
+penalties are evicted first.
 """
 
 from __future__ import annotations

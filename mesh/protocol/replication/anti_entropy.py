@@ -164,11 +164,11 @@ class AntiEntropy(Service):
     def _check_sender(self, source: Link, receipt: Receipt, now: Instant, out: Outbox) -> None:
         """Penalize the sender of a batch if the batch is a replay or is dated in the future.
 
-        Outside sync sessions, an honest member sends only its own batches, once each and in order. A duplicate batch
-        that breaks this pattern counts as a replay.
+        Outside sync sessions, an honest member sends only its own batches, once each and in order. So a duplicate is
+        a replay if another swarm wrote it, or if the sender has already sent the same or a later batch on this link.
 
-        A future timestamp is penalized only once per link, because the peer may be honest but have a fast clock. Such
-        writes have no effect until their timestamps are reached.
+        A future timestamp is penalized only once per link, because the peer may be honest but have a fast clock. A
+        future-dated write has no effect until its timestamp is reached.
         """
         author, place = receipt.author, (receipt.author.term, receipt.seq)
         own = source.swarm == author.swarm
@@ -272,8 +272,8 @@ class AntiEntropy(Service):
     def on_message(self, code: int, link: Link, payload: bytes, now: Instant, out: Outbox) -> None:
         """Handle a sync session message.
 
-        If the peer claimed to have conflicting data from this node's own log, and the session ends without proving
-        that, the claim is dropped.
+        A peer may claim that its copy of this node's log conflicts with ours. If the session ends without proof of
+        such a claim, the claim is dropped.
         """
         try:
             if self._receive(code, link, payload, now, out) and link.swarm is not None:

@@ -102,9 +102,10 @@ def _chunks(log: OwnerLog, keys: Iterator[str]) -> Iterator[Chunk]:
 def append(
     log: OwnerLog | None, limits: Limits, arrays: Sequence[tuple[str, int, bytes]]
 ) -> tuple[list[Op], list[Op]]:
-    """Return the ops that delete old chunks, and the ops that add `arrays`, each a (topic, length, JSON text).
+    """Return (delete ops, put ops) that evict old chunks from the ring and append `arrays` to it.
 
-    The ring uses at most a quarter of the log's quota, and at most half of what the other collections leave free.
+    Each item of `arrays` is a (topic, message count, JSON text) tuple. The ring uses at most a quarter of the log's
+    quota, and at most half of the space that the other collections leave free.
     """
     newest = next(newest_first(log), None) if log else None
     first, offset = (newest.end, newest.next_offset()) if newest else (0, 0)

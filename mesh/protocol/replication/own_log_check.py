@@ -76,10 +76,10 @@ _WAITING = (ReceiptStatus.GAP, ReceiptStatus.HELD)
 
 
 class UnprovenClaim(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """A record that peers claimed to have more of this node's log than the node itself, but had not proven it yet.
+    """A stored record of an unproven claim by peers that they have more of this node's log than the node has.
 
-    If the claim is true, the disk lost data and may have lost votes too. `ends` lists the last sequence number that
-    this node had in each term at the time, as (term, sequence number) pairs.
+    If the claim is true, the disk has lost data, possibly including votes. `ends` records where this node's log ended
+    when the claim was made, as one (term, last sequence number) pair per term.
     """
 
     ends: tuple[tuple[int, int], ...]
@@ -236,10 +236,11 @@ class OwnLogCheck(Service):
         return saved or UnprovenClaim(tuple(sorted(self._found.items())))
 
     def _proven(self, doubt: Doubt) -> bool:
-        """Whether `doubt`, which an earlier start saved, shows that this disk lost data.
+        """Whether `doubt`, which was saved during an earlier start, shows that this disk lost data.
 
-        If `doubt` records a claim that peers had more of this node's log, the claim was true if the log has grown
-        since then. The node signs nothing while such a claim is open, so any new batches must have come from peers.
+        A boolean `doubt` is returned unchanged. An `UnprovenClaim` counts as proven if this node's log has grown
+        since the claim was saved. The node signs nothing while a claim is open, so the new batches must have been
+        recovered from peers.
         """
         if isinstance(doubt, bool):
             return doubt
@@ -395,8 +396,9 @@ class OwnLogCheck(Service):
     def _mark_covers_all(self) -> bool:
         """Whether the clean-shutdown marker accounts for everything that this node signed.
 
-        The marker covers our log but not consensus votes, so it is not enough if the disk was damaged and the queens
-        may govern. The damage may even have removed the block that transferred governance to the queens.
+        The marker covers this node's log, but not its consensus votes. It is therefore insufficient if the disk was
+        damaged and the federation may be using consensus. The local chain cannot always rule that out, because the
+        damage may have removed the block that transferred governance to the queens.
         """
         return self._disk.clean and not (self._disk.damaged and self._context.queens_decide)
 
@@ -412,9 +414,9 @@ class OwnLogCheck(Service):
         return term > self._context.me.term and self._context.backup() is None
 
     def _behind(self) -> bool:
-        """Whether a peer or the shutdown marker reports more of our log than we have.
+        """Whether a peer or the shutdown marker shows that part of this node's own log is missing locally.
 
-        Batches after the last valid batch of a closed term are ignored.
+        If a term has ended, any batches beyond its last valid batch do not count as missing.
         """
         return bool(self._beyond) or any(
             self._held(term) < self._up_to_close(term, seq)

@@ -1,11 +1,11 @@
 """The queen's lease: a queen that may have been replaced stops acknowledging writes.
 
-A queen acknowledges writes only if a quorum has answered its probes within the fence timeout. After that, a backup
-may have taken over, so the queen acknowledges nothing until a quorum answers again.
+A queen acknowledges writes only if a quorum has answered its probes within the fence timeout. Once the timeout has
+passed, a backup may have taken over, so the queen acknowledges nothing until a quorum answers again.
 
-Only a queen that can be replaced is fenced, which requires that it has backups and that the queens govern. No backup
-takes over for a member without a vote. Such a member gets a vote only through its own PROMOTE, and the fence applies
-again before it signs that.
+The lease applies only to a queen that can be replaced: it must have backups, and the queens must govern the
+federation. The queen of a non-voting member is never replaced. Such a member can gain a vote only by signing a
+PROMOTE transaction, and the lease applies again before it signs one.
 
 The lease is measured from when the answered probe was sent, so a delayed response does not extend it. A response from
 a peer with a longer chain does not count, because the newer blocks may replace this queen. A HELLO does not count
@@ -78,10 +78,10 @@ class QuorumContact(Service):
         return until is not None and now > until
 
     def may_be_replaced(self, since: Instant, now: Instant) -> bool:
-        """Whether enough voters are unresponsive that they could have replaced this queen without its knowledge.
+        """Whether the unresponsive voters form a quorum, and so could have replaced this queen without its knowledge.
 
-        That is possible if they form a quorum. A voter counts as unresponsive if its last response was before the
-        time `since`, or is older than the fence timeout.
+        A voter counts as unresponsive if it has not responded since the time `since`, or has not responded within the
+        fence timeout.
         """
         if self.until(now) is None:
             return False

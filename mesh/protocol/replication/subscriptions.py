@@ -174,7 +174,7 @@ class Subscriptions(Service):
                 yield Unread(chunk.stamp, author, chunk, bool(missing) and index == 0)
 
     def _incomplete_terms(self, swarm: SwarmId, start: int, stop: int) -> list[Author]:
-        """Return the swarm's terms from `start` to before `stop` for which this node lacks the end of the log."""
+        """Return the swarm's terms in `range(start, stop)` whose logs this node has not fully received."""
         replica, member = self._context.replica, self._context.chain.state.membership.everyone.get(swarm)
         ended = [Author(swarm, term) for term in (member.terms if member else ()) if start <= term < stop]
         return [one for one in ended if replica.cut_of(one) != (head.seq if (head := replica.head(one)) else 0)]

@@ -125,7 +125,7 @@ class SyncScheduler:
 
     @property
     def roots(self) -> int:
-        """The number of entries in the larger of two caches: peers' state roots, and this node's own recent roots."""
+        """The size of the larger of two caches: peers' state roots, and this node's own recent roots."""
         return max(len(self._seen), len(self._left))
 
     def forget(self, peer: PeerId) -> None:

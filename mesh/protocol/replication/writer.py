@@ -49,8 +49,8 @@ Result = Mapping[str, object]
 class Write:
     """A pending write, and the request that is waiting for it.
 
-    `finish` is an optional callback for an op that depends on the state at flush time. It receives any earlier op for
-    the same key in this batch, and the batch's timestamp. It returns the op that replaces the earlier one, or raises
+    If the op depends on the state at flush time, the `finish` callback computes it. The callback receives the batch's
+    earlier op for the same key, if any, and the batch's timestamp. It returns the op to write for that key, or raises
     UsageError.
 
     `on_written` is a callback that returns extra fields for the reply.

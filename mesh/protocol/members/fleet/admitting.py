@@ -69,9 +69,11 @@ class FleetAdmission(Service):
         return {"fleet": results.Fleet(expect=config.expect, admits=self._holder.votes, autopilot=config.autopilot)}
 
     def warnings(self, now: Instant) -> Iterator[str]:
-        """Warn about an offline member that may have been reinstalled: a machine with the same name is online.
+        """Warn about offline members that may have been reinstalled, because another machine with the same name is
+        online.
 
-        Only a few members are reported, voters first, because an autoscaler may reuse one name for many workers.
+        At most `MAX_WARNINGS` members are reported, because an autoscaler may reuse one name for many workers. Voters
+        are reported first.
         """
         if self._holder.secret is None or self._holder.has_autopilot:
             return

@@ -192,10 +192,11 @@ class Autopilot(Service):
             attempt.failures += 1
 
     def _varied(self, details: Details, failures: int) -> Details:
-        """Vary a failed membership change at random before it is proposed again.
+        """Return a randomized variant of a failed membership change, to be proposed in its place.
 
-        The change may have failed because other voters disagree about one of the members in it. The variant expires a
-        smaller subset of the workers, or picks the old and new voter at random.
+        The change may have failed because other voters disagree about one of the members involved. When expiring
+        workers, the variant covers a smaller random subset of them. When replacing a voter, it picks the outgoing and
+        incoming voters at random.
         """
         rng = self._context.rng
         match details:
@@ -271,10 +272,10 @@ class Autopilot(Service):
         return sorted((swarm for swarm in stable if stable[swarm] >= needed), key=lambda swarm: -stable[swarm])
 
     def _has_vacancy(self) -> bool:
-        """Whether an established fleet has fewer voters than `--expect`, and can add one now.
+        """Whether an established fleet has fewer voters than `--expect`, and can add a voter now.
 
-        This is False while any voter is absent, because the larger quorum would then depend on the new voter. It is
-        also False while the fleet is being founded, when `FleetVotes` adds the voters.
+        Return False while any voter is absent: adding a voter enlarges the quorum, which could then depend on the new
+        voter. Also return False while the fleet is being founded, because `FleetVotes` adds the initial voters.
         """
         membership = self._context.chain.state.membership
         is_complete = not any(m.certified_weight and m.swarm in self.observed.absent for m in membership.members())
@@ -288,8 +289,8 @@ class Autopilot(Service):
     def _needs_majority_rule(self) -> bool:
         """Whether the fleet should switch from the two-thirds quorum rule to a simple majority.
 
-        This is the case if it once had more than three voters, but now has and expects exactly three. The rule is
-        never relaxed if the federation's `quorum` parameter is `byzantine`.
+        The fleet switches if it used to have more than three voters, but now has exactly three and `--expect` is 3.
+        It never switches if the federation's `quorum` parameter is `byzantine`.
         """
         membership = self._context.chain.state.membership
         is_small = membership.electorate == self._context.config.expect == SMALL_FEDERATION

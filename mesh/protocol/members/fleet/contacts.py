@@ -23,10 +23,10 @@ MAX_KNOWN = 256
 
 @dataclass(slots=True)
 class Known:
-    """One fleet peer.
+    """The connection state of one fleet peer.
 
-    `host` is set while the peer is connected. `said` is its latest message, and is set once the peer has proven on
-    this link that it knows the secret.
+    `host` is set while the peer is connected. `said` holds the peer's latest message, and is None until the peer has
+    proven on the current connection that it knows the fleet secret.
     """
 
     places: KnownAddresses

@@ -7,8 +7,8 @@
 
 Each choice is persisted before it is sent. A pledge is binding until its candidate sends a later serial number, which
 means that the candidate has withdrawn. Pledges never time out, because a silent candidate may have founded the
-federation. So each machine supports one founder, and two federations would require twice the expected number of
-machines.
+federation. Each machine therefore supports only one founder, so two federations could form only if there were twice
+the expected number of machines.
 
 A node that meets a member of an existing federation pledges itself to that member. A member never withdraws, so the
 node can no longer become a founder.
@@ -75,8 +75,8 @@ class Election:
     def step(self, heard: Mapping[PeerId, Heard], has_looked: bool, out: Outbox) -> bool:
         """Advance the election, and return True if this node must found the federation now.
 
-        `has_looked` means that this node has had time to discover an existing federation and is not waiting for a
-        response.
+        `has_looked` is true once this node has finished searching for an existing federation: enough time has passed,
+        and no peer's response is outstanding.
         """
         if self.is_released(heard):
             self._choose(None, None, out)

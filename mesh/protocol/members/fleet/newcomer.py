@@ -85,7 +85,10 @@ class _Attempt:
 
 
 class FleetNewcomer:
-    """A `Machine` that founds or joins a fleet's federation. `has_seeds` is set if it has bootstrap peers."""
+    """The state machine that founds or joins a fleet's federation.
+
+    `has_seeds` is true if the node was configured with bootstrap peers.
+    """
 
     def __init__(
         self,
@@ -323,8 +326,8 @@ class FleetNewcomer:
     def _take_ticket(self, attempt: _Attempt, answer: FleetAnswer, now: Instant, out: Outbox) -> None:
         """Start joining with the ticket in `answer`, through the voter that issued it.
 
-        No other member can be used, because only that voter knows that the ticket was issued to a machine with the
-        fleet secret.
+        The join must go through that voter, because no other member knows that this machine has proven the fleet
+        secret.
         """
         if answer.reason:
             self._setback = answer.reason
@@ -349,9 +352,9 @@ class FleetNewcomer:
                 out.add(effect)
 
     def _finish(self, joined: Joined, out: Outbox) -> None:
-        """Emit `Joined`, and close all links except the link to the voter that issued the ticket.
+        """Emit `Joined`, and close every link except the one to the voter that issued the ticket.
 
-        A full node now replaces this state machine, and it has not vetted the peers on the other links.
+        The links are closed because the full node that replaces this state machine has not vetted their peers.
         """
         self._is_done = True
         voter = self._attempt.voter if self._attempt else None

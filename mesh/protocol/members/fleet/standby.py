@@ -1,7 +1,7 @@
 """Offers this machine as a replacement voter. This service is active only with `--expect` and `--autopilot`.
 
-The machine sends its offer to a voter only after it has synchronized with that voter. So each voter that approves the
-machine knows that the machine has a copy of its shared memory.
+The machine sends its offer to a voter only after syncing with that voter. A voter that receives an offer therefore
+knows that the machine has an up-to-date copy of the voter's shared memory.
 """
 
 from __future__ import annotations

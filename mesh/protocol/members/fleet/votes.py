@@ -1,15 +1,17 @@
 """Makes a fleet's automatic decisions. They are ordinary proposals, so the chain needs no special rule.
 
 A voter with the secret *marks* such a proposal by deriving its ID from the secret (`Secret.proposal_id`). The other
-voters with the secret recognize the mark and approve the proposal. There are two kinds.
+voters with the secret recognize the mark and approve the proposal. There are two kinds of marked proposal.
 
-`admit` is for a machine that has proven the secret, if its inviter has reached the invitation limit. An admission
-with a ticket from `zenmesh invite` is never marked, so the limit still applies to a member's own invitees.
+`admit` admits a machine that has proven that it knows the secret. It is needed only if the machine's inviter has
+reached the invitation limit. An admission with a ticket from `zenmesh invite` is never marked, so the limit still
+applies to a member's own invitees.
 
-`set_weight` grants a vote to a member that was started with `--expect`, until the federation has had that many
-voters. These proposals are decided one at a time. A vote that is removed later is not granted again automatically. So
-the secret cannot undo a decision, and someone who steals the secret cannot wait for a vacancy. A member with clock
-skew gets its vote only once the clocks agree, because as the second voter it would block all decisions.
+`set_weight` grants a vote to a member that was started with `--expect`, until the number of voters first reaches the
+`--expect` value. These proposals are decided one at a time. A vote that is removed later is not granted again
+automatically. So the secret cannot undo a decision, and someone who steals the secret cannot wait for a vacancy. A
+member with clock skew gets its vote only once the clocks agree, because as the second voter it would block all
+decisions.
 
 With `--autopilot`, `mesh.protocol.members.fleet.autopilot` fills the vacancies that arise later.
 """
@@ -164,10 +166,10 @@ class FleetVotes(Service):
         return link is not None and link.clock_offset_ms is not None and abs(link.clock_offset_ms) <= WINDOW_MS
 
     def _has_room(self) -> bool:
-        """Whether the fleet is still being founded, which means that it has never had `--expect` voters.
+        """Whether the fleet is still being founded: its number of voters has never reached `--expect`.
 
-        With autopilot, the highest voter count so far is read from the chain, so that all voters get the same answer.
-        Otherwise it comes from this node's own record.
+        With autopilot, the peak number of voters is read from the chain, so that all voters agree on it. Without
+        autopilot, this node uses the highest number that it has recorded itself.
         """
         most = self._context.chain.state.membership.peak if self._holder.has_autopilot else self._most_voters
         return most < self._context.config.expect

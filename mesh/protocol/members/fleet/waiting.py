@@ -20,9 +20,10 @@ class Wait(NamedTuple):
 
 
 def wait_of(contacts: Contacts, election: Election | None, silent: Mapping[str, str]) -> Wait:
-    """Describe what a fleet node without a federation is waiting for.
+    """Describe what a fleet node is waiting for before it can join or found a federation.
 
-    `election` is None on a machine that never founds a federation. `silent` comes from `HostsTried`.
+    `election` is None if this machine cannot become the founder. `silent` maps each bootstrap host at which no node
+    was found to the reason (see `HostsTried`).
     """
     heard = contacts.heard()
     if answers := [one.said for one in heard.values() if isinstance(one.said, FleetAnswer)]:
