@@ -1,9 +1,10 @@
 """Detects another federation with the same name on the LAN.
 
 Machines that start simultaneously may each create a federation before they discover each other. A node therefore
-keeps looking for a duplicate federation for as long as it is the only member of its own. It stops once other members
-have joined, because it can then no longer switch federations, and any non-member could flood its status with
-warnings.
+keeps looking for such a duplicate while it is the only member of its federation.
+
+The node stops looking once other members have joined. From then on it can no longer switch federations, and
+continuing to look would let any non-member flood the node's status with warnings.
 """
 
 from __future__ import annotations

@@ -20,7 +20,10 @@ OF_THE_NODE = "the notify command"
 
 
 class Notifier:
-    """Runs notify commands in `directory`, without a shell. The node only waits for them at shutdown."""
+    """Runs notify commands in the background, in `directory` and without a shell.
+
+    The node does not wait for a command to finish, except at shutdown.
+    """
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory

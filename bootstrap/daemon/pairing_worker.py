@@ -19,9 +19,10 @@ from wire.errors import ZenmeshError
 
 
 class PairingWorker:
-    """Pairs with a member whenever the node, which is trying to join a federation, issues a `Pair` order.
+    """Runs the pairing exchange with a federation member, on behalf of a node that wants to join.
 
-    Only one pairing runs at a time: a new order cancels the previous one.
+    The node requests a pairing by issuing a `Pair` order. Only one pairing runs at a time, so a new order cancels the
+    previous one.
     """
 
     def __init__(

@@ -223,9 +223,10 @@ def status_of(pool: Pool, sandbox: Sandbox, on_ray: Sequence[RayAgent] = ()) -> 
 
 
 def sandbox_of(home: Home, config: Config | None = None) -> Sandbox:
-    """Return this machine's sandbox, set up to hide `home`, its backups, its control socket and all key files.
+    """Return this machine's sandbox, configured to hide the node's secrets from agents.
 
-    If no sandbox is available, the `problem` attribute of the result explains why.
+    The sandbox hides `home`, the home's backup copies, the control socket and all key files. If no sandbox is
+    available, the `problem` attribute of the result explains why.
     """
     pools = config.agents if config else ()
     keys = sorted(Path(os.path.expanduser(pool.key_file)) for pool in pools if pool.key_file)
@@ -332,10 +333,10 @@ def _readable(path: str, pool: Pool, home: Home, field: str = "readable") -> str
 
 
 def _to_show(word: str, home: Home) -> str:
-    """Return the path that the sandbox must expose for a command argument, or "" if there is none.
+    """Return the path that the sandbox must expose for the command argument `word`, or "" if there is none.
 
-    This is normally the file that the argument names. For a file under the home's `agents/` directory, it is the
-    entry directly inside `agents/` that contains the file.
+    This is normally the file that the argument names. For a file under the home's `agents/` directory, the whole
+    top-level entry is exposed. For example, `agents/bot/main.py` exposes `agents/bot`.
     """
     path = Path(os.path.normpath(word))
     if home.agents in path.parents:  # the file may not exist yet

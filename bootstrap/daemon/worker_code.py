@@ -28,7 +28,7 @@ def function_of(command: Sequence[str]) -> tuple[str, Sequence[str]]:
 
 
 def importable_paths(command: Sequence[str]) -> list[str]:
-    """Return the paths that a closed sandbox must expose to run a Python function that is lent as an agent.
+    """Return the paths that a sandboxed agent needs in order to import the Python function that `command` runs.
 
     These are the modules and packages in the function's import directories, excluding hidden files, `.env` files and
     private keys.
@@ -98,8 +98,8 @@ def _children(directory: Path, *, hidden: bool = False) -> list[Path]:
 def _stamps(path: Path, *, is_named: bool = False) -> Iterable[str]:
     """Yield a fingerprint (path, size and mtime) for each source file under `path`, to detect code changes.
 
-    Other entries yield an empty string. Data files are not fingerprinted, because an agent's logs and databases
-    change all the time.
+    Data files are not fingerprinted, because an agent's logs and databases change all the time. An empty string is
+    yielded for each data file and directory, so that the caller can limit the number of entries visited.
     """
     if path.name in INSTALLED:
         yield " ".join(child.name for child in _children(path) if child.suffix == ".dist-info")

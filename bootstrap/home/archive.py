@@ -97,8 +97,8 @@ def restore_home(file: Path, path: Path) -> Home:
 def _fit_to_config(unpacked: Home, home: Home) -> None:
     """Prepare the extracted archive `unpacked` for a restore into `home`, which already has a config.toml.
 
-    The archived config.toml is renamed so that it does not replace the existing one. Its swarm and project names are
-    preserved in `config.defaults`.
+    The archived config.toml is renamed so that it does not replace the existing one. The swarm name and project name
+    from the archived file are copied to `config.defaults`.
     """
     archived = read_defaults(unpacked.path) | unpacked.given_settings()
     names = {name: archived[name] for name in ("swarm", "project") if name in archived}
@@ -113,7 +113,8 @@ def _fit_to_config(unpacked: Home, home: Home) -> None:
 def _move_up(unpacked: Home, home: Home) -> None:
     """Move the extracted and verified files, except the `format` file, from `unpacked` into `home`.
 
-    config.toml is moved last, because the cleanup after an interrupted restore never removes that file.
+    config.toml is moved last. The cleanup after an interrupted restore never deletes a config.toml, so moving it
+    earlier could leave it behind.
     """
     with disk_errors(home.path):
         names = sorted(set(os.listdir(unpacked.path)) - {FILE, LOCK, CONFIG})

@@ -113,7 +113,10 @@ class Limits:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Hook:
-    """The voting hook: a command that decides votes for which the rule is `ask`. An empty `program` disables it."""
+    """The settings of the voting hook, a command that decides how the node votes on a proposal.
+
+    The hook is consulted when the voting rule for the proposal is `ask`. If `program` is empty, the hook is disabled.
+    """
 
     program: tuple[str, ...] = ()
     timeout_s: int = 30

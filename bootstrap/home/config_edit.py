@@ -78,7 +78,10 @@ class ConfigFile:
         return check_config(self._defaults | tomllib.loads(self._text))
 
     def save(self) -> None:
-        """Replace the file atomically, if a field has changed. Raises ConfigError if it is read-only."""
+        """Write the changes to config.toml atomically. Does nothing if no field has changed.
+
+        Raises ConfigError if the file is read-only.
+        """
         if tomllib.loads(self._text) == tomllib.loads(saved_text(self._path.read_bytes())):
             return
         self._write(self._text.replace("\n", "\r\n" if b"\r\n" in self._original else "\n").encode())

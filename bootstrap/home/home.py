@@ -367,7 +367,7 @@ class Home:
     def lock(self) -> Iterator[None]:
         """Lock the home for this process. The lock is released even if the process crashes.
 
-        This also works on a full or read-only disk, so that the owner can export the home.
+        Locking succeeds even on a full or read-only disk, so that the user can still export the home.
 
         Raises:
             HomeInUse: another process holds the lock.
@@ -424,10 +424,12 @@ class Home:
         return self.path.with_name(f"{self.path.name}.format-{version}")
 
     def _copy_of(self, version: int) -> Path:
-        """Return the path for the backup that is made before a migration.
+        """Return the path at which to back up the home before migrating it to a newer format.
 
-        The backup normally goes next to the home. It goes inside the home if the parent directory is not writable, or
-        if the home is a mount point, so that the keys stay on that volume.
+        The backup normally goes next to the home. It goes inside the home in two cases:
+
+        - The parent directory is not writable.
+        - The home is a mount point, in which case the keys must not be copied off that volume.
         """
         if os.path.ismount(self.path) or not os.access(self.path.parent, os.W_OK):
             return self.path / f".format-{version}"

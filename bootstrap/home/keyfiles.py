@@ -169,9 +169,10 @@ def has_key(directory: Path, name: KeyName) -> bool:
 
 
 def holds_root_key(data: bytes) -> bool:
-    """Return True if `data` is the start of a root key file.
+    """Return True if `data`, the first bytes of a file, shows that the file contains a root key.
 
-    The contents are checked because an editor or a user may have copied the key to a file with any name.
+    Checking the file name would not be enough, because an editor or a user may have copied the key to a file with any
+    name.
     """
     return _ROOT_KEY.search(data[:MAX_KEY_FILE].replace(b"\0", b"")) is not None  # in UTF-16 every other byte is 0
 

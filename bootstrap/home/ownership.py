@@ -38,9 +38,9 @@ def owner_of(home: Path) -> os.stat_result:
 def make_private(home: Path, keys: Path) -> None:
     """Remove group and other permissions from `home` and from the key files in `keys`.
 
-    Prints a warning if a key was accessible to other users. If the mode of `home` cannot be changed, each of the
-    user's files and directories directly inside it is made private, which protects everything below them. Errors are
-    ignored, because `read_key` rejects a key that is still accessible.
+    Prints a warning if a key was accessible to other users. If the mode of `home` itself cannot be changed, this
+    restricts the top-level files and directories that the node's user owns, which also protects their contents.
+    Errors are ignored, because `read_key` later rejects any key that other users can still access.
     """
     with suppress(OSError):
         user = owner_of(home).st_uid

@@ -65,9 +65,10 @@ def _keep(home: Home, request: Request, ticket: Ticket) -> None:
 
 
 def named(row: Row, federation: str, request: Request, rank: int | None, until_ms: int) -> list[Backup]:
-    """Return a member's list of backups, with the backup in `request` added or updated.
+    """Return the list of backup nodes of the member `row`, after adding or updating the backup in `request`.
 
-    If `rank` is None, an existing backup keeps its rank and a new one is ranked last.
+    `rank` is the backup's position in the order of succession. If it is None, an existing backup keeps its rank and a
+    new one is ranked last.
 
     Raises:
         UsageError: the request is for another swarm or federation, or there are too many backups.
@@ -89,9 +90,9 @@ def named(row: Row, federation: str, request: Request, rank: int | None, until_m
 
 
 def without(row: Row, peer: str) -> list[Backup]:
-    """Return a member's list of backups, omitting the backup whose peer ID starts or ends with `peer`.
+    """Return the list of backup nodes of the member `row`, with one backup removed.
 
-    Raises UsageError.
+    `peer` is a prefix or suffix of that backup's peer ID. Raises UsageError unless exactly one backup matches.
     """
     backups = backups_of(row)
     found = [one for one in backups if one.peer.startswith(peer) or one.peer.endswith(peer)]
@@ -105,7 +106,8 @@ def certified(
 ) -> bytes:
     """Sign a member certificate that lists `backups`. Raises UsageError if `root` is another swarm's root key.
 
-    The certificate is valid until `until_ms`, or for a year by default, and always expires later than the old one.
+    The certificate is valid until `until_ms`, or for a year by default. If necessary, the validity is extended so
+    that the new certificate expires after the member's current one.
     """
     if swarm_id_of(root.public).hex() != row["swarm_id"]:
         raise UsageError(f"this is not the root key of {row['swarm']}")

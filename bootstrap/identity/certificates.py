@@ -72,11 +72,11 @@ def certify(
 ) -> bytes:
     """Return this home's certificate for `federation`, signing a new one with the root key if necessary.
 
-    If the root key is available, the stored certificate is replaced when it has expired by the time `known_ms`, or
-    when its swarm name differs from `name`.
+    The stored certificate is replaced if it has expired as of `known_ms`, or if it has a swarm name other than
+    `name`. Without the root key, such a certificate is returned unchanged.
 
-    `member` is this swarm's entry in the chain, if it has one. If that entry lists a different queen, the new
-    certificate is for the next term.
+    `member` is this swarm's entry in the chain, if the swarm has one. If that entry lists a different queen than the
+    stored certificate does, a certificate for the next term is signed.
 
     Raises:
         ConfigError: a new certificate is required, but the root key is missing.
@@ -142,7 +142,7 @@ def root_of(home: Home, file: Path | None = None, rule: str = _ONCE) -> SigningK
 
 
 def _held(home: Home, federation: FederationId) -> MemberCert | None:
-    """Return the stored certificate, unless it is for another federation."""
+    """Return the home's stored certificate, or None if there is no valid certificate for `federation`."""
     raw = home.certificate()
     try:
         return None if raw is None else parse_member_cert(raw, federation)

@@ -45,10 +45,11 @@ INVITES = Params().max_unvouched_per_inviter
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NewTerm:
-    """The term in which a home's queen will run the next time that its node starts.
+    """The result of preparing a new term, which the swarm's queen uses the next time that its node starts.
 
-    `waiting` is true if an earlier attempt had already prepared the term. `ordered` is true if the term has already
-    begun. `confirmable` is true if this home knows of another member that can confirm the term.
+    - `waiting`: an earlier attempt had already prepared this term.
+    - `ordered`: the term is already recorded on the chain, so it needs no confirmation.
+    - `confirmable`: this home knows of another member that can confirm the term.
     """
 
     swarm: str
@@ -243,7 +244,11 @@ def rename_swarm(home: Home, name: str) -> None:
 
 
 def _claims(home: Home, held: MemberCert | None, member: Member | None, chain: Chain) -> Claims:
-    """Return the `Claims` for the swarm's next certificate. Raises ConfigError if the swarm's history is unknown."""
+    """Return the `Claims` (the fields other than keys) for the swarm's next certificate.
+
+    They are copied from the swarm's entry in the chain or from the stored certificate `held`. Raises ConfigError if
+    neither can be used.
+    """
     if member is not None and (held is not None or chain.height > 0):
         return Claims.of_member(member)
     if held is not None:

@@ -29,9 +29,9 @@ from wire.keys import SigningKey
 
 
 def order_alone(home: Home, genesis: Genesis, cert: MemberCert, root: SigningKey, wall_ms: int) -> None:
-    """Start the term of this home's certificate `cert` without confirmation from other members.
+    """Start a new term for the federation's only voter, without confirmation from other members.
 
-    The stored chain must list this swarm as the only voter.
+    `cert` is this home's certificate for the new term. The stored chain must list this swarm as the only voter.
     """
     store, found = Store.open(home.state, expected=True)
     mark = found.clean_body if found.clean else None

@@ -113,8 +113,9 @@ def next_certificate(
 
     The certificate is not saved, because the current one remains in use until the switch.
 
-    If other members know this swarm, the certificate is for a new term with a new queen key. The switch deletes the
-    swarm's record of its past votes, so the key that signed those votes must never sign again.
+    If the old federation has other members, the certificate is for a new term with a new queen key. This is necessary
+    because the switch deletes the swarm's record of its past votes, so the old key could otherwise sign a conflicting
+    vote.
     """
     term = max([*queen_terms(home.keys), leaving.term + (not leaving.is_alone)])
     if not has_key(home.keys, queen(term)):
@@ -133,10 +134,10 @@ def save_pending_switch(home: Home, leaving: MembershipStatus, to: Ticket | Gene
 
 
 def carries_entries(leaving: MembershipStatus, to: Ticket | Genesis) -> bool:
-    """Return whether the swarm's shared memory entries move to the new federation.
+    """Return whether the swarm takes its shared memory entries along to the new federation.
 
-    They are left behind when a swarm that was the only member joins an existing federation, because they were not
-    written for other swarms to read.
+    It does, unless it was the only member of the old federation and is joining an existing one. In that case, the
+    entries were not written for other swarms to read.
     """
     return not leaving.is_alone or isinstance(to, Genesis)
 
@@ -199,9 +200,10 @@ def _replace_identity(home: Home, pending: Mapping[str, str]) -> None:
 
 
 def _prepare(home: Home, genesis: Genesis, directory: Path, *, abandon: bool) -> None:
-    """Build the store for the new federation in `directory`, from the data that does not depend on the old one.
+    """Build the new federation's store in `directory`, by copying the records that are not tied to the old
+    federation.
 
-    The old federation's shared memory is also exported to a JSON file in the home.
+    The old federation's shared memory is exported to a JSON file in the home.
     """
     shutil.rmtree(directory, ignore_errors=True)
     try:

@@ -47,7 +47,10 @@ class Request:
 
     @cached_property
     def supporters(self) -> list[str]:
-        """The names of the members that govern after the takeover. Raises RemoteError for a non-takeover block."""
+        """The names of the members that support the takeover, and that will govern the federation after it.
+
+        Raises RemoteError if the block cannot be decoded as a takeover.
+        """
         (raw,) = self.block.txs
         tx = decode_tx(raw)
         assert isinstance(tx, TakeoverTx), (
@@ -104,7 +107,7 @@ def read_request(path: Path) -> Request:
 def sign(request: Request, root: SigningKey) -> Signature:
     """Sign a takeover request with a root key. The signature is deterministic.
 
-    Raises UsageError if the key does not belong to a member.
+    Raises UsageError if the key does not belong to a member of the federation.
     """
     swarm = swarm_id_of(root.public)
     if swarm.hex() not in request.names:

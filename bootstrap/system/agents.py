@@ -279,10 +279,10 @@ def _npm_variables(node: Path, cache: Path) -> dict[str, str]:
 
 
 def _index_for(program: str, variable: str, kind: str) -> dict[str, str]:
-    """Return the environment variable that points `program` at another package manager's configured index.
+    """Return an environment variable that makes `program` use the package index of another package manager.
 
-    For example, this lets pip use an index that the user configured only for uv. The result is empty if `program` has
-    its own index, or if no package manager of this `kind` has one.
+    For example, this lets pip use an index that the user configured only for uv. Returns an empty dict if an index is
+    already configured for `program`, or if none is configured for any package manager of the same `kind`.
     """
     others = values_of("index", *PROGRAMS[kind])
     return {variable: others[0]} if others and not values_of("index", program) else {}

@@ -40,8 +40,8 @@ def start(home: Path, variables: Mapping[str, str] | None = None) -> subprocess.
 def stop(home: Path) -> bool:
     """Stop the node gracefully and wait for it to exit. Return False if it was not running.
 
-    The node exits with status 0, so a service manager does not restart it until the next login. Raises ZenmeshError
-    or OSError.
+    If the node runs as a service, it stays stopped until the next login, because the service manager does not restart
+    a process that exits with status 0. Raises ZenmeshError or OSError.
     """
     if (pid := _node_of(home)) is None:
         return False

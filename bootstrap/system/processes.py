@@ -28,7 +28,10 @@ class Running:
     home: Path | None
 
     def is_in_background(self) -> bool:
-        """Return True if `background.start` started this node: it leads its own session and writes to node.log."""
+        """Return True if this process is a node that `background.start` started.
+
+        Such a node is a session leader and has its home's node.log open.
+        """
         with suppress(psutil.Error, OSError):
             if self.home is not None and os.getsid(self.process.pid) == self.process.pid:
                 return any(Path(file.path) == self.home / LOG for file in self.process.open_files())
@@ -46,9 +49,9 @@ def running_from(environments: Collection[Path]) -> Iterator[Running]:
 
 
 def _runs_from(command: list[str], environment: Path) -> bool:
-    """Return True if `command` runs from `environment`.
+    """Return True if the command line `command` runs a program from the Python environment `environment`.
 
-    Some Python builds on macOS replace argv[0], so the launcher's path is checked too.
+    The first few arguments are checked, not just argv[0], because some Python builds on macOS replace argv[0].
     """
     paths = [word for word in command[:3] if os.path.isabs(word)]
     return any(environment_of(path).is_relative_to(environment) for path in paths)

@@ -61,9 +61,9 @@ class Service(ABC):
 
     @classmethod
     def installed(cls, environments: Collection[Path] = ()) -> Iterator[Self]:
-        """Yield the installed services that run zenmesh from one of `environments`.
+        """Yield the installed services that run zenmesh from one of the given Python environments.
 
-        Defaults to the environments of the current installation.
+        If `environments` is empty, the environments of the current installation are used.
         """
         environments = environments or versions.environments()
         for file in sorted(cls.directory().glob("zenmesh*")):

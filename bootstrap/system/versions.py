@@ -15,7 +15,10 @@ from pathlib import Path
 
 
 def current() -> Path | None:
-    """Return the current environment's path via the `current` symlink, or None if not installed by `install.sh`."""
+    """Return the path of the active Python environment, as reached through the `current` symlink.
+
+    Returns None if zenmesh was not installed by `install.sh`.
+    """
     versions = _environment().parent.parent
     link = versions.parent / "current"
     return link / "zenmesh" if versions.name == "versions" and link.is_symlink() else None

@@ -216,10 +216,10 @@ class Canary:
     autopilot: bool = False  # use the `rollout` scenario instead of random faults
 
     def scenario(self, seed: int) -> Scenario | None:
-        """Return the scenario that tests this bug with the given seed.
+        """Return the scenario that tests this bug with the given seed, or None if the seed is unusable.
 
-        The `core` attribute lists the hosts that must converge at the end of the run. If the seed makes one of those
-        hosts hostile, the seed is unusable and the result is None.
+        A seed is unusable if it makes a host in `self.core` hostile, because those hosts must converge at the end of
+        the run.
         """
         if self.autopilot:
             return replace(rollout.rollout(seed, self.swarms), canary=self.name)

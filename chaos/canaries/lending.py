@@ -40,7 +40,7 @@ class GrantedAgain(Rules):
 
 
 class RetryIgnoresHolder(Rules):
-    """Injected bug: a retry may perform a once-only effect while the earlier attempt may still be performing it."""
+    """Injected bug: a retry is allowed to perform a once-only effect before the previous attempt has finished it."""
 
     def booted(self, process: Running) -> None:
         plant(process.node.services.find(Reports)._grants._may_take_over, lambda grants, effect, asking, now: True)

@@ -24,7 +24,9 @@ class TurnForgetsLenders(Rules):
 
 
 class NothingReserved(Rules):
-    """Injected bug: after losing a lender, the borrower assumes nothing was spent since the last usage report."""
+    """Injected bug: when a lender is lost, the borrower assumes that it spent no tokens after its last usage
+    report.
+    """
 
     def booted(self, process: Running) -> None:
         def give_up(tasks: Tasks, task: Task, why: str, now: Instant, out: Outbox) -> None:

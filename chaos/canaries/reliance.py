@@ -32,7 +32,7 @@ class ClaimsBindForever(Rules):
 
 
 def _blame_unknown_ballot(driver: ReplicaDriver, tx: bytes, now: Instant, out: Outbox) -> bool:
-    """Blame a voter whose ballot matches an open proposal's ID but not that proposal's hash."""
+    """Injected bug: blame a voter whose ballot has the ID of an open proposal but a different proposal hash."""
     body = decode_tx(tx)
     ballot = peek_ballot(body.ballot) if isinstance(body, BallotTx) else None
     known = None if ballot is None else driver._context.chain.standing.open.get(ballot.proposal)

@@ -1,4 +1,4 @@
-"""S11: every entry is signed by its owner.
+"""Property S11: every entry is signed by its owner.
 
 Each new log head must be signed by its owner's queen key. The checker takes that key from the reference chain and
 verifies the signature itself. The state that a node serves must match the signed root.

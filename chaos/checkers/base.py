@@ -1,7 +1,8 @@
 """The base class of checkers. A checker observes every step of a run and reports invariant violations.
 
-A checker inspects the nodes' state and output, never their status reports. It yields a message for each problem. The
-panel (`chaos.checkers.panel`) turns the first message into a `Violation` and ends the run.
+A checker inspects the nodes' actual state and output, and does not rely on their status reports. It yields a message
+for each problem. `chaos.checkers.panel`, which calls the checkers, turns the first message into a `Violation` and
+ends the run.
 """
 
 from __future__ import annotations

@@ -57,9 +57,9 @@ class Booked(Checker):
                 yield "the lender confirmed a booking before persisting it"
 
     def stepped(self, world: World, process: Running, event: InEvent) -> Iterator[str]:
-        """Check that a new lease leaves the lender enough free agents to honour its current bookings.
+        """Check that a lender still has enough free agents for its active bookings after it grants a lease.
 
-        Leases granted to a borrower that has a current booking are not checked.
+        The check is skipped if the borrower holds one of those bookings, because it may use the booked agents.
         """
         if not (isinstance(event, MessageReceived) and code_of(event.message) == MessageType.LEASE_REQUEST):
             return

@@ -1,4 +1,4 @@
-"""S16: every buffer of a node stays within its stated limit, under any input."""
+"""Property S16: every buffer of a node stays within its stated limit, under any input."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""S2, S7: a block is decided by a quorum of its own epoch's voters, with that epoch's weights.
+"""Properties S2, S7: a block is decided by a quorum of its own epoch's voters, with that epoch's weights.
 
 The checker verifies the certificate of each block that a node stores. It also verifies each certificate that an
 honest node sends, alone or in a VIEW_CHANGE or NEW_VIEW. The checker takes the voters from the simulator's reference
@@ -28,7 +28,10 @@ _LOCKS: dict[int, type[ViewChange] | type[NewView]] = {
 
 
 class Certified(Checker):
-    """Verifies each certificate once per run."""
+    """Checks that each consensus certificate is signed by a quorum.
+
+    Each certificate is verified only once per run.
+    """
 
     name = "certified"
     judges = (Send,)

@@ -1,8 +1,11 @@
-"""S6: a wrong clock affects only its own node, and does not pull other nodes' timestamps into the future.
+"""Property S6: a wrong clock affects only its own node, and does not pull other nodes' timestamps into the future.
 
-Timestamps never decrease, so a log's timestamps stay in the future after its owner's clock is corrected. However,
-they must not jump ahead while the owner's clock is correct. A node reads the wall clock once a second, and the check
-uses that reading. A node whose clock is behind those of most other nodes may advance its timestamps to match theirs.
+The checker reports a batch whose timestamp is far ahead of all three of these values:
+
+- The previous timestamp in the same log. Timestamps never decrease, so they may stay in the future after a wrong
+  clock is corrected.
+- The node's own wall clock, which the node reads once a second.
+- The median of all nodes' clocks. A node whose clock is slow may advance its timestamps to match the majority.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""L3, L6: after the faults end, the healed hosts (the core) converge.
+"""Properties L3, L6: after the faults end, the healed hosts (the core) converge.
 
 These hosts must all be OPERATIONAL and connected, with the same chain and the same state root. A host is exempt if it
 has left or was expelled, or if it is banned for a forked log. A log forks if two nodes run with its owner's keys, or
@@ -25,7 +25,7 @@ def forked(hosts: Iterable[Host]) -> set[bytes]:
 
 
 def expected(world: World, core: Sequence[Host]) -> list[Host]:
-    """Return the hosts that must converge: the members that are not banned."""
+    """Return the hosts in `core` that must converge: all members except those banned for a forked log."""
     banned = forked(core)
     return [host for host in core if host.home.swarm not in banned and world.member(host)]
 

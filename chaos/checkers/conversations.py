@@ -1,4 +1,4 @@
-"""A9: no acknowledged turn of a conversation is lost, and no checkpoint is replaced by an older one.
+"""Property A9: no acknowledged turn of a conversation is lost, and no checkpoint is replaced by an older one.
 
 A turn is acknowledged once its borrower has recorded it as done. A conversation is not checked if one of its hosts is
 Byzantine, if a host's disk was lost or corrupted, or if a backup has replaced the borrower's queen.

@@ -1,4 +1,4 @@
-"""S9, L7: no honest swarm is convicted, and a swarm that was seen to equivocate is eventually convicted.
+"""Properties S9, L7: no honest swarm is convicted, and a swarm that was seen to equivocate is eventually convicted.
 
 A swarm is QUARANTINED once evidence against it is on the chain. An honest node emits a trace record when it sees two
 conflicting statements from one queen. Once the faults have ended and a quorum is connected, that queen must have lost
@@ -20,7 +20,9 @@ from mesh.protocol.trace import TraceKind
 
 
 class Convicted(Checker):
-    """Records each swarm against which an honest node has evidence of equivocation."""
+    """Checks that swarms are convicted when an honest node has seen them equivocate, and that honest swarms never
+    are.
+    """
 
     name = "convicted"
     judges = (Trace,)

@@ -1,4 +1,4 @@
-"""S1, S2, S8: only one block is ever decided at each height. It is valid and produces the same state everywhere.
+"""Properties S1, S2, S8: one valid block is decided at each height, and produces the same state everywhere.
 
 Each new block of an honest node is compared with the other nodes' blocks at that height. The block is also appended
 to a reference chain, which has no injected bugs.
@@ -16,7 +16,7 @@ from consensus.blocks import block_hash
 
 
 class Decided(Checker):
-    """Records the block at each height, and the last checked height of each process."""
+    """Checks that honest nodes decide the same valid block at each height."""
 
     name = "decided"
 

@@ -1,4 +1,4 @@
-"""A8: a task runs only on the swarms and within the budget that its borrower specified.
+"""Property A8: a task runs only on the swarms and within the budget that its borrower specified.
 
 This also applies after retries and moves.
 """

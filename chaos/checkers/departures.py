@@ -1,7 +1,8 @@
-"""Once its chain records that a swarm has left or was expelled, a node retains no data for that swarm.
+"""Checks that a node retains no data for a swarm once the node's chain shows that the swarm left or was expelled.
 
-Leases end in the same step. Other data may remain only while the node is deleting it, and all deletions must finish
-by the end of the run. The departed swarm keeps the changes that are waiting for its own review.
+The node must end the swarm's leases immediately. Other data may remain only while the node is deleting it, and all
+deletions must finish by the end of the run. As an exception, a node that has itself left keeps the changes that are
+still waiting for its review.
 
 Hosts that are Byzantine, or have a lost or corrupted disk, are exempt.
 """

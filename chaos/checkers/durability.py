@@ -1,4 +1,4 @@
-"""S4: a node persists before it sends, and an acknowledged write is never lost.
+"""Property S4: a node persists before it sends, and an acknowledged write is never lost.
 
 A host may send its own batch, or announce it as its log head, only once the batch is durable. At the end of the run,
 every acknowledged write must be readable on every healed host.

@@ -1,4 +1,4 @@
-"""S4: a node acknowledges another node's batches only once they are durable on its own disk.
+"""Property S4: a node acknowledges another node's batches only once they are durable on its own disk.
 
 A log's owner relies on these acknowledgements (HELD, and `yours` in HELLO) to decide that a write is replicated, that
 startup is safe, and that old batches may be pruned. The acknowledged data must therefore survive a power cut.

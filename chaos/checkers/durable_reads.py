@@ -1,4 +1,4 @@
-"""S3, S4: a node builds only on durable data, and signs nothing while its own log may be incomplete.
+"""Properties S3, S4: a node builds only on durable data, and signs nothing while its own log may be incomplete.
 
 This guards against two problems at startup:
 
@@ -25,9 +25,10 @@ _NEEDED = (".log", ".snap")  # the suffixes of the files that a node's state dep
 
 
 class DurableReads(Checker):
-    """Records each author's signed batches, and reports batches signed while the author's log may be incomplete.
+    """Checks that a node signs no new batch while its disk may be missing batches that it signed earlier.
 
-    The check runs after each step, because a node may confirm its log and sign the first new batch in the same step.
+    The check runs at the end of each step. It cannot run earlier, because within one step a node may both confirm
+    that its log is complete and sign its first new batch.
     """
 
     name = "footing"

@@ -1,4 +1,4 @@
-"""S12: a closed term is fenced.
+"""Property S12: a closed term is fenced.
 
 A node that has the block that closes a term stores no batches past that term's last sequence number. Two queens of a
 swarm never acknowledge writes at the same time: once a write is acknowledged in one term, no write is acknowledged in
@@ -20,7 +20,7 @@ from wire.ids import SwarmId
 
 
 class Fenced(Checker):
-    """Records the latest term in which each swarm acknowledged a write."""
+    """Checks that a swarm acknowledges no write in an old term once it has acknowledged a write in a newer term."""
 
     name = "fenced"
     judges = (Reply,)
@@ -49,9 +49,9 @@ class Fenced(Checker):
 
     @staticmethod
     def _beyond(world: World, process: Running, rows: Sequence[Row]) -> Iterator[str]:
-        """Report any log in which the node has stored a batch from after the end of the batch's term.
+        """Report any log in which the node has stored a batch beyond the last sequence number of a closed term.
 
-        A term counts as ended only if the node's own chain already contains the block that ends it.
+        A term counts as closed only if the node's own chain already contains the block that closes it.
         """
         height = min(process.node.context.chain.height, world.ledger.height)
         everyone = world.ledger.state(height).membership.everyone

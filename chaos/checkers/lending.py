@@ -1,4 +1,4 @@
-"""A1 to A3: an agent executes one run at a time, each effect is granted once, and accepted tasks finish.
+"""Properties A1 to A3: an agent executes one run at a time, each effect is granted once, and accepted tasks finish.
 
 A task is exempt if the node that accepted it is Byzantine, or has a lost or corrupted disk.
 """
@@ -77,10 +77,9 @@ def is_sound(world: World, host: Host) -> bool:
 def lenders_of(world: World, host: Host, core: Sequence[Host], task: Task | None = None) -> list[Host]:
     """Return the hosts in `core` whose agents `host` may borrow for a task.
 
-    The federation's policy may forbid `host` to borrow the task's agent type, or to borrow at all.
-
-    A conversation is restricted to its current lender if no other lender may be able to get its history. That is the
-    case if the current lender keeps the history private or is hostile.
+    Other members' agents are excluded if the federation's policy forbids `host` to borrow the task's agent type, or
+    to borrow at all. A conversation can use only its current lender if that lender is hostile or keeps the history
+    private, because other lenders may then be unable to obtain the history.
     """
     assert host.process is not None, "the host must be running"
     scenario, type_ = world.scenario, POOL.type if task is None else task.type
@@ -142,9 +141,9 @@ def _awaits_lost_files(world: World, store: TaskStore, task: Task) -> bool:
 
 
 def _may_run(world: World, task: Task, borrower: Host, lender: Host) -> bool:
-    """Return True if `lender` may run the task.
+    """Return True if the user's constraints allow `lender` to run the task.
 
-    A turn that the node created from a steering message inherits the allowed swarms of the previous turn.
+    If the node created the task from a steering message, the constraints are inherited from the previous turn.
     """
     return task.admits(lender.home.swarm) if task.raw else allowed(world, task.input, borrower, lender)
 

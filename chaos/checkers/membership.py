@@ -1,4 +1,4 @@
-"""S1, S8: at every height, all honest nodes have the same block and therefore the same membership."""
+"""Properties S1, S8: at every height, all honest nodes have the same block and therefore the same membership."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from chaos.simulator.world import World
 
 
 class OneChain(Checker):
-    """Remembers the block hash and the membership at each height."""
+    """Checks that all honest nodes have the same block hash and membership at each height."""
 
     name = "one-chain"
 

@@ -24,7 +24,7 @@ OVERHEAD = 200  # bytes per message, at most
 
 
 class _Sent(NamedTuple):
-    """An acknowledged message. Messages sort in the order in which they must arrive."""
+    """A published message that the node has acknowledged. Sorting these tuples gives the required delivery order."""
 
     term: int
     serial: int

@@ -1,4 +1,4 @@
-"""S15: a node in a minority refuses to propose, vote or leave.
+"""Property S15: a node in a minority refuses to propose, vote or leave.
 
 Such a request may succeed only if the node could reach a quorum of the epoch's voters, counting itself, at some point
 between the request and the reply. It is not enough to check at the time of the reply, because the node may have

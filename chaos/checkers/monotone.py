@@ -1,4 +1,4 @@
-"""S6: the chain's height, log heads and a node's own timestamps never decrease.
+"""Property S6: the chain's height, log heads and a node's own timestamps never decrease.
 
 For the chain's height and the heads of unforked logs, this holds during the lifetime of a process. For a host's own
 log, it also holds across restarts, unless the host's disk was lost or rolled back.
@@ -29,7 +29,7 @@ class _Seen:
 
 
 class Monotone(Checker):
-    """Records the highest values seen, per process and per owner."""
+    """Checks that chain heights, log heads and timestamps never decrease, by recording the highest values seen."""
 
     name = "monotone"
 

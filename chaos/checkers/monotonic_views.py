@@ -1,4 +1,4 @@
-"""S6: a voter's epoch, view and height only advance. A queen signs nothing in a view that it has left.
+"""Property S6: a voter's epoch, view and height only advance. A queen signs nothing in a view that it has left.
 
 After a VIEW_CHANGE, a queen casts no new vote in a lower view of that epoch. After voting in an epoch, it never votes
 in an earlier epoch. It never votes on a height greater than that of its last decided block plus one.

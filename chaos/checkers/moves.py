@@ -1,4 +1,4 @@
-"""A4 to A6: a run executes on at most one node, its owner chooses the next node, and every move finishes.
+"""Properties A4 to A6: a run executes on at most one node, only that node can hand it off, and every move finishes.
 
 The source node stops all processes of the run, persists the handoff, and only then sends it. The run then belongs to
 the destination, which resumes from exactly the checkpoint that the handoff specifies.
@@ -26,7 +26,7 @@ from wire.types import MessageType
 
 
 class Moved(Checker):
-    """Records each handoff of a run to another node, in order to check the invariants of moves."""
+    """Checks the invariants of moves, by recording each handoff of a run from one node to another."""
 
     name = "moved"
     judges = (Subscribe, Send, Instruct)  # Subscribe marks the start of a process

@@ -1,4 +1,4 @@
-"""S9: no honest node penalizes an honest peer or disconnects it without a valid reason, under any faults.
+"""Property S9: no honest node penalizes an honest peer or disconnects it without a valid reason, under any faults.
 
 This can be guaranteed because Byzantine hosts alter only the messages that they send, and honest nodes forward only
 messages that they have verified. The exceptions are:
@@ -49,8 +49,8 @@ class NoFalseBlame(Checker):
 def _excused(world: World, process: Running, effect: Disconnect) -> bool:
     """Return True if a disconnect has a valid reason.
 
-    The valid reasons are the connection limit, or a timeout caused by a network fault, a pause, or the node's own
-    departure from the federation.
+    A disconnect is valid if the connection limit was reached. A timeout is also valid if it was caused by a network
+    fault, by a pause, or by this node leaving the federation.
     """
     if effect.excuse is Excuse.SILENCE:
         return _disturbed(world, process, effect.peer) or bool(process.inbox) or _was_out(world, process, effect.peer)
@@ -71,7 +71,7 @@ def _was_out(world: World, process: Running, peer: PeerId) -> bool:
 def _disturbed(world: World, process: Running, peer: PeerId) -> bool:
     """Return True if a fault affected the link to `peer` while the node was waiting for HELLO or a ping response.
 
-    This compares the time of the fault with the start of the wait. Allowing a fixed period after each fault would be
+    The fault counts if it was active at any time after the wait began. A fixed grace period after each fault would be
     inaccurate, because the node's timeouts can change during the wait.
     """
     link, disturbed = process.node.context.links.get(peer), world.links.disturbed(process.host, peer)

@@ -12,7 +12,7 @@ from mesh.protocol.effects import Persist, RecordKind
 
 
 class Once(Checker):
-    """Tracks the batches of memory writes that each process has persisted."""
+    """Checks that a process never persists the same batch of memory writes twice."""
 
     name = "once"
 

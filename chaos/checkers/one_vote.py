@@ -1,4 +1,4 @@
-"""S3: an honest queen never equivocates, even across restarts. A repeated message is identical byte for byte.
+"""Property S3: an honest queen never equivocates, even across restarts. Resent messages are byte-identical.
 
 A queen signs one message per slot. A slot is (PRE_PREPARE, PREPARE or COMMIT; epoch, view, height), (VIEW_CHANGE or
 NEW_VIEW; epoch, view), or a ballot's (proposal, term). Twins are exempt, because two processes share one key.

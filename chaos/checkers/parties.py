@@ -1,4 +1,4 @@
-"""A7: only a node that is involved in a task can report its result, request its effects, use its lease or move it.
+"""Property A7: only a node involved in a task can report its result, request its effects, use its lease or move it.
 
 A node is involved once the borrower, or another involved node, has sent it the task. An involved node that is hostile
 can forward the task to any other node. In that case, the checker only verifies that a forged result is attributed to

@@ -1,4 +1,4 @@
-"""L1, L2: after the faults end, submitted transactions are decided, and proposals close soon after their deadline.
+"""Properties L1, L2: once faults end, submitted transactions are decided and proposals close soon after the deadline.
 
 The check applies if the healed hosts form a quorum under the documented rules
 (`chaos.simulator.reference_chain.may_decide`), regardless of what the nodes report. Decisions must be made within the
@@ -47,7 +47,10 @@ def _awaited_by(world: World, host: Host) -> list[str]:
 
 
 class Progress(Checker):
-    """Counts failed views, and records the last time that a healed host was waiting for a decision."""
+    """Checks that the healed hosts decide all pending transactions and proposals in time.
+
+    The time limit depends on the number of failed consensus views, which this checker counts.
+    """
 
     name = "prompt"
     councils = True

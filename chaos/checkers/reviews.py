@@ -1,4 +1,4 @@
-"""A11, A12: the guarantees of dependent steps and of reviews.
+"""Properties A11, A12: the guarantees of dependent steps and of reviews.
 
 A11: a step starts only after its dependencies, and has one result.
 

@@ -1,4 +1,4 @@
-"""A10: acknowledged steering messages and answers reach the model exactly once, and only from the borrower.
+"""Property A10: acknowledged steering messages and answers reach the model exactly once, and only from the borrower.
 
 Each steering message of a completed turn appears in that turn's history or in the next turn. There is no guarantee
 for a turn that failed or was cancelled.

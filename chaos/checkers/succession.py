@@ -1,4 +1,4 @@
-"""L4: a lost queen is fenced, and its successor becomes ACTIVE, within the time that the profile specifies.
+"""Property L4: a lost queen is fenced, and its successor becomes ACTIVE, within the time that the profile specifies.
 
 The check applies after the faults end, if the healed hosts form a quorum. It covers each swarm whose queen is still
 down and that has a backup among the healed hosts.
@@ -80,7 +80,8 @@ def awaited(world: World, core: Sequence[Host]) -> list[Vacancy]:
 class Origins:
     """Records which queen was in charge when each piece of work began.
 
-    When a backup takes over, only work that began under an earlier queen may be lost.
+    Checkers use this after a backup has taken over: work that began under the previous queen is allowed to be lost,
+    but work that began under the new queen is not.
     """
 
     def __init__(self) -> None:

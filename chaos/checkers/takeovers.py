@@ -1,4 +1,4 @@
-"""A13: backups receive their queen's tasks, the new queen keeps them, and the old queen assigns no more work.
+"""Property A13: backups receive their queen's tasks, a new queen keeps them, and the old one assigns no more work.
 
 A takeover may lose whatever the backup had not stored. Checkers that follow a single borrower's records therefore
 skip work that spans a takeover (`chaos.checkers.succession.Origins`). This checker requires the new queen to keep

@@ -1,4 +1,4 @@
-"""S8: the outcome of a proposal is determined by the blocks alone, and matches an independent tally.
+"""Property S8: the outcome of a proposal is determined by the blocks alone, and matches an independent tally.
 
 The checker counts proposals and ballots in chain order. A voter's first ballot counts if the proposal is open and the
 block's time is before the deadline. Voters and weights come from the block's epoch, never from the ballot. Every node

@@ -1,11 +1,14 @@
-"""S1: if a block may have been decided before a view change, the new view proposes that same block.
+"""Property S1: if a block may have been decided before a view change, the new view proposes that same block.
 
-A view starts with a quorum of VIEW_CHANGE messages, from which the checker recomputes two values. The base is the
-highest committed height. The forced block is the block prepared in the highest view, among the messages at the base.
-In the new view, no honest queen proposes or prepares a different block at height base + 1.
+A view starts with a quorum of VIEW_CHANGE messages, from which the checker recomputes two values:
 
-No honest queen votes in a view above 0 without a NEW_VIEW. A Byzantine leader may send a different NEW_VIEW to each
-queen, so the checker also accepts the NEW_VIEW that the voter received, even if no honest node has sent it.
+- The base height is the highest committed height that any message reports.
+- The required block is the one prepared in the highest view, considering only messages that report the base height.
+
+In the new view, an honest queen must not propose or prepare any other block at the base height plus one.
+
+An honest queen must also not vote in a view above 0 without a NEW_VIEW. A Byzantine leader may send a different
+NEW_VIEW to each queen, so the checker accepts the NEW_VIEW that the voter received, even if no honest node sent it.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""S4, S5: a vote is sent only after the vote and the data it depends on are durable.
+"""Properties S4, S5: a vote is sent only after the vote and the data it depends on are durable.
 
 A queen persists the exact bytes of each PRE_PREPARE, PREPARE, COMMIT, VIEW_CHANGE, NEW_VIEW and ballot before sending
 them. A COMMIT is stored with its block and its prepare certificate. Every block that a node serves, and every block

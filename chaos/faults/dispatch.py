@@ -235,7 +235,9 @@ def _clock(world: World, action: Clock) -> None:
 
 
 def _set_clock(world: World, host: Host, action: Clock) -> None:
-    """End a clock fault, unless a later action has changed the host's clock again."""
+    """Correct the host's clock when the clock fault `action` ends, unless a later action has changed the clock
+    again.
+    """
     if (host.clocks.wall_offset_ms, host.clocks.drift_ppm) == (action.skew_ms, action.drift_ppm):
         host.clocks.correct(world.now)
         if host.process is not None:

@@ -1,8 +1,10 @@
-"""Members that forge messages about tasks, posing as the lender or the borrower, or as an uninvolved member.
+"""Simulates cheating members, which forge messages about tasks.
 
-A cheating member knows the IDs of every recent task, run and lease, because IDs are not secret. It has a task's
-permit only if it received that task. Its node runs the real code, and sends the forged messages in addition to the
-honest ones.
+A cheating member may pose as a task's lender or borrower, or send the messages as an uninvolved member. It knows the
+ID of every recent task, run and lease, because IDs are not secret. However, it has the borrower's permit for a task
+only if it was sent that task.
+
+The member's node runs the real code. The forged messages are sent in addition to the node's honest ones.
 """
 
 from __future__ import annotations

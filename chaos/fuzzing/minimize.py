@@ -130,7 +130,9 @@ class Minimizer:
                         self._breaks(actions=tuple(actions))
 
     def _fewer_closed(self) -> None:
-        """Try to remove each host from the list of hosts that cannot be dialled."""
+        """Try to shrink `Scenario.closed`, the list of hosts that cannot be dialled, by removing one host at a
+        time.
+        """
         for host in self.best.closed:
             self._breaks(closed=tuple(one for one in self.best.closed if one != host))
 

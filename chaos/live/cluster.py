@@ -242,7 +242,10 @@ class LiveCluster:
         self.say("on each LAN, mDNS finds exactly that LAN's swarms")
 
     def corrupt(self, number: int) -> None:
-        """Restart a swarm as a Byzantine node that corrupts its messages. It is exempt from the checks."""
+        """Restart a swarm as a Byzantine node that corrupts its messages.
+
+        The swarm is then exempt from the checks.
+        """
         swarm = self.swarms[number]
         self.evidence.hostile = (*self.evidence.hostile, swarm.name)
         self.say(

@@ -99,9 +99,11 @@ def segments(data: bytes, way: LinkConditions) -> list[bytes]:
 class Network:
     """The network conditions of every link in a live run.
 
-    `sides` lists the groups of a partition: links between nodes in different groups are cut, and a node that is not
-    in any group can reach all nodes. `worse` lists the nodes whose links are degraded, and `way` gives the conditions
-    of those links. An entry in `links` overrides these rules for one direction of one link.
+    - `sides`: the groups of a partition. Links between groups are cut. A node that is in no group can reach all
+      nodes.
+    - `worse`: the nodes whose links are degraded.
+    - `way`: the conditions of those degraded links.
+    - `links`: the conditions of individual links, by (source, target). These override the other fields.
     """
 
     sides: tuple[frozenset[int], ...] = ()

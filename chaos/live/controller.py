@@ -96,7 +96,10 @@ class Controller:
             self.undo(number)
 
     def leader(self) -> str | None:
-        """Return the leader that most nodes report, unless that node is down or paused."""
+        """Return the leader that most nodes report.
+
+        Return None if there is no such leader, or if it is down or paused.
+        """
         looks = self._cluster.look()
         named = (status["consensus"]["leader"] for status in looks.values() if status.get("consensus"))
         leader = agreed_leader(named, len(self._cluster.swarms))

@@ -1,11 +1,11 @@
 """Computes the replication lag of writes from the nodes' traces.
 
-A batch's lag is the time from its write until the last of the other nodes has applied it. A batch that arrives in a
-snapshot counts as applied when the snapshot is installed. All nodes share one machine's wall clock. A batch that
-never reached some node has no lag value, and is reported by the `durability` check.
+A batch's lag is the time from when it is written until all other nodes have applied it. A batch that arrives in a
+snapshot counts as applied when the snapshot is installed. The timestamps are comparable because all nodes run on one
+machine. If a batch never reached some node, it has no lag value, and the `durability` check reports it.
 
-Nodes also write batches of their own, even before the other nodes exist. The `only` argument restricts the result to
-the batches that the run's workload wrote.
+Besides the workload's batches, nodes write internal ones, sometimes before the other nodes exist. Use the `only`
+argument to restrict the result to the workload's batches.
 """
 
 from __future__ import annotations

@@ -88,7 +88,10 @@ class Link:
             thread.join()
 
     def _read(self, source: socket.socket, under_way: Queue, sink: socket.socket, one: int, other: int) -> None:
-        """Read from the source. EOF (b"") always goes through the queue, so that the sending thread sees it."""
+        """Read data from `source` until EOF, and forward it to `sink` either directly or through the queue.
+
+        EOF (b"") is always queued, so that the thread that drains the queue knows when to stop.
+        """
         data = b"begin"
         while data:
             try:

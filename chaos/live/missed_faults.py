@@ -16,10 +16,10 @@ def missed_faults(
 ) -> Iterator[AnyAction]:
     """Yield the fault actions that should have disturbed a task, but did not.
 
-    A fault is expected to disturb a task in two cases:
+    A fault that disturbed no task is yielded in two cases:
 
     - The fault targets the `lender` role.
-    - The scenario's only workload is user-defined tasks. At least one fault must then disturb a task.
+    - The scenario's only workload is user-defined tasks, and no other fault disturbed a task either.
 
     `disturbed` lists each fault with the tasks that it disturbed. `causes` maps an index in that list to the action
     that injected the fault.

@@ -69,7 +69,10 @@ def _partition(plan: Plan, length: int) -> list[AnyAction]:
 
 
 def _apart(plan: Plan, length: int) -> list[AnyAction]:
-    """Isolate every swarm, and submit proposals on each. None may be decided until the links are repaired."""
+    """Return actions that isolate every swarm from the others, and submit proposals on each swarm.
+
+    No proposal should be decided until the links are repaired.
+    """
     return [*all_apart(plan.names, 0, length), *_decisions(plan.names, length)]
 
 
@@ -93,7 +96,10 @@ def _recovery(plan: Plan, length: int) -> list[AnyAction]:
 
 
 def _leader(plan: Plan, length: int) -> list[AnyAction]:
-    """Isolate the leader, and submit proposals on two swarms, so that at least one proposer is in the majority."""
+    """Return actions that isolate the leader and submit proposals on two swarms.
+
+    Two swarms are used because one of them may be the isolated leader.
+    """
     cut = Cut(at_ms=0, sources=(LEADER,), targets=(OTHERS,), for_ms=length)
     return [cut, *_decisions(plan.names[:2], length)]
 

@@ -68,7 +68,8 @@ def missing() -> str | None:
 def sweep(run: int | None = None) -> None:
     """Remove leftover network namespaces, and kill all processes in them.
 
-    A namespace is removed if the process that created it has exited, or if that process has the PID `run`.
+    A namespace counts as leftover if the process that created it has exited. If `run` is given, the namespaces
+    created by the process with that PID are removed too.
     """
     for file in _NAMESPACES.glob("zm*"):
         maker = re.fullmatch(_NAME, file.name)

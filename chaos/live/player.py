@@ -172,10 +172,11 @@ class Player:
     def _running(self) -> Iterator[tuple[tuple[bool, bool], int, str]]:
         """Yield a tuple (sort key, submission time, lender) for each running task.
 
-        User-defined tasks sort before built-in tasks. Within each group, tasks that run on another swarm sort first.
+        The sort key puts user-defined tasks before built-in tasks, and then remote tasks before tasks that run on the
+        borrower's own swarm.
 
-        A task is included only if its lender confirms that the agent is busy, because a borrower does not immediately
-        notice that a lender has died.
+        A task is included only if its lender confirms that the agent is busy. The borrower's view is not enough,
+        because a borrower does not immediately notice that a lender has died.
         """
         awake = {swarm.name: swarm for swarm in self._cluster.awake}
         agents = (row for swarm in awake.values() for row in swarm.ask("agents").get("agents", ()))

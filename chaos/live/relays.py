@@ -131,9 +131,9 @@ def _open_files(pid: int) -> list[str]:
 def free_port(host: str = "127.0.0.1") -> int:
     """Return a free TCP port, for a server that sets SO_REUSEADDR.
 
-    The port is below the ephemeral range, so that no outgoing connection takes it while a node restarts. It is left
-    in TIME_WAIT, so that no other call to this function, in any process, returns the same port before the server has
-    started.
+    The port is below the ephemeral range, so that no outgoing connection takes it while a node restarts. The port is
+    also left in the TIME_WAIT state. This reserves it until the server starts: other calls to this function cannot
+    bind it, even from another process.
     """
     while True:
         port = SystemRandom().randrange(10_000, 32_000)

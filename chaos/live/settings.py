@@ -124,5 +124,8 @@ def _own_pool(pool: Mapping[str, Any], folder: Path) -> dict[str, Any]:
 
 
 def _located(word: object, folder: Path) -> object:
-    """Return the full path if a command argument names a file in `folder`."""
+    """If the command argument `word` names a file in `folder`, return the file's full path.
+
+    Otherwise return `word`.
+    """
     return str(folder / word) if isinstance(word, str) and os.path.isfile(folder / word) else word

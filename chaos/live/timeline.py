@@ -22,9 +22,12 @@ from mesh.protocol.trace import TraceKind
 class StoryStep:
     """One step of a live run, as shown on its timeline.
 
-    For a partition, `cut` lists the groups of swarms. For degraded links, `worse` lists the affected swarms and `way`
-    gives the link conditions. If only the links to certain swarms are degraded, `towards` lists those swarms. Both
-    kinds of fault last until a later step has `healed` set, or has the fault's text in `repairs`.
+    - For a partition, `cut` lists the groups of swarms.
+    - For degraded links, `worse` lists the affected swarms and `way` gives the link conditions. If only the links to
+      certain swarms are degraded, `towards` lists those swarms.
+
+    Both kinds of fault last until a later step ends them. A step with `healed` set ends all such faults. A step with
+    `repairs` set ends the fault whose `text` equals that value.
     """
 
     wall_ms: int

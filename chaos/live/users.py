@@ -79,9 +79,9 @@ class Users:
         self._requests.append(threads.submit(self._perform, action))
 
     def finish(self) -> None:
-        """Wait for all requests to finish, and up to `settle_s` for the submitted tasks and proposals.
+        """Wait for all requests to return. Then wait up to `settle_s` seconds for tasks and proposals to finish.
 
-        The writes and tasks are then added to the run's evidence.
+        Afterwards, add the writes and tasks to the run's evidence.
         """
         for request in self._requests:
             request.result()

@@ -342,10 +342,10 @@ class MoveConversations(Action, frozen=True, kw_only=True, tag="hand-on"):
 
 
 class Step(Action, frozen=True, kw_only=True, tag="step"):
-    """A user submits a task that depends on the steps in `after`.
+    """A user submits a task that depends on the earlier steps named in `after`.
 
-    If `other` is set, the task makes a change to that host's project. An agent spends tokens only in a task with
-    `max_tokens`.
+    If `other` is set, the task makes a change to the project of that host. The simulated agent spends tokens only if
+    `max_tokens` is set.
     """
 
     host: str
@@ -453,9 +453,9 @@ class Leave(Action, frozen=True, kw_only=True, tag="leave"):
 
 
 class Decide(Action, frozen=True, kw_only=True, tag="decide"):
-    """An operator submits proposals until one is decided.
+    """An operator submits proposals repeatedly until one is decided.
 
-    If the hosts that stay up form a quorum, a decision must be reached within `for_ms`. Use this action only while
+    The run fails if the running hosts form a quorum but decide nothing within `for_ms`. Use this action only while
     links and disks are healthy.
     """
 

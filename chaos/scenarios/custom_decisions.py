@@ -16,7 +16,11 @@ _CHOICES = (Ballot.APPROVE, Ballot.APPROVE, Ballot.APPROVE, Ballot.REJECT, Ballo
 
 
 def decisions(seed: int, swarms: int, faults_s: int) -> Scenario:
-    """Return the seed's random scenario, preceded by a protocol upgrade and with one custom proposal per second."""
+    """Return the `decisions` scenario for a seed.
+
+    It starts with a protocol upgrade that enables custom actions. The seed's random scenario follows, with one custom
+    proposal added per second.
+    """
     drawn, rng = generate(seed, swarms, faults_s=max(1, faults_s - CALM_S), govern=True), Rng(seed).split(NAME)
     hosts = [f"s{number}" for number in range(1, swarms + 1)]
     rules = Propose(at_ms=2_500, host="s1", action="set_protocol_version", details={"version": CUSTOM_ACTIONS})

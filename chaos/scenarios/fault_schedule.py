@@ -1,8 +1,10 @@
-"""Generates the faults that require queen governance: Byzantine behaviour, and failover to backups.
+"""Generates the faults that apply only when the queens govern: Byzantine behaviour, and queen failures.
 
-Each seed uses a random subset of the Byzantine faults, so that one kind of fault does not mask the others. A queen
-with a backup fails for long enough to be replaced. Additional faults make the failover harder: views fail, the set of
-voters changes, or the backup also crashes or is partitioned.
+Each seed uses a random subset of the Byzantine faults, so that one kind of fault does not mask the others.
+
+A queen failure affects a queen that has a backup, and lasts long enough for the backup to take over. Additional
+faults make this failover harder: a consensus view fails, the set of voters changes, or the backup also crashes or is
+partitioned.
 """
 
 from __future__ import annotations

@@ -233,9 +233,9 @@ def few(rng: Rng, hosts: list[str], members: int) -> dict[str, list[str]]:
     - "frail" hosts may have corrupted disks.
     - "robbed" hosts may lose their disks.
 
-    The groups are small enough that the other members still form a quorum, and that votes lost with a disk cannot
-    cause conflicting decisions. In a small federation, two majorities may have only one queen in common, so no queen
-    is allowed to be hostile or to lose its votes.
+    The groups are kept small, so that the other members still form a quorum and a lost disk cannot lead to
+    conflicting decisions. In a small federation, the "hostile" and "robbed" groups are empty. Two quorums may overlap
+    in only one queen there, so a single queen that lies or forgets its votes could break consensus.
     """
     small = members <= SMALL_FEDERATION
     spare = (members - 1) // 2 if small else (members - 1) // _HOSTILE_SHARE

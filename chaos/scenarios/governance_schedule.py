@@ -77,10 +77,10 @@ def _ends(rng: Rng, hosts: list[str]) -> tuple[tuple[str, int], ...]:
 def motions(
     rng: Rng, hosts: list[str], late: tuple[str, ...], faults_s: int, failures: Sequence[int] = ()
 ) -> list[AnyAction]:
-    """Generate all proposals and ballots, unsorted.
+    """Generate all of a scenario's proposals and ballots, in no particular order.
 
-    These include the admission of swarms that join late. One swarm may also depart, close to the time of a queen's
-    failure if the scenario has one.
+    These include proposals to admit the swarms in `late`. One swarm may also leave or be expelled. If the scenario
+    has queen failures, that departure is scheduled close to one of them.
     """
     actions = questions(rng, hosts, faults_s)
     for newcomer in late:

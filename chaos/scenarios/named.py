@@ -152,7 +152,7 @@ def _month(name: str, seed: int, count: int, faults_s: int) -> Scenario:
 
 
 def exchange(hosts: Sequence[str], at_ms: int) -> list[AnyAction]:
-    """Return one task for each host. Each task must run on the next host in the list."""
+    """Return actions in which each host submits one task that must run on the next host in the list."""
     lenders = [*hosts[1:], hosts[0]]
     return [Task(at_ms=at_ms, host=host, targets=(lender,)) for host, lender in zip(hosts, lenders, strict=True)]
 

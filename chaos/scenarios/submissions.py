@@ -35,7 +35,10 @@ class NeedsNode(Exception):
 
 
 class _Interceptor:
-    """A transport that stops the client at `task/submit`, and passes earlier requests such as uploads to `node`."""
+    """A transport that captures the client's `task/submit` request by raising `_Intercepted` instead of sending it.
+
+    Other requests, such as file uploads, are forwarded to `node`.
+    """
 
     def __init__(self, node: Transport | None) -> None:
         self._node = node

@@ -64,9 +64,9 @@ class Summary:
         self._skipped.pop(id(action), None)
 
     def aimed(self, action: AnyAction, copy: AnyAction) -> None:
-        """Record that `copy` is a copy of `action`, so that its problems are reported for the original action.
+        """Record that `copy` is `action` with its roles, such as "leader", replaced by host names.
 
-        In the copy, roles such as "leader" have been replaced by host names.
+        Any problem with the copy is then reported against the original action.
         """
         self._originals[id(copy)] = action, copy  # keeping the copy prevents its identity from being reused
 
@@ -81,8 +81,8 @@ class Summary:
     def untested(self, scenario: Scenario, written: Sequence[AnyAction] | None) -> list[str]:
         """Return a message for each action in `written` that had no effect or did not achieve its purpose.
 
-        The messages are in chronological order. `written` contains the scenario's hand-written actions. For a
-        generated scenario, it is None and the result is empty.
+        The messages are in chronological order. `written` contains the actions that the user wrote. For a generated
+        scenario, `written` is None and the result is empty.
         """
         if written is None:
             return []

@@ -58,7 +58,8 @@ class Inode:
     def settle(self) -> None:
         """Write the file's unsynced data to durable storage.
 
-        Any data that an earlier failed sync skipped leaves a hole.
+        If an earlier sync failed, the data that it should have written is not retried, and becomes a hole of zero
+        bytes.
         """
         if self.emptied:
             self.platter = bytearray()

@@ -79,9 +79,10 @@ class SimulatedFederation:
     verified: Chain  # the chain built from these records; each node extends its own copy
 
     def chain_of(self, found: Recovered) -> Chain | None:
-        """Return the pre-verified initial chain if `found`, the data on a host's disk, has exactly the same blocks.
+        """Return the already verified initial chain, if a host's disk contains exactly the blocks of that chain.
 
-        Otherwise return None, in which case the node must verify the stored blocks itself.
+        `found` is the data on the host's disk. Returns None if the blocks differ, in which case the node must verify
+        them itself.
         """
         blocks = tuple(record for record in found.records if record.kind == RecordKind.BLOCK)
         return self.verified if blocks == self.chain and CHAIN_FILE not in found.snapshots else None
@@ -98,10 +99,11 @@ def found(
     backups: Sequence[str] = (),
     expire_s: Sequence[tuple[str, int]] = (),
 ) -> SimulatedFederation:
-    """Create all keys, a genesis signed by the first swarm, and blocks that admit every swarm that is not `late`.
+    """Create a simulated federation: all keys, a genesis signed by the first swarm, and the initial blocks.
 
-    A queen gets one backup for each time that it appears in `backups`. Certificates are valid for a year, except that
-    `expire_s` can give a swarm a lifetime in seconds from the start of the run.
+    The blocks admit every swarm except those in `late`. A queen gets one backup for each time that it appears in
+    `backups`. Certificates are valid for a year by default. To override that, `expire_s` lists (swarm, seconds)
+    pairs, measured from the start of the run.
     """
     spares = spares_of(backups)
     ends = {name: WALL_START_MS + seconds * 1_000 for name, seconds in expire_s}

@@ -361,7 +361,10 @@ class Links:
             self._broken(host, connection, reason)
 
     def attach(self, host: Host, relay: PeerId) -> None:
-        """Let `relay` forward connections for `host`. No messages are simulated between the host and the relay."""
+        """Register `host` with `relay`, so that the relay can forward connections for it.
+
+        The messages that a real host would exchange with the relay are not simulated.
+        """
         self._to_relays.setdefault(
             (host.name, relay), Connection(beyond={}, directions={}, standing={host.name, relay})
         )

@@ -294,7 +294,10 @@ class Process:
                 self._wake_by(deadline)
 
     def _tell_wall(self) -> None:
-        """Send the node the current wall clock time if its own estimate is wrong. This repeats every second."""
+        """Send the current wall clock time to the node if the node's estimate is wrong.
+
+        This check repeats every second.
+        """
         if self.alive:
             clocks, now = self.host.clocks, self.world.now
             if not self.node.context.wall.holds(clocks.wall_ms(now), clocks.monotonic(now)):

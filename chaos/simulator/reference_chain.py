@@ -88,7 +88,7 @@ class Ledger:
     def promised(self, liars: Collection[SwarmId]) -> bool:
         """Return True if agreement is guaranteed despite the Byzantine swarms in `liars`.
 
-        This requires that, in every epoch since the start, their total weight is less than the overlap of two
+        In every epoch so far, the total voting weight of those swarms must be less than the minimum overlap of two
         quorums.
         """
         judged = frozenset(liars), self.chain.epoch

@@ -1,7 +1,9 @@
-"""A simulated fleet in which a deployment tool replaces the voters, while users write and make proposals.
+"""A simulated fleet in which a deployment tool replaces the voters, while users write data and make proposals.
 
-The tool can only destroy a machine, start an empty one, and poll its readiness check. The scenario's liar knows the
-secret. It keeps proposing to replace voters and to expire workers whatever their health, and approves every proposal.
+The tool can do only three things: destroy a machine, start an empty one, and poll a machine's readiness check.
+
+If the scenario has a Byzantine host, that host knows the fleet secret. It keeps proposing to replace voters and to
+remove workers, even healthy ones, and it approves every proposal.
 """
 
 from __future__ import annotations

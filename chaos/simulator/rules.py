@@ -37,8 +37,8 @@ class Speaker(Protocol):
 class Chances:
     """Gives each sent message its own random generator.
 
-    The generator depends only on the seed, the sender, the recipient, the message and its repetition count. Dropping
-    or adding one message therefore does not change the random choices for other messages.
+    The generator depends only on the seed, the sender, the recipient, the message, and how often the same message was
+    sent before. Dropping or adding one message therefore does not change the random choices for other messages.
     """
 
     def __init__(self, rng: Rng) -> None:

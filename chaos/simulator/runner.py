@@ -155,11 +155,11 @@ def _unforeseen(world: World, error: Exception) -> Violation:
 
 
 def core_of(world: World) -> list[Host]:
-    """Return the hosts to heal in the liveness phase.
+    """Return the hosts to heal in the liveness phase. These hosts are called the core.
 
-    If the scenario does not specify a core, this is a random majority of the hosts, chosen from those that are
-    neither hostile nor forked. A random core always includes a host that all other hosts can dial. If too few hosts
-    qualify, the core is empty and liveness is not checked.
+    Unless the scenario specifies the core, it is a random majority of the hosts. Hostile hosts and hosts with a
+    forked log are never chosen, and at least one chosen host can be dialled by all the others. If too few hosts
+    qualify, the result is empty and liveness is not checked.
     """
     if isinstance(world, FleetWorld):
         return list(world.hosts.values())

@@ -156,8 +156,9 @@ class World(Simulation):
     def bootstrap(self, host: Host) -> list[Host]:
         """Return the bootstrap peers of `host`.
 
-        Normally these are the next few hosts in a ring, which is enough to discover all hosts. If the scenario has
-        hosts that cannot be dialled or that change their address, all dialable hosts are returned.
+        Normally these are the next few hosts in the host list, wrapping around at the end. That is enough for every
+        host to discover all others. If the scenario has hosts that cannot be dialled or that change their address,
+        all dialable hosts are returned.
         """
         ring = list(self.hosts.values())
         place = ring.index(host)
@@ -202,8 +203,8 @@ class World(Simulation):
         """Return True if `hosts` form a quorum under the documented rules.
 
         Only honest queens with intact disks are counted. The membership is taken from the latest block that any of
-        those queens has. The reference chain's latest block is not used, because the only host that stored it may be
-        down or may have lost it.
+        those queens has stored. The reference chain may be further ahead, but its newest blocks may have been stored
+        only by a host that is now down or has lost its disk.
         """
         sound = [host for host in hosts if host.honest and not host.rotten]
         state = self.ledger.state(min(max((host.height for host in sound), default=0), self.ledger.height))

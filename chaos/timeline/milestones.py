@@ -53,8 +53,8 @@ def milestones(records: Sequence[TraceRecord]) -> list[Milestone]:
 def _leaders(steps: Sequence[NodeEvent]) -> Iterator[Milestone]:
     """Yield a milestone for each view change, and for each other change of leader.
 
-    A node counts as the leader only once a block that it proposed is decided. An isolated leader's proposals are
-    never decided, so the leader shown before and after a view change may be the same node.
+    A node counts as the leader only once a block that it proposed is decided. A leader that is cut off from the other
+    nodes is therefore never shown, and the timeline may show the same leader before and after a view change.
     """
     decided = _decided(steps)
     leader, view, left = "", None, None

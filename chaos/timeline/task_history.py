@@ -80,10 +80,10 @@ class TaskHistory:
 
 
 def task_histories(events: Iterable[NodeEvent], outages: Sequence[Outage], end: int) -> list[TaskHistory]:
-    """Return the history of each task that appears in `events`, which must be sorted by time.
+    """Return the history of each task that appears in `events`. The events must be sorted by time.
 
-    A fault disturbs an attempt if it affects the borrower, the lender or the link between them while the task is
-    running or is waiting for that attempt to start.
+    Each attempt in a history lists the faults that disturbed it. A fault counts if it affected the borrower, the
+    lender or the link between them while the attempt was running or waiting to start.
     """
     events = list(events)
     tasks: dict[str, TaskHistory] = {}

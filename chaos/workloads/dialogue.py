@@ -49,10 +49,10 @@ class Listener:
         self._unheard, self._attended = [*prompt, *self.order.words], self.order.attended
 
     def take(self, order: TellRun, work: Work | None) -> bool:
-        """Handle a `TellRun` order, in which the node passes on the user's input.
+        """Handle a `TellRun` order, which the node uses to forward the user's input to the agent.
 
-        Return True if the agent was waiting for an answer and can now continue, because the user has answered or is
-        no longer attached.
+        Return True if the agent was waiting for an answer and can now continue. That happens when the user answers
+        the question or detaches from the conversation.
         """
         self.delivered.append(order)
         self._unheard += [order.words] if order.words else []

@@ -180,9 +180,9 @@ def _turn_in(input_: bytes) -> Turn:
 
 @dataclass(slots=True)
 class Seeded:
-    """The seeded `Behaviour` that scenarios use.
+    """The `Behaviour` that scenarios use, which makes its random choices from the seed.
 
-    Each run requests one effect, and a small fraction of runs crash. A coding agent returns its history as its
+    An ordinary run requests one effect, and a small fraction of runs crash. A coding agent returns its history as its
     result.
     """
 
@@ -453,7 +453,7 @@ class Workers:
     def _after(self, delay: int, run: Run, act: Callable[[], None]) -> None:
         """Schedule the function `act` to be called after `delay`.
 
-        The call is skipped if the run's process has ended by then.
+        The call is skipped if the agent process that was executing `run` has ended by then.
         """
         life = run.life
 
@@ -508,7 +508,10 @@ class Workers:
         return True
 
     def _recover(self, agent: str) -> None:
-        """After a restart, resend the outcome of the agent's last run, which the node may not have persisted."""
+        """After a node restart, report the outcome of the agent's last run again.
+
+        The node may have stopped before it persisted the first report.
+        """
         workspaces = self._site.workspaces
         work = workspaces.last[agent]
         lost = RunEnded(run=work.run, error="its node ended", lost=True)

@@ -88,8 +88,8 @@ class Upnp(Router):
     async def map(self, wanted: int) -> Mapping:
         """Map the external port `wanted`, or a fallback port if `wanted` is taken.
 
-        The same fallback ports are tried after every restart, so that tickets stay valid and a stale mapping is
-        reused.
+        The sequence of fallback ports is deterministic. A restarted node therefore finds and reuses its old mapping,
+        and tickets that contain the old port stay valid.
         """
         others = random.Random(f"{self.route.local}:{self.port}").sample(range(10_000, 60_000), OTHER_PORTS)
         refusal = _Fault(718)
