@@ -1,16 +1,16 @@
 """The resources that agents use: `Host` per node, `PoolContext` per pool, and `AgentContext` per agent.
 
     agents/NAME/                   the agent's directories (`workspaces/workspace.py`)
-    agents/NAME.log
+    agents/NAME.log                the agent's log
     agents/.private/agents/NAME/   the node's private files for the agent's workspace
-    agents/.private/pools/         copies for `knows`, kept trees, standbys' private files; emptied at each start
+    agents/.private/pools/         project copies, cached repositories and standby files; emptied at startup
     agents/.private/interrupted/   what tasks saved for their next attempt
     agents/.private/workspaces/    files kept between the turns of conversations, and setup results
     agents/.private/images/        unpacked images, with their own size limit (`sandbox/images/store.py`)
     agents/.private/packages/      copies of the packages of lent Python functions
-    agents/.private/trash/
+    agents/.private/trash/         files that are waiting to be deleted
 
-Kept trees, `interrupted` and `workspaces` are all managed by the cache (`workspaces/cache.py`).
+`workspaces/cache.py` manages the cached repositories, and the `interrupted` and `workspaces` directories.
 """
 
 from __future__ import annotations
@@ -114,10 +114,10 @@ class Host:
         return Workspace(self.directory / name, side, self.chunks, self.trash, keeps)
 
     def clean_up(self, recovering: Container[str] = ()) -> None:
-        """Remove the files that tasks left behind before the node restarted, even for removed pools. This blocks.
+        """Remove the task files left over from before the node restarted. This blocks.
 
-        `recovering` names the agents that save their own interrupted work. If such an agent has an interrupted run,
-        its files are not touched.
+        This includes the files of pools that no longer exist. `recovering` contains the names of agents that recover
+        their own interrupted runs. If such an agent has a run to recover, its files are left in place.
         """
         self.workspaces.load()
         self.images.load()
@@ -248,9 +248,9 @@ class AgentContext:
         return None
 
     def _consent(self, project: Project, sent: bytes | None) -> consent.Consent | None:
-        """Return the user's stored consent to the hosts and tools that `project` requests, or None if there is none.
+        """Return the user's stored consent to the hosts and tools that `project` requires, or None if there is none.
 
-        If the project uses an image, its tools need no consent, because the image provides them.
+        If the project uses a container image, only the hosts need consent, because the tools come from the image.
         """
         origin = read_root(self.host.chunks.get(sent)).origin if sent else b""
         tools = () if project.image else project.tools
@@ -278,8 +278,8 @@ class AgentContext:
     async def until_loaded(self) -> None:
         """Wait until the agent's process has finished loading, so that it is safe to write files to its home.
 
-        A process that is still loading could execute the borrower's code from those files. That code must never run
-        while the node is writing files.
+        A process that is still loading might execute the borrower's files as soon as they appear. The borrower's code
+        could then interfere while the node is writing the remaining files.
         """
         await self.changes.until(lambda: not self.is_loading)
 

@@ -93,11 +93,11 @@ class AgentLog:
         return _seen(self._begun) or self.last
 
     def without_quotes(self, failure: str) -> str:
-        """Return a version of the message `failure` that is safe to write to the node's log.
+        """Return a version of the error message `failure` that is safe to write to the node's log.
 
-        `failure` may quote a borrower's task. The node's log must not contain such text, because that log is kept
-        when a borrower's data is deleted. If the current output belongs to a borrower, `failure` is therefore written
-        to this agent's log, and the returned message only refers to that file.
+        The node's log must not contain borrower data, because deleting a borrower's data does not edit that log. If
+        the agent is working for a borrower, `failure` may quote the task. In that case, `failure` is written to the
+        agent's own log, and the returned message just names that file.
         """
         if not self.owner:
             return failure

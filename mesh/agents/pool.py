@@ -434,9 +434,9 @@ class Agents:
             self._report_agents(ReportAgents())
 
     def _heed_upgrade(self) -> None:
-        """Refuse new tasks after zenmesh is upgraded, because their processes would not match the node's version.
+        """Stop accepting new tasks, because zenmesh has been upgraded on disk while the node is running.
 
-        Running tasks continue.
+        New agent processes would run a different version from the node. Tasks that are already running continue.
         """
         if not self._outdated:
             self._outdated = True
@@ -581,11 +581,14 @@ def _has_files(agent: OnceAgent | LinesAgent | RayAgent, order: DeleteKept) -> b
 
 
 def _until_next_check(free: int, hidden: Sequence[Path]) -> float:
-    """Return the number of seconds until the node next checks its free disk space and the sandbox's hidden files.
+    """Return the number of seconds until the node next checks its free disk space and its `hidden` paths.
 
-    Checks are frequent if disk space is low. They are also frequent if the sandbox hides individual files, because a
-    hidden key file that is replaced becomes readable to agents until the next check. In all other cases, the check
-    waits for the next whole second, when the node's loop wakes anyway.
+    `hidden` lists the paths that the sandbox hides from agents. The delay is `DISK_S` in two cases:
+
+    - Disk space is low.
+    - One of the paths is not a directory. If a hidden file is replaced, agents can read it until the next check.
+
+    In all other cases, the check runs at the next whole second, when the node's event loop wakes up anyway.
     """
     if free <= AMPLE_DISK or not all(map(os.path.isdir, hidden)):
         return DISK_S

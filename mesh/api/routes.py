@@ -110,9 +110,9 @@ def by_get(name: str) -> bool:
 
 
 def patience_s(operation: Operation) -> float:
-    """Return how many seconds to wait for `operation` in addition to the normal timeout.
+    """Return how many extra seconds to allow for `operation`, on top of the normal timeout.
 
-    For example, a proposal may keep waiting for votes until its deadline.
+    Some operations are slow by design. For example, a proposal may wait for votes until its deadline.
     """
     return operation.patience_s()
 

@@ -333,9 +333,10 @@ class _Client:
 class _Listener:
     """Accepts and serves a limited number of clients.
 
-    `crowd` determines what happens when a new client connects at the limit. If it is true, the client that has been
-    idle longest is disconnected to make room. If it is false, the new client is refused. The control socket sets it
-    to false, because all its clients belong to the same user.
+    `crowd` determines what happens when a new client connects while the limit is reached:
+
+    - If true, the client that has been idle longest is disconnected to make room. The metrics port uses this.
+    - If false, the new client is refused. The control socket uses this.
     """
 
     def __init__(

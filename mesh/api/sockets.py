@@ -1,7 +1,7 @@
-"""Creates a listening Unix socket that only this user can connect to.
+"""Creates a listening Unix socket that only the current user can connect to.
 
-The mode is set before the file exists (Linux creates it with the mode of the socket's inode), so there is no window
-in which other users can connect.
+The permissions are set on the socket before it is bound, and Linux applies them when it creates the socket file.
+There is therefore no moment at which other users can connect.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The adapter that wraps an Agent Client Protocol (ACP) coding agent as a `lines` agent.
+"""The adapter that runs an Agent Client Protocol (ACP) coding agent behind the node's `lines` protocol.
 
-It runs inside the closed sandbox alongside the borrower's code, so the node trusts it no more than any other agent.
+The adapter shares a sandbox with the borrower's code, so the node treats it as untrusted, like any other agent.
 """

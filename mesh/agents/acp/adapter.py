@@ -134,10 +134,10 @@ async def _work(session: Session, borrower: Borrower, order: dict[str, Any]) -> 
 
 @asynccontextmanager
 async def _services(order: dict[str, Any]) -> AsyncIterator[list[str]]:
-    """Run the project's services for the duration of the block, and yield notes for the agent.
+    """Run the project's services during the block, and yield a list of notes to show to the agent.
 
-    If a service fails to start on a new task, this raises TurnFailed. In later turns, the failure is only reported in
-    a note, because the agent may have broken the service itself and may be able to fix it.
+    If a service fails to start in the first turn, raise TurnFailed. In later turns, yield a note about the failure,
+    because the agent may have broken the service itself and may be able to fix it.
     """
     if "services" not in order:
         yield []

@@ -58,7 +58,10 @@ def end_commands(before: Collection[int]) -> None:
 
 
 def running_commands() -> dict[int, str]:
-    """Return the newest command of each process session in the sandbox. Agents start one session per command."""
+    """Map the ID of each process session in the sandbox to the command line of its newest process.
+
+    Agents run each shell command in a separate process session, so there is one entry per running command.
+    """
     return {session: command for _, session, command in _processes()}
 
 
@@ -89,7 +92,10 @@ def _lives(pid: int) -> bool:
 
 
 def _words(pid: int, name: str) -> str:
-    """Return the start of /proc/PID/`name` as one line. The process controls this text, so it may be empty."""
+    """Read the start of `/proc/PID/<name>`, and return it as one line of text.
+
+    The result may be empty, because a process can overwrite its own name and command line.
+    """
     with suppress(OSError), Path(f"/proc/{pid}/{name}").open("rb") as file:
         return " ".join(file.read(MAX_COMMAND).replace(b"\0", b" ").decode(errors="replace").split())
     return ""

@@ -54,7 +54,7 @@ class Options:
         return PLAN in (self._mode, self.value(self._dialect.plan_option))
 
     def value(self, name: str) -> str:
-        """The value of an option. Empty if the agent has no such option."""
+        """Return the current value of the session option `name`, or "" if the agent has no such option."""
         option = self._find(name)
         return option.current_value if option else ""
 

@@ -35,7 +35,8 @@ class TurnFailed(Exception):
 class Agent:
     """The settings for starting a third-party coding agent.
 
-    They include its command line, its ACP session mode, and the path of the lender's project (`knows`).
+    `command` is its command line, and `mode` is its ACP session mode. `knows` is the path of a read-only copy of the
+    lender's project, if the agent answers questions about one.
     """
 
     command: tuple[str, ...]
@@ -50,7 +51,10 @@ class Agent:
 
     @property
     def rewinds(self) -> bool:
-        """Whether this agent erases a cancelled turn from its history. If so, it is killed rather than cancelled."""
+        """Whether this agent erases a turn from its history when the turn is cancelled.
+
+        To preserve that history, the adapter stops such an agent by killing it.
+        """
         return self.dialect.rewinds
 
     def may(self, ability: Ability) -> bool:

@@ -53,11 +53,11 @@ class Commands:
         return command[1:] in self._names
 
     async def message(self, prompt: str, notes: Sequence[str]) -> str:
-        """Join the node's notes and the prompt into one message.
+        """Join the node's notes and the prompt into one message for the agent.
 
-        A known slash command is sent without the notes, because the agent treats all following text as its arguments.
-        No other message may begin with a slash: the agent would mistake a prompt such as "/health answers 500" for a
-        command, and drop it.
+        If the prompt is a slash command that the agent supports, the notes are omitted, because the agent would treat
+        them as the command's arguments. Any other prompt that starts with a slash, such as "/health returns 500", is
+        always preceded by some text. Without that text, the agent would discard the prompt as an unknown command.
         """
         self.used = ""
         if prompt.lstrip().startswith("/"):

@@ -62,8 +62,10 @@ class Form:
         return [(name, texts) for name, texts in given if texts]
 
     def _text(self, field: Json) -> str:
-        """Return the question for a field: its description, its title in a multi-field form, or the form's
-        message.
+        """Return the question to show to the borrower for one form field.
+
+        This is the first of the following that is not empty: the field's description, the field's title (only in a
+        form with several fields), and the form's message.
         """
         title = field.get("title", "") if len(self._fields) > 1 else ""
         return str(field.get("description") or title or self._message)

@@ -14,7 +14,7 @@ RECORD = ".zenmesh-conversation.json"
 class Record(msgspec.Struct):
     """The conversation state that the adapter saves between turns.
 
-    If an older version of the adapter rewrites the record, only the first four fields are preserved.
+    Older adapter versions support only the first four fields, and drop the rest when they save the record.
     """
 
     session: str = ""

@@ -83,7 +83,7 @@ class _Server(ThreadingTCPServer):
     def answer(self, request: Json) -> Json | None:
         """Handle an MCP request and return its result, or None if its method is unknown.
 
-        A cancellation that is passed to `notify` in the meantime can interrupt the request.
+        The client can cancel the request while it is running, by sending a cancellation notification (see `notify`).
         """
         id_ = repr(request["id"])
         self._running[id_] = cancelled = threading.Event()

@@ -58,7 +58,10 @@ class Transcript:
             self.warning = "; ".join(filter(None, (self.warning, sentence)))
 
     def emit(self, event: Event) -> None:
-        """Emit a dialogue event. A plan that is too long for one event is also shown in full as text lines."""
+        """Emit a dialogue event, such as a question or a plan.
+
+        If a plan is too long to fit in one event, its full text is also written to the live output.
+        """
         if isinstance(event, Question | Plan):
             self._end_line()
             self._new_message = True
@@ -147,7 +150,10 @@ class Transcript:
             self._partial = asyncio.get_running_loop().call_later(PARTIAL_S, self._show_partial)
 
     def _show_parts(self, line: str) -> str:
-        """Emit a long line in parts, split at word boundaries if possible. Return the last part."""
+        """Split a long line into parts of at most `MAX_LINE` characters, and emit all parts except the last.
+
+        Return the last part. The line is split at spaces where possible.
+        """
         start = 0
         while len(line) - start > MAX_LINE:
             end = line.rfind(" ", start + MAX_LINE // 2, start + MAX_LINE) + 1 or start + MAX_LINE

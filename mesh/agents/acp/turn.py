@@ -75,12 +75,13 @@ async def take_turn(
     borrower: Borrower | None = None,
     session: Session | None = None,
 ) -> str:
-    """Run one turn and return the agent's answer. Raises TurnFailed.
+    """Run one turn of the conversation, and return the agent's answer. Raises TurnFailed.
 
-    A cancelled turn can be retried on any node.
+    If the turn is cancelled, it can be retried on any node.
 
-    `notes` are the node's instructions to the agent. Set `repeats` to True if every attempt at `task` uses the same
-    prompt. If the caller passes a `session`, it may be left open for the next turn.
+    `notes` are the node's instructions to the agent. `repeats` is True if `prompt` is the task's original prompt,
+    which every retry sends again. It is False if `prompt` is follow-up feedback within the same task. If the caller
+    passes a `session`, that session may be left open for the next turn.
     """
     used, borrower, record = session or Session(agent), borrower or Borrower({}), Record.load(home)
     if not (record.last or record.start_in) and borrower.options.start_in:
@@ -402,10 +403,11 @@ class _Turn:
     async def _review(self, plan: str, *, auto_continues: bool = True) -> bool:
         """Ask the borrower to approve a plan, and return True if it is approved.
 
-        If nobody is available to reply, the plan is approved automatically, unless the turn is in plan mode.
+        If the task is unattended, the plan is left unapproved in plan mode, and approved automatically in other
+        modes.
 
-        Set `auto_continues` to False if the agent does not continue by itself after an approval. A message is then
-        queued that tells it to start the work.
+        Set `auto_continues` to False for an agent that does not start work by itself once its plan is approved. After
+        an approval, this method then queues a message that tells the agent to start.
         """
         event = Plan(id=secrets.token_hex(8), text=plan)
         reply = await self._reply_to(event, blocks=True)

@@ -40,10 +40,10 @@ def has_custom_ca_certificates() -> bool:
 
 
 def bundle(more: bytes = b"") -> bytes:
-    """Return all CA certificates as one bundle.
+    """Return the user's CA certificates and the system's default ones as a single bundle, followed by `more`.
 
-    The default CA certificates are included, because most environment variables that point a program at a bundle
-    replace its built-in list.
+    The defaults must be included because most programs stop using their built-in certificates when they are given a
+    bundle.
     """
     import ssl  # a node imports this module but never builds a bundle
 

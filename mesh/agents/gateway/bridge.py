@@ -93,7 +93,7 @@ def _is_loopback_address(name: str) -> bool:
 
 
 def _for_server(request: bytes) -> bytes:
-    """Rewrite the head of a proxy request as a direct request.
+    """Convert an HTTP proxy request into a request that can be sent directly to the server.
 
     Keep-alive is disabled, because the client's next request may be for a different server.
     """

@@ -1,11 +1,11 @@
-"""Enforces a task's limits and its borrower's daily quota: reserve before a request, settle after it.
+"""Enforces a task's limits and its borrower's daily quota on model requests.
 
-The cost of a request is unknown until it completes. Each request therefore reserves its maximum cost, and starts only
-while the spent and reserved amounts are below the limits. If they are not, the request waits for those in flight to
-finish.
+The cost of a request is unknown until it completes. Each request therefore reserves its maximum cost before it
+starts, and the reservation is replaced by the actual cost afterwards. A request starts only if the total spent and
+reserved is below the limits. If it is not, the request waits for other requests to finish.
 
-For the daily quota, the largest reservation of each *other* task is ignored. As a result, tasks seldom wait for each
-other, and the quota can be exceeded by at most one request per task.
+When a request is checked against the daily quota, the largest reservation of each other task is ignored. As a result,
+tasks seldom wait for each other, and the quota can be exceeded by at most one request per task.
 
 A borrower releases a task's budget in increments. Once the released amount is spent, a request waits up to
 `ALLOWANCE_WAIT_S` for the next increment.
@@ -34,10 +34,10 @@ class Account:
         self._changed = trio.Event()
 
     def update(self, quota: Quota) -> None:
-        """Update the borrower's daily limits and amount spent from a `quota` that the node sent.
+        """Update the borrower's daily limits and spending from a `quota` that the node sent.
 
-        The node may not have received the latest usage reports, so the amount spent is never lowered within the same
-        day.
+        The node's figure may not include the gateway's latest usage reports. If it is lower than the gateway's own
+        figure for the same day, the higher figure is kept.
         """
         self.spent = self.spent + (quota.spent - self.spent) if quota.day == self._day else quota.spent
         self.limits, self._day = quota.limits, quota.day

@@ -145,7 +145,7 @@ class Gateway:
         self._need_changed.set()
 
     def linger(self) -> None:
-        """Keep the gateway process running for at least another `warm_s` seconds, a setting of the pool."""
+        """Keep the gateway process running for at least the pool's `warm_s` seconds from now."""
         self._needed_until = max(self._needed_until, trio.current_time() + max(self._pool.warm_s, LINGER_S))
         self._need_changed.set()
 
@@ -173,9 +173,9 @@ class Gateway:
         After each request, `on_spent` receives the run's total usage, and `on_usage` receives its input and output
         token counts. `on_trouble` is called when the run cannot continue.
 
-        `model` is the borrower's choice among the lent models, and replaces the default. If `pool` is given, the run
-        uses that pool's permissions. If the API key is stored in a file, the lender can replace it even while the run
-        is open.
+        `model` is the model that the borrower selected, and overrides the pool's default. If `pool` is given, the run
+        uses the permissions of that pool rather than those of the gateway's own pool. If the API key is stored in a
+        file, changes to the file take effect even while the run is open.
 
         Raises OSError with a message that is safe to show to the borrower.
         """

@@ -1,6 +1,7 @@
-"""Connects to a host as the lender's own programs do: through the upstream proxy, if one is configured for it.
+"""Opens connections to remote hosts, through the lender's upstream proxy if one is configured for the host.
 
-The proxy's password never leaves this process. Errors never quote the proxy's own pages, which may contain it.
+The gateway sends the proxy's password only to the proxy. Error messages never quote the proxy's error pages, because
+those pages may contain the password.
 """
 
 from __future__ import annotations
@@ -41,8 +42,8 @@ def proxy_to(scheme: str, host: str, port: int) -> httpx.Proxy | None:
 def package_client(url: httpx.URL) -> httpx.AsyncClient:
     """Return the shared HTTP client for a package index. Raises ValueError if the lender's settings are invalid.
 
-    Plain HTTP requests to an index do go through the lender's proxy, unlike those to a model server. The proxy cannot
-    see a token in them: a plain HTTP index may only have a token if it is on loopback, which is never proxied.
+    The client uses the lender's proxy even for plain HTTP. This cannot leak a token to the proxy, because tokens are
+    allowed over plain HTTP only for loopback addresses, which are never proxied.
     """
     proxy = _address_of_proxy(url.scheme, url.host, url.port or _PORTS.get(url.scheme, 80))
     return client_for(f"{url.scheme}://{url.netloc.decode()}", proxy)

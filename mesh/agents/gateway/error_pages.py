@@ -1,7 +1,7 @@
-"""Recognises errors from the lender's proxy, and keeps the proxy password out of the errors that agents see.
+"""Recognizes error pages from the lender's upstream proxy, and keeps the proxy's password from reaching agents.
 
-A proxy's error page may quote the request, including the password. A proxy that inspects TLS returns such pages
-inside the tunnel, where they look like responses from the server.
+A proxy's error page may quote the request, including the password. HTTPS does not prevent this: a proxy that inspects
+TLS can send its error pages over the encrypted connection, where they look like responses from the server.
 """
 
 from __future__ import annotations

@@ -75,7 +75,10 @@ class Access(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Learned(msgspec.Struct, frozen=True, kw_only=True):
-    """What a gateway has learned about its model server. The node passes it to the next gateway process."""
+    """The facts that a gateway process has observed about its model server, such as the server's output rate.
+
+    The node stores them, and passes them to the new process when the gateway restarts.
+    """
 
     tokens_per_s: float = 0  # see `OutputRate`
     other_key_header: bool = False  # see `KeyHeader`
@@ -161,7 +164,10 @@ class Omitted(msgspec.Struct, frozen=True, kw_only=True, tag=True):
 
 
 class Closed(msgspec.Struct, frozen=True, kw_only=True, tag=True):
-    """The final report about a run. `trouble` is set if a request failed and no later request recovered from it."""
+    """The gateway's final report about a run.
+
+    `trouble` is the error that fails the run. It is set if a model request failed and the run did not recover.
+    """
 
     run: str
     trouble: UpstreamError | None = None

@@ -106,7 +106,10 @@ class Meter:
         return self._counts.get("ttl_12h_tokens", 0)
 
     def usage(self, least_output: int = 0) -> Usage:
-        """Return the request's usage. If an error arrived before any token count or text, the usage is zero."""
+        """Return the request's token usage, with an output count of at least `least_output`.
+
+        The usage is zero if the server returned an error before it sent any text or token counts.
+        """
         if self.error and not (self.has_counts or self._text_bytes):
             return NO_USAGE
         read, written = self._sum(_INPUT) or _estimate(self._prompt_bytes), self._sum(_OUTPUT)

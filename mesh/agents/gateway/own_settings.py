@@ -166,9 +166,10 @@ def _known_hosts(kind: str) -> tuple[str, ...]:
 
 
 def without_login(url: str) -> str:
-    """Return a URL without its password and query, or "" if it is not a web URL.
+    """Return `url` with its credentials and query removed, or "" if it is not a valid web URL.
 
-    A slash in the password makes the URL invalid, because the login is then parsed as the host and port.
+    A URL whose password contains a slash is treated as invalid, because parsers would mistake the credentials for the
+    host and port.
     """
     found = _URL.match(url)
     return found[1] + found[2] if found and _SERVER.match(found[2]) else ""

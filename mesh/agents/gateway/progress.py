@@ -90,7 +90,11 @@ class Progress:
             self.give_up(failure)
 
     def refused(self, why: str) -> None:
-        """Record a request that the gateway refused. Its purpose is unknown, so it counts as a helper request."""
+        """Record a request that the gateway itself rejected, for the reason `why`.
+
+        The request's purpose is unknown, so it is treated as an auxiliary request (such as one for a session title)
+        rather than as part of the agent's main work.
+        """
         self.failed(
             PendingRequest(False, "", 0),
             UpstreamError(reason=f"the lender's gateway rejected a request: {why}", of_task=True),

@@ -68,10 +68,10 @@ async def try_all(pools: list[Targets]) -> list[list[Tried]]:
 
 
 def _hosts_to_try(targets: Targets) -> list[str]:
-    """Return the allowed hosts to test for connectivity. Package index hosts are tested separately.
+    """Return the allowed hosts to test for connectivity, excluding package indexes, which are tested separately.
 
-    If the list has any host names, its IP addresses are skipped. An IP address is often listed only because one of
-    the names resolves to it, and private addresses must be allowed explicitly.
+    If the allowed hosts include any host name, IP addresses are skipped. Such an address is often not a separate
+    server: when an allowed name resolves to a private address, that address has to be listed too.
     """
     hosts = [host for host in targets.hosts if not is_address(urlsplit(f"//{host}").hostname or "")] or targets.hosts
     return [host for host in hosts if host not in {urlsplit(url).netloc for url in targets.indexes}]

@@ -21,9 +21,10 @@ class RefusedHosts:
         self._pool = pool
 
     def add(self, host: str) -> bool:
-        """Record a refused host and warn the lender.
+        """Record that the gateway blocked `host`, warn the lender, and return True.
 
-        Return False, recording nothing, for a host that the preset's agent contacts by itself but does not need.
+        Some coding agents contact hosts that they do not need, which their preset lists in `calls_home`. For such a
+        host, do nothing and return False.
         """
         pool = self._pool
         if pool.preset and host in PRESETS[pool.preset].calls_home:

@@ -135,10 +135,10 @@ def check_request(
 
 
 def _with_model(model: str, route: re.Match[str], body: Json) -> str:
-    """Redirect a request to `model`, and return the request's new path.
+    """Rewrite a request so that it uses `model`, and return the request's new path.
 
-    Agents choose their own models for sub-agents and summaries, and may replace a model name with a newer version's.
-    No agent setting prevents all of this, so the gateway rewrites the model.
+    Agents select other models for sub-agents and summaries, and may switch to a newer version of the configured
+    model. Their settings cannot fully prevent this, so the gateway enforces the model.
     """
     if "model" not in route.groupdict():
         body["model"] = model

@@ -1,9 +1,11 @@
 """Estimates the maximum number of tokens that a request can cost.
 
-The prompt's text and the response have exact upper bounds. An image's size in bytes does not predict its token count,
-so each image is assumed to cost more than any vendor charges for its largest image. Documents and the results of
-vendor-side tools have no useful upper bound. Reserving a whole context window for them would force requests to run
-one at a time, so a fixed estimate is used.
+Text in the prompt and in the response has an exact upper bound. Other content has to be estimated:
+
+- An image's size in bytes does not predict its token count, so every image is assumed to use more tokens than any
+  vendor charges for its largest image.
+- Documents and the results of vendor-side tools could fill the whole context window. Reserving that much would force
+  requests to run one at a time, so a fixed estimate is used.
 """
 
 from __future__ import annotations
@@ -55,8 +57,9 @@ def longest_answer(path: str, body: Mapping[str, Any], options: Mapping[str, Any
 
     `options` contains the fields of `body` and Gemini's generation options, by normalized name.
 
-    A request may set its token limit in a field that is wrong for its API, and the server may or may not honor it. To
-    be safe, such a limit is used only if it is higher than the limit that would otherwise apply.
+    Each API has its own field for the token limit. If a request also sets another API's field, the server might honor
+    either one, so the highest limit is returned. If the API's own field is missing, its value is taken to be
+    `LONGEST_ANSWER`.
     """
     if path.endswith("Content"):
         heeded = config.get("maxOutputTokens") if isinstance(config := body.get("generationConfig"), dict) else None

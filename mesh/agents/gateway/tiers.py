@@ -28,9 +28,9 @@ def remove_premium_tiers(body: dict[str, Any]) -> list[str]:
 
 
 def premium_tier_in(body: Mapping[str, Any]) -> dict[str, str]:
-    """Return the service tiers in a request that cost more than the standard tier.
+    """Return the request's service tier fields that select a price above the standard one.
 
-    Discounted tiers are omitted, because a discount applies only if the response confirms it.
+    Discounted tiers are omitted, because a discount applies only if the server's response confirms it.
     """
     return {choice: value for choice, value in tier_in(body).items() if value not in _NON_PREMIUM_TIERS}
 

@@ -1,7 +1,7 @@
 """The Ray actor for one agent. It reserves CPUs and GPUs, starts the worker process, and relays its data.
 
-Ray serializes this module by value, and the module imports nothing from zenmesh. The actor therefore also starts on a
-machine where zenmesh is not installed, and can report that error.
+Ray sends this module's code to the cluster, and the module imports nothing from zenmesh. The actor can therefore
+start even on a machine where zenmesh is not installed, and report that zenmesh is missing.
 """
 
 from __future__ import annotations

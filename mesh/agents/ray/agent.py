@@ -131,9 +131,10 @@ class RayAgent:
         return self._deleted is not None and self._deleted.done
 
     async def retire_if_outdated(self) -> None:
-        """Restart the agent after its current run if it is out of date or not working properly.
+        """Schedule the agent to restart after its current run, if it is outdated or unhealthy.
 
-        This is the case if its program files have changed, if it has no Ray worker, or if its worker has no sandbox.
+        The agent is outdated if its program files have changed. It is unhealthy if it has no Ray worker, or if its
+        worker has no sandbox.
         """
         with suppress(OSError, ZenmeshError):
             fit = self.started and not self.sandbox_problem
@@ -275,9 +276,10 @@ class RayAgent:
                 self._reports.send_nowait(message)
 
     def _is_its_own(self, report: msgspec.Struct) -> bool:
-        """Return True if a report from the worker concerns this agent or one of its runs.
+        """Return True if the node should accept this report from the Ray worker.
 
-        Token usage reports and task socket calls are never accepted from a worker.
+        The report must concern this agent or one of its runs. Token usage reports and task socket calls are always
+        rejected, because the node handles both itself.
         """
         match report:
             case AgentReady() | AgentGone():

@@ -1,8 +1,10 @@
-"""The Ray driver process for one pool. Its argument is the cluster's address.
+"""The Ray driver process for one pool, called the bridge. Its command-line argument is the cluster's address.
 
-The node passes one socket per agent over standard input. For each socket, the bridge starts an actor and copies bytes
-in both directions until either side closes. The bridge owns the actors, so Ray stops them even if this process is
-killed. If the cluster cannot be used, the bridge writes the reason to its standard input socket and exits.
+The bridge's standard input is a socket, over which the node passes one additional socket per agent. For each agent,
+the bridge starts a Ray actor, and copies bytes between the actor and the agent's socket until either side closes. If
+the cluster cannot be used, the bridge writes the reason back to the standard input socket and exits.
+
+The bridge owns the actors, so Ray stops them when the bridge exits, even if it is killed.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Packs an agent's programs for a Ray worker: the files in the home's `agents/` that its command refers to."""
+"""Packs an agent's program files so that they can be sent to a Ray worker.
+
+These are the files that the agent's command uses from the `agents/` directory in the node's home.
+"""
 
 from __future__ import annotations
 

@@ -153,10 +153,10 @@ class Worker:
             agents.workers[type(order)](order)
 
     async def _empty_cache(self, order: DeleteKept) -> None:
-        """Drop all cached chunks except those that this worker's most recent run may still need.
+        """Remove chunks from this worker's cache, in response to the deletion request `order`.
 
-        If `order` asks to delete that run's data, its chunks are dropped too. This is safe, because the node sends
-        `order` only after the affected runs have ended.
+        Chunks that the most recent run may still need are kept, unless `order` covers that run too. Removing them is
+        then safe, because the node sends `order` only after the affected runs have ended.
         """
         if is_deleted := order.covers(self._owner):
             self._roots = []

@@ -5,7 +5,7 @@
     node  → {"op": "task", "id": "t1", "key": "k1", "input": {…}, "dir": "…", "out": "…", "state": "…"}
     agent → {"op": "progress", "task": "t1", "value": 0.4, "note": "…"}  value from 0 to 1
     agent → {"op": "output", "task": "t1", "kind": "tool", "text": "…"}  shown to the borrower immediately
-    agent → {"op": "event", "task": "t1", "kind": "todos", "value": {…}} the same for `mesh.protocol.task_events`
+    agent → {"op": "event", "task": "t1", "kind": "todos", "value": {…}} see `mesh.protocol.task_events`
     agent → {"op": "effect", "key": "mail-17"}                           requests a once-only effect
     node  → {"op": "effect", "key": "mail-17", "granted": true}          else "before": "done" or "unknown"
     agent → {"op": "done", "key": "mail-17"}                             or "release" if the action failed
@@ -14,13 +14,13 @@
     node  → {"op": "cancel", "task": "t1"}                               end this task soon
     node  → {"op": "drain", "within_s": 10}                              write what you need, exit with 0
 
-The adapter of coding agents also receives the borrower's options with `task`, and more (`talk.py`):
+For a coding agent, `task` also contains the borrower's options, and there are two more messages (see `talk.py`):
 
     node  → {"op": "tell", "task": "t1", "words": {…}}                   or "reply", or "attended"
     agent → {"op": "planning", "task": "t1", "value": true}              no plan is approved yet
 
-`drain` is the node's last line. An effect is either answered before it, or never asked of the borrower. So an agent
-that exits when it reads `drain` leaves no effect granted and undone.
+`drain` is the last message that the node sends. Before sending it, the node answers every effect request that it has
+forwarded to the borrower. An agent can therefore exit when it reads `drain`, without missing a granted effect.
 
 Unknown fields and operations are ignored, and any other line is written to the agent's log. Because libraries also
 print, a message may follow other text on its line, and a task's last message may lack its newline.
@@ -118,9 +118,10 @@ def _parse_line(line: bytes) -> tuple[bytes, _Line | None]:
 
 
 def _broken_answer(line: bytes) -> str:
-    """Return "result" or "error" if an unparsable line looks like a malformed message of that type, or "".
+    """Detect a malformed `result` or `error` message in a line that is not valid JSON.
 
-    This also matches one line of a message that was printed with indentation.
+    Return the message type ("result" or "error"), or "" if the line looks like neither. This also detects a message
+    that the agent pretty-printed across several lines.
     """
     found = _ANSWER.search(line)
     if found is None:
@@ -432,10 +433,10 @@ class Dialogue:
             run.fail(message, retry_after_s=float(min(MAX_RETRY_AFTER_S, max(0, wait_s))))
 
     def _ended_by(self, said: _Line) -> Run | None:
-        """Return the run that a `result` or `error` message ends, or None if there is none.
+        """Return the run that the agent's `result` or `error` message ends, or None if the message ends no run.
 
-        A message with the wrong task ID fails the run. Ignoring it would cause a deadlock: the agent would wait for
-        the next task while the node waited for this one.
+        If the message has the wrong task ID, the run is marked as failed. Ignoring the message would cause a
+        deadlock: the agent would wait for its next task while the node waited for the result of the current one.
         """
         run = self._run
         if run is None or (self._last_task and said.task == self._last_task != run.order.task):

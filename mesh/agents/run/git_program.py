@@ -1,7 +1,9 @@
-"""Converts between git data and a task's repository. Runs in the sandbox, in the repository's top directory.
+"""Restores and saves the git state of a task's repository.
 
-    restore   recreates the history, the base, and the agent's earlier commits, branches, stashes and worktrees
-    update    resets a used repository to its state in a new tree, except for its objects and index, and restores it
+This program runs in the sandbox, in the repository's top directory. It has three commands:
+
+    restore   recreates the history, the base commit, and the agent's earlier commits, branches, stashes and worktrees
+    update    resets an existing repository to match a new tree, keeping its objects and index, then runs `restore`
     collect   records what the agent did with git. It takes no lock and changes nothing that git reads
 
 The data is in `.git/zenmesh`; `zenmesh.files.git.commits` describes it. This program imports only the standard

@@ -108,7 +108,7 @@ class GitSteps:
         self._collected = await in_thread(stamp_of_refs, space.task)
 
     def take_over(self, last: GitSteps) -> None:
-        """Reuse the previous turn's repository without restoring it."""
+        """Take over the git state of `last`, the previous turn, whose repository is still in place."""
         self._collected, self._repository = last._collected, last._repository
 
     async def collect(self) -> None:

@@ -16,9 +16,10 @@ LINE_S = 10.0  # the minimum interval between output lines about one stage of a 
 
 
 async def enter_image(context: AgentContext, order: RunTask, name: str, say: Callable[[str], None]) -> None:
-    """Run the agent's new processes in the image `name`, pulling it first. Raises ZenmeshError and OSError.
+    """Pull the container image `name` if needed, and run the agent's future processes in it.
 
-    Every pull update is reported as task progress. Only occasional lines are written to the output, through `say`.
+    Every update from the pull is reported as the task's progress. To keep the task's output short, only some updates
+    are also passed to `say`. Raises ZenmeshError and OSError.
     """
     short, stage, said = parse(name).tagged, "", -math.inf
 

@@ -197,8 +197,8 @@ class LinesAgent:
     async def _needs_process(self) -> bool:
         """Return True if the agent should start a new process now.
 
-        Return False if the current run has just moved here and its files must be restored first, or if the run has
-        already failed. As a side effect, a coding agent is switched to the run's container image.
+        Return False if the current run has already failed, or if it has just moved to this node and its files have
+        not been restored yet. As a side effect, this may apply the run's container image to future processes.
         """
         if self.run is None or self._proof is None:
             return True
@@ -318,10 +318,10 @@ class LinesAgent:
             await self._drain(dialogue)
 
     async def _serve_behind_services(self, dialogue: Dialogue, run: Run, value: bytes) -> None:
-        """Serve a run whose project needs services, such as a database, using a process started for that run alone.
+        """Serve a run whose project needs services, such as a database. The process serves only this one run.
 
-        The task is sent before the process reports that it is ready, so that the run's limits apply while the
-        services start.
+        The process cannot report that it is ready until the services have started. The task is sent without waiting
+        for that report, so that the run's limits also cover the startup of the services.
         """
         dialogue.say("start", resume=run.resumed, agent=self.context.name)
         await self._give(run, dialogue, value)
@@ -329,9 +329,10 @@ class LinesAgent:
             run.fail(self.context.log.last.removeprefix("[zenmesh] "))
 
     async def _settle_paused(self, run: Run, dialogue: Dialogue) -> None:
-        """Run the project's check and finish the run, keeping the agent's paused process for the next turn.
+        """Run the project's check command and finish the run, while the agent's process stays paused.
 
-        If the check fails and the agent gets another round to fix the problem, the run is not finished yet.
+        The process is kept for the next turn. If the check fails and the agent is allowed to try a fix, the run is
+        left unfinished.
         """
         dialogue.take_back()
         await run.close()
@@ -343,9 +344,9 @@ class LinesAgent:
                 self._standbys.ask(image)  # so that another task does not wait for a process to start
 
     async def _load_beside_files(self, dialogue: Dialogue) -> None:
-        """Wait for the agent's process to finish loading, and write the run's repository to disk in the meantime.
+        """Wait for the agent's process to load, and write the run's repository to disk in the meantime.
 
-        If the wait ends before the process has reported that it is ready, the process is paused.
+        If the wait is cut short while a run is pending, the partly loaded process is paused.
         """
         context = self.context
 
@@ -464,10 +465,11 @@ class LinesAgent:
         return bytes(value)
 
     async def _drain_for_move(self, run: Run, dialogue: Dialogue) -> None:
-        """Wait until the agent's pending effect requests are answered, then drain its process for a move.
+        """Ask the agent's process to exit so that its run can move to another node.
 
-        If the answers do not arrive in time, the move fails. Moving anyway could leave an effect that the borrower
-        has granted but that no agent performs.
+        First wait for the borrower to answer the agent's pending requests to perform effects (once-only actions). If
+        the answers do not arrive in time, the move fails. Without this wait, the borrower could grant an effect to a
+        process that has already exited, and the effect would never be performed.
         """
         dialogue.hold_effects()
         if await self._within(ANSWER_S, lambda: not dialogue.asked or dialogue.ended or run.outcome):

@@ -41,7 +41,11 @@ class LiveOutput:
         self._batching = False  # `send` is running
 
     def emit(self, event: Event) -> None:
-        """Queue a typed event. Dialogue events have a higher queue limit, since the agent may wait for a reply."""
+        """Queue an event to be sent to the node, or drop it if the queue is full.
+
+        The queue limit is doubled for dialogue events, such as questions, because the agent may be waiting for a
+        reply.
+        """
         if self._is_full(2 if isinstance(event, Talk) else 1):
             self._left_out += 1
         else:
@@ -74,9 +78,9 @@ class LiveOutput:
                 self._add(kind, text[start : start + LINE_BYTES])
 
     async def send(self) -> None:
-        """Report lines as they arrive, until cancelled.
+        """Send buffered output lines to the node in batches, until cancelled.
 
-        While this is not running, lines are buffered until the next `emit` or `flush`.
+        When this method is not running, lines stay in the buffer until the next call to `emit` or `flush`.
         """
         self._batching = True
         try:

@@ -36,7 +36,8 @@ Fingerprints = dict[bytes, bytes]  # by the outermost path
 class LocalFiles:
     """Tracks one run's local files, which are the workspace files that are not returned to the borrower.
 
-    The list of git-ignored paths comes from the last time that `files` packed the changes.
+    This class does not determine which paths git ignores. It uses the list that `files` recorded when it last packed
+    the agent's changes.
     """
 
     def __init__(self, context: AgentContext, files: RunFiles) -> None:
@@ -53,9 +54,9 @@ class LocalFiles:
     def _others_in_home(self) -> list[bytes]:
         """Return the paths of the settings and tools in the agent's home that could affect the project's check.
 
-        Paths that may contain the agent's conversation history are excluded. If the preset declares that the history
-        is stored in hidden directories, all non-hidden paths are included. For other agents, only known settings
-        paths are included, because the history could have any name.
+        The result includes well-known settings paths, and must never include the agent's conversation history. If the
+        agent's preset declares that the history is stored only in hidden directories, all non-hidden paths are safe
+        to include, so they are added.
         """
         with opened(self._space.state) as top:
             names = [name for name in names_in(top) if name != b"attachments"]  # the user sent these
@@ -68,7 +69,7 @@ class LocalFiles:
         return [path for path, one in found.items() if one not in (about.result.get(path), about.of_check.get(path))]
 
     def changed_in_result(self) -> list[bytes]:
-        """Return the paths that the setup created in the repository and the agent then changed."""
+        """Return the repository paths that were created by the setup command and later modified by the agent."""
         made = self._space.baseline.made.union(self._files.about.result)
         return self.of_agent(fingerprints(self._space.task, made.intersection(self._files.ignored)))
 
@@ -126,9 +127,9 @@ class LocalFiles:
                 (about.result if path in before else about.of_check)[path] = one
 
     def _remove_empty(self, paths: Mapping[bytes, bool]) -> set[bytes]:
-        """Remove empty directories, and return their paths.
+        """Remove the empty directories among `paths`, and return the paths that were removed.
 
-        A directory is kept if it was already empty when the borrower sent it, or if the setup created it.
+        Two kinds of directory are kept: those that the borrower sent empty, and those that the setup command created.
         """
         sent = self._space.baseline.stamps
         emptied = {parent for path in sent.keys() - paths.keys() for parent in parents(path)}

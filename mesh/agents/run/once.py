@@ -115,8 +115,8 @@ class OnceAgent:
     async def _conclude(self, run: Run, ended: Ended, output: IO[bytes]) -> None:
         """Set the run's outcome from the program's exit status and output.
 
-        If the borrower requested the exact output bytes, they are attached to the outcome, unless the borrower can
-        reconstruct them from the JSON result.
+        If the borrower requested the program's exact output, the raw bytes are attached to the outcome. They are
+        omitted if the borrower can reconstruct them from the JSON result.
         """
         output.seek(0)
         head = output.read(MAX_VALUE + 1)
@@ -155,7 +155,7 @@ class OnceAgent:
         return RunEnded(run=name, error=f"the output exceeds {MAX_VALUE} bytes as JSON: write files instead")
 
     async def _report_progress(self, order: RunTask) -> None:
-        """Report the last line of standard error as progress, since long-running programs print it there."""
+        """Periodically report the program's latest line of standard error as the task's progress, until cancelled."""
         reported = ""
         while True:
             await trio.sleep(TELL_S)

@@ -1,13 +1,17 @@
-"""Runs a project's setup before the agent and its check afterwards. Both are borrower commands, run in the sandbox.
+"""Runs a project's setup command before the agent starts, and its check command after the agent finishes.
 
-A setup's *result* is every file that the setup creates, in the repository and in the home. The result is cached
-before the agent starts, and the same borrower's later tasks from the same directory receive a copy. These files never
-count as changes. A cached result is looked up by the setup's declared inputs (see `setup_files.py`), and is valid as
-long as every file that the setup read is unchanged.
+Both commands come from the borrower, and run in the sandbox.
 
-A check that passes must also pass on a fresh checkout of the returned files. To ensure this, the setup is brought up
-to date before the check, the check is repeated if it edited any files, and the agent's other local files are recorded
-(see `local_files.py`).
+The *setup result* consists of all files that the setup command creates, in the repository and in the agent's home.
+These files are never returned to the borrower as changes. They are cached before the agent starts, and are copied
+into later tasks that the same borrower sends from the same directory. The cache key is derived from the setup's
+declared inputs (see `setup_files.py`). A cached result stays valid until a file that the setup read changes.
+
+If the check passes here, it should also pass on a fresh checkout of the returned files. Three steps support this:
+
+- An outdated setup is rerun before the check.
+- The check is repeated if it edited any files.
+- Files that the agent created but that will not be returned are recorded (see `local_files.py`).
 """
 
 from __future__ import annotations
@@ -217,7 +221,10 @@ class ProjectSteps:
         return _Inputs(self._files.key(*parts, *services, *self.commands.env).name, contents, changes)
 
     def _readable(self, changes: bytes | None) -> set[bytes]:
-        """Return the paths that a setup can read: the files of a fresh checkout, and git's refs. This blocks."""
+        """Return the paths that the setup command can read. This blocks.
+
+        These are the files that a fresh checkout would contain, and the files that store git's refs.
+        """
         space, store = self._context.workspace, self._context.host.chunks
         new = () if changes is None else entries_of(changes, store)
         paths = {*space.baseline.stamps, *(entry.path for entry in new if entry.kind is not Kind.DIRECTORY)}
@@ -230,9 +237,9 @@ class ProjectSteps:
         return {path for path, _ in now.items() - about.reads.items()}
 
     def _source(self) -> list[object]:
-        """Return the part of the cache key that identifies the borrower's directory and its ignore rules.
+        """Return the part of the setup's cache key that identifies the borrower's source directory and ignore rules.
 
-        The result is empty for a run that moved to this node, because its source directory is unknown.
+        Return an empty list for a run that moved here from another node, because its source directory is unknown.
         """
         if (sent := self._order.files) is None:
             return []
@@ -253,7 +260,11 @@ class ProjectSteps:
         return parts
 
     async def _new_inputs(self, changes: bytes | None) -> _Inputs | None:
-        """Return the setup's current inputs, or None if the setup result in the workspace is already up to date."""
+        """Return the setup command's current inputs if it needs to run, or None if it does not.
+
+        It does not need to run if the project has no setup command, or if the workspace already contains up-to-date
+        results from an earlier run.
+        """
         about = self._files.about
         if not self.commands.setup:
             # A fresh checkout does not have what an earlier setup created.
@@ -363,7 +374,10 @@ class ProjectSteps:
         return "" if saved else "the lender has no space to cache the result, or cannot read it"
 
     def _ignore_new_files(self, before: set[bytes]) -> None:
-        """Make git ignore what the setup created, except empty directories, where the agent may later add files."""
+        """Make git ignore the files that the setup command created. `before` lists the paths that existed earlier.
+
+        Empty directories are not ignored, because the agent may later add files to them.
+        """
         space, ignored = self._context.workspace, set[bytes]()
         found = paths_in(space.task, space.baseline, ignored.add)
         made = _made(found, before)
@@ -446,9 +460,9 @@ def _some(paths: Iterable[bytes]) -> str:
 
 
 def _kinds(paths: Collection[bytes]) -> str:
-    """Format a list of paths, showing only the shallowest path for each file name.
+    """Format `paths` for a message. Of the paths that share a file name, only the least nested one is shown.
 
-    This keeps the list short in a repository with, for example, 100 `package.json` files.
+    This keeps the message short in a repository with, for example, 100 `package.json` files.
     """
     topmost = {os.path.basename(path): path for path in sorted(paths, key=lambda path: -path.count(b"/"))}
     others = len(paths) - len(topmost)
@@ -464,10 +478,10 @@ def _named(paths: Sequence[bytes]) -> tuple[str, ...]:
 
 
 def _made(found: Mapping[bytes, bool], before: set[bytes]) -> dict[bytes, bool]:
-    """Return the new paths: those that are in `found` but not in `before`.
+    """Find the paths that are in `found` but not in `before`. A new directory is listed without its contents.
 
-    A new directory is listed once, without its contents. The result maps each path to True if it is, or contains, a
-    file that git does not ignore.
+    Return a dict with these paths as keys. The value is True for a file that git does not ignore, and for a directory
+    that contains such a file.
     """
     new = {path: is_file for path, is_file in found.items() if path not in before}
     with_files = {one for path, is_file in new.items() if is_file for one in (path, *parents(path))}

@@ -302,14 +302,18 @@ class Run:
             await self._files.put_away()
 
     def release(self) -> None:
-        """Release the workspace that this warm run is holding, so that other agents do not wait for it."""
+        """Release this finished run's hold on the conversation's workspace, so that other agents do not wait for
+        it.
+        """
         self._files.release()
 
     async def fill_early(self) -> None:
-        """Write the run's files to the agent's directories early, while the agent's process is still loading.
+        """Write the run's files to the agent's directories while the agent's process is still loading.
 
-        This does nothing if the project sets an image or environment variables, which require a new process. It also
-        does nothing if the files come from a checkpoint or from the lender's own project.
+        This is an optimization, and is skipped in two cases:
+
+        - The project sets an image or environment variables, so the loading process will have to be replaced.
+        - The files come from a checkpoint or from the lender's own project.
         """
         order = self.order
         project = self._project.commands
@@ -454,7 +458,7 @@ class Run:
         return with_refused("; ".join(filter(None, (*packages, warning))), self.refused)
 
     def tell_agent(self, sentence: str) -> None:
-        """Add a note for a coding agent to read before its prompt. Other agents ignore it."""
+        """Queue a note that is sent to the agent before its prompt. Only coding agents receive these notes."""
         self.notes.append(sentence)
 
     def note(self, sentences: list[str]) -> None:
@@ -464,7 +468,10 @@ class Run:
             self.live.write("stderr", f"{NOTE_TAG}{sentence}\n".encode(errors="replace"))
 
     async def _complete_order(self) -> RunTask:
-        """If the task works on the lender's project, add its files and commands to the order. Raises ZenmeshError."""
+        """Return the run's order, completing it first if the task works on the lender's own project.
+
+        Such an order arrives without files or commands, so they are added from that project. Raises ZenmeshError.
+        """
         context = self._context
         if not self.order.works_on or self._is_complete:
             return self.order
@@ -552,9 +559,10 @@ class Run:
         return reported
 
     async def _save_meanwhile(self) -> None:
-        """Save periodic checkpoints, starting once the agent has reported whether it is in plan mode.
+        """Save periodic checkpoints while the agent is working.
 
-        An agent may write files at startup even in plan mode, and those changes must not be saved.
+        The first checkpoint waits until the agent has reported whether it is in plan mode. File changes made in plan
+        mode must not be saved, and an agent may write files as soon as it starts.
         """
         await self._context.changes.until(lambda: self.talk.knows_mode)
         await save_meanwhile(self.order.run, self._files, self._save_changes, self._context.report)
@@ -571,8 +579,8 @@ class Run:
     async def _save_changes(self, tell: Callable[[str], None]) -> bytes | None:
         """Pack the agent's file changes so far for a checkpoint, and return their root chunk ID.
 
-        In plan mode, return only the changes that the run started with. The agent must not edit files in that mode,
-        but not every agent enforces this.
+        In plan mode, return the changes that existed when the run started, and ignore any new ones. Editing files is
+        not allowed in plan mode, but some agents do it anyway.
         """
         return self.order.changes if self.talk.planning else await self._pack_changes(tell)
 
@@ -662,9 +670,10 @@ class Run:
             self.outcome = replace(ended, check=check, error=why)
 
     async def _needs_check(self, ended: RunEnded) -> bool:
-        """Return True if the project's check still needs to run on a chat turn's changes.
+        """Return True if the project's check command needs to run on the changes from this chat turn.
 
-        If so, the changes are first sent as a checkpoint, so that the user can read them while the check runs.
+        The check is skipped if there are no changes, or if the same files have already passed it. Before returning
+        True, this may send a checkpoint, so that the user can read the changes while the check runs.
         """
         order, passed = self.order, self.order.chat.passed
         await self._git.collect()
@@ -737,10 +746,10 @@ class Run:
         self._context.report(report)
 
     def _failed_upstream(self, ended: RunEnded, failure: UpstreamError) -> RunEnded:
-        """Return the run's outcome after an error from the model server.
+        """Return a copy of the outcome `ended`, updated to report the model server error `failure`.
 
-        If the model is permanently unavailable, and the task rather than the lender may have selected it, the error
-        is attributed to the task. The task then fails, but the lender's pool is not paused.
+        Most such errors are attributed to the lender. The exception is a permanent error for a model that the task
+        may have selected itself. That error fails the task, and does not pause the lender's pool.
         """
         ended = replace(ended, value=None, error=failure.reason)
         if failure.never_passes and self._may_have_chosen_model():

@@ -92,9 +92,10 @@ class RunFiles:
 
     @property
     def continues_conversation(self) -> bool:
-        """Whether this run continues a conversation that an agent has already worked on through zenmesh.
+        """Whether this run continues a conversation that has had an earlier turn in zenmesh.
 
-        The first turn of an imported conversation does not count, even though it has a history.
+        This is False for the first turn after a conversation is imported, because that history was created outside
+        zenmesh.
         """
         order = self._order
         if order.repo and order.changes is None and order.conversation == order.task:
@@ -243,8 +244,8 @@ class RunFiles:
     def _date_sources(self) -> None:
         """Set each changed file's mtime to the time when its new contents arrived on this node.
 
-        With the borrower's original mtime, a changed file could look older than the cached build output, and build
-        tools would not rebuild it.
+        If the borrower's original mtime were kept, a changed file could look older than the cached build output, and
+        build tools would skip the rebuild.
         """
         self._note_times()
         self._space.touch(self.about.times, self.about.times)
@@ -353,10 +354,13 @@ class RunFiles:
         return None if only_installed else root
 
     async def keep(self, ended: RunEnded, *, workspace: bool, in_place: bool = False) -> None:
-        """Cache the workspace for the next turn, and the unchanged files for later tasks. Call this after packing.
+        """Cache the run's files for reuse. Call this after the run's results have been packed.
 
-        Set `in_place` if the agent's process is still alive. The files then stay where they are until `take_over` or
-        `put_away` is called.
+        If `workspace` is true, the workspace is cached for the conversation's next turn. Unchanged repository files
+        are cached for later tasks.
+
+        Set `in_place` if the agent's process is still alive. The files then stay in the agent's directories until
+        `take_over` or `put_away` is called.
         """
         if (
             workspace
@@ -399,10 +403,10 @@ class RunFiles:
             self.hold = None
 
     def _note_sources(self, changes: bytes | None) -> None:
-        """Record the files that this turn changed, in the workspace's cache metadata.
+        """Record the paths that this turn changed in the workspace's cache metadata.
 
-        The next turn may start without these changes. Cached build output that depends on them would then be stale,
-        so the files must be treated as modified.
+        If the next turn starts without these changes, the cached build output will be stale. The recorded paths let
+        that turn mark the files as modified, so that build tools rebuild the output.
         """
         entries = () if changes is None else files.entries_of(changes, self._store)
         deleted = () if changes is None else map(os.fsencode, files.deleted(changes, self._store))

@@ -94,10 +94,10 @@ def _by_name(paths: Iterable[bytes]) -> dict[bytes, list[bytes]]:
 
 
 def _named(words: Iterable[str], by_name: Mapping[bytes, list[bytes]]) -> set[bytes]:
-    """Return the repository paths that any of `words` may refer to. The words come from a command or a script.
+    """Return the repository paths that a command or script may refer to, given its `words`.
 
-    A path matches if it ends with the word, because the command may change to any directory before it uses a relative
-    path.
+    A path matches if it ends with one of the words. Matching by suffix is necessary because the command may change
+    directory before it uses a relative path.
     """
     names = {os.fsencode(name) for word in words for name in (word, _START.sub("", word), *_RECIPES.get(word, ()))}
     paths = (path for name in {os.path.basename(name) for name in names} for path in by_name.get(name, ()))

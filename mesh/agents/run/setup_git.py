@@ -1,8 +1,10 @@
-"""Tracks how a setup uses `.git`, which is recreated for each turn.
+"""Tracks how a project's setup command uses `.git`, which is recreated for each turn.
 
-Git settings and hooks, such as those written by husky and pre-commit, are part of the setup's result. Refs and
-submodules are treated as inputs: if a setup read or wrote them, it runs again whenever they change. All functions
-block, and never follow symlinks.
+Git settings and hooks that the command writes, for example through husky or pre-commit, are cached with its other
+output. Refs and submodules are treated as inputs: if the command read or wrote them, it is rerun whenever they
+change.
+
+All functions block, and never follow symlinks.
 """
 
 from __future__ import annotations

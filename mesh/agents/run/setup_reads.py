@@ -52,9 +52,9 @@ class Reads:
             await trio.sleep(GATHER_S)
 
     def end(self) -> set[bytes]:
-        """Stop watching, and return the opened paths.
+        """Stop watching, and return the paths that were opened.
 
-        If all files in a directory were opened, the directory itself is included, with a trailing slash.
+        If every file in a directory was opened, the result also includes that directory, with a trailing slash.
         """
         if self._queue >= 0:
             self._read()
@@ -79,7 +79,8 @@ class Reads:
 def state_of(top: Path, read: Collection[bytes], paths: Iterable[bytes]) -> dict[bytes, bytes]:
     """Return a hash for each path in `read`. This blocks.
 
-    A file's hash covers its contents. A directory's hash covers the names in `paths` that are inside the directory.
+    For a file, the hash is computed from its contents. For a directory (a path with a trailing slash), it is computed
+    from the names of all `paths` under that directory.
     """
     below = {name: sha256() for name in read if name.endswith(b"/")}
     for path in sorted(paths) if below else ():

@@ -1,15 +1,15 @@
-"""Standbys: preloaded processes that let an agent start immediately after its process exits or a run moves here.
+"""Manages standbys: agent processes that are started in advance, so that an agent does not wait for one to load.
 
-A process reports that it is ready once it has loaded and before it touches any files, so a standby can become any
-agent of its type. The standby waits in its own directories. When an agent takes it, the agent's files are moved into
-those directories, and the process receives "start".
+An agent takes a standby when its own process exits, or when a run moves to this node. A loaded standby has not
+touched any files yet, so any agent of its type can use it. The standby waits in its own directories. When an agent
+takes it, the agent's files are moved into those directories, and the process receives the "start" message.
 
-A pool of coding agents starts a standby when one of its agents becomes warm, and keeps it until it is used or
-`warm_s` has passed. That standby runs in the same image as the warm agent's turn, and serves only runs with that
-image. An image can run its own code in any process, so a standby in an image is paused while it waits, and is not
-restarted if it exits.
+A pool of coding agents starts a standby when one of its agents finishes a turn and keeps its process for the next
+one. The standby is kept until it is used, or for at most `warm_s` seconds. It runs in the same container image as
+that turn, and serves only runs with that image. Because an image can contain untrusted code, a standby in an image is
+paused while it waits, and is not restarted if it exits.
 
-Opening a chat also requests a standby. Such a standby has no borrower data, so any run without an image may use it.
+A standby is also started when a user opens a chat. It has no borrower data, so any run without an image may use it.
 """
 
 from __future__ import annotations
@@ -76,8 +76,8 @@ class Standbys:
     def ask_early(self) -> None:
         """Request a standby process speculatively, for a task that may never arrive.
 
-        This does nothing if a standby for a container image is currently requested, so that it does not replace that
-        request.
+        The pool tracks only one request at a time. If there is an unexpired request for a standby with a container
+        image, that request takes priority and this call does nothing.
         """
         if self._image is None or trio.current_time() >= self._asked_until:
             self.ask()
@@ -194,8 +194,8 @@ class Standbys:
     async def _until_ended(self, standby: Standby) -> Ended:
         """Wait for a standby process to exit, and return how it ended.
 
-        If the pool has no permanent standbys, the process was started on request, and is killed when that request
-        expires.
+        If the pool is not configured to keep standbys permanently, the process is temporary. It is killed when the
+        request that started it (see `ask`) expires.
         """
         while not self._shared.setup.pool.standby:
             if trio.current_time() >= self._asked_until:

@@ -1,8 +1,9 @@
 """The states of a run on its agent, and the possible sources of its files.
 
-    NEW ──it gets its files, by one `Start`──► FILLED ──open──► OPEN ◄──► WORKING
+    NEW ──receive files (see `Start`)──► FILLED ──open──► OPEN ◄──► WORKING
 
-A run is reopened for each additional process or round, and it can end in any state except WORKING.
+A run is opened again when its process is replaced, and when the agent gets another attempt after a failed check. It
+can end in any state except WORKING.
 """
 
 from __future__ import annotations

@@ -96,8 +96,8 @@ class BorrowerInput:
     async def prepare(self, tell: Callable[[str], None] = lambda sentence: None) -> None:
         """Prepare the borrower's input for the agent's next process. Raises OSError and ZenmeshError.
 
-        This unpacks the attachments and personal files, and sets `members` to the extra JSON fields that are sent to
-        the agent with the task.
+        This unpacks the attachments and the borrower's personal files. It also builds `self.members`, a dict of extra
+        JSON fields for the message that sends the task to the agent.
         """
         order, attended, all_words = self._order, self._attended, list(self._words.values())
         self._due.clear()

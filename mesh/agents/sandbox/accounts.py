@@ -17,9 +17,9 @@ from pathlib import Path
 
 @cache  # a directory service can be slow
 def account_files(etc: Path = Path("/etc")) -> dict[str, bytes]:
-    """Return patched contents for `passwd` and `group` that include this process's user and group, by file name.
+    """Return copies of the `passwd` and `group` files with entries added for this process's user and group.
 
-    A file that already has the entry is omitted.
+    The result maps each file name to its new contents. A file is omitted if it already has the required entry.
     """
     files = {}
     for name in ("passwd", "group"):

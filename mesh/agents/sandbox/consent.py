@@ -1,8 +1,9 @@
 """Stores the user's consent to the hosts and tools that a repository needs for local checks.
 
-`project check --allow` finds the tools in the user's shell, and stores their paths along with the directories that
-they need. The node uses these stored paths, and never searches its own PATH. Consent applies to the exact set of
-requirements, so a project cannot combine an approved tool with a new host.
+`zenmesh project check --allow` looks up the tools on the user's PATH, and stores their paths along with the
+directories that they need. The node uses these stored paths, and never searches its own PATH.
+
+Consent covers one exact set of hosts and tools. If a project adds a host, for example, the user must consent again.
 """
 
 from __future__ import annotations
@@ -35,9 +36,9 @@ prepare(Consent)
 
 
 def consent_file(agents: Path, origin: bytes, hosts: Sequence[str], tools: Sequence[str]) -> Path:
-    """Return the path of the file that stores consent to these hosts and tools for one repository.
+    """Return the path of the file that stores the user's consent for one repository to use `hosts` and `tools`.
 
-    `agents` is the home's `agents` directory, and `origin` is the repository's `Root.origin`.
+    `agents` is the `agents` directory in the node's home. `origin` identifies the repository (see `Root.origin`).
     """
     needs = sha256(lend_options(sorted(hosts), sorted(tools)).encode()).hexdigest()[:32]
     return agents / ".allowed" / f"{origin.hex()}-{needs}"

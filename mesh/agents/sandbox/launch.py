@@ -50,8 +50,8 @@ class Launch:
 def launch_of(pool: Pool, *, on_image: bool = False) -> Launch:
     """Return the command that starts an agent of `pool`.
 
-    Set `on_image` if the agent runs in a container image. A coding agent then still runs from the lender's files, but
-    any other program must come from the image.
+    Set `on_image` if the agent runs in a container image. A coding agent is always started from the lender's own
+    installation, even in an image. Any other kind of program must be installed in the image.
     """
     command, environment = pool.command, _environment(pool)
     python, seen = ((*lender.python(), *_PYTHON[1:]), lender.inside) if on_image else (_PYTHON, str)
@@ -93,7 +93,10 @@ def proxy_options(pool: Pool, environment: Mapping[str, str]) -> dict[str, str]:
 
 
 def _options(pool: Pool) -> list[str]:
-    """Return the adapter's options. A conversation can move only between agents with the same `--name`."""
+    """Return the command-line options for the ACP adapter.
+
+    `--name` identifies the kind of coding agent. A conversation can be continued only by an agent with the same name.
+    """
     mode = PRESETS[pool.preset].mode if pool.preset else ""
     knows = KNOWS_DIR if pool.knows else ""
     variables = variables_of(PRESETS[pool.preset], pool) if pool.preset else {}

@@ -61,13 +61,13 @@ def explained(type_: str, lack: Lack, awaits_consent: bool = False) -> str:
 
 
 def equipped(pool: Pool, project: Project, programs: Sequence[str] = ()) -> Pool:
-    """Return a copy of the local check pool that provides what `project` requires. This blocks.
+    """Return a copy of `pool`, which runs local checks, with the hosts and tools that `project` requires.
 
-    The copy adds `programs` as tools, allows the project's hosts, and uses the user's package mirrors.
+    The copy adds `programs` as tools, allows the project's hosts, and uses the user's package mirrors. This blocks.
 
-    A cloned project must not be able to reach the user's machine or local network. Hosts given as IP addresses are
-    therefore dropped, and the gateway rejects names that resolve to private addresses. If the gateway serves a mirror
-    under the public registry's address, the mirror's own host stays blocked.
+    The project may be untrusted, so it must not be able to reach the user's machine or local network. Hosts that it
+    lists as IP addresses are therefore dropped, and the gateway rejects names that resolve to private addresses. A
+    PyPI or npm mirror is reachable only through the public registry's address, which the gateway intercepts.
     """
     tools = [*pool.tools, *programs]
     wanted = set(_closed_hosts(pool, project))

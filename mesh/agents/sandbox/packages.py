@@ -61,8 +61,8 @@ _SHARED = {"uv", "pipx", "pnpm", "mise", "rustup", "virtualenv", "man", "doc"} |
 def is_installed(path: bytes) -> bool:
     """Return True if `path`, relative to an agent's home, is a top-level location for packages or caches.
 
-    In `.local/share`, only known package directories match, and `.local/state` never does. Agents store their
-    sessions in those two directories, and sessions must not be mistaken for packages.
+    This matches `.cache` and the entries of `.local`. The exceptions are `.local/state` and `.local/share`, where
+    agents store their sessions. Inside `.local/share`, only known package directories match.
     """
     match os.fsdecode(path).split("/"):
         case [".cache"]:

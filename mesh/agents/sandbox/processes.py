@@ -79,9 +79,10 @@ class Ended:
 
 
 def script_of(command: Sequence[str]) -> int | None:
-    """Return the index in `command` of the file to run, or None if no argument is a path to such a file.
+    """Return the position in `command` of the script or executable file that it runs.
 
-    For an interpreter, this is the script argument. Otherwise it is the program itself, if given as a path.
+    If `command` runs a script with an interpreter, return the position of the script. Otherwise, return 0 if the
+    program is given as a path, and None if it is a bare name.
     """
     if _INTERPRETER.fullmatch(os.path.basename(command[0])):
         for index, word in enumerate(command[1:], 1):
@@ -282,9 +283,10 @@ class Launcher:
         self._lock = trio.Lock()
 
     async def open(self) -> None:
-        """Start the fork server early, because an upgrade may replace its source while the node is running.
+        """Start the fork server now, rather than on first use.
 
-        If starting it fails, the first `start` tries again.
+        A later start could load a different version of its code, if zenmesh is upgraded while the node is running. If
+        the fork server fails to start, the next call to `start` tries again.
         """
         async with self._lock:
             with suppress(OSError):

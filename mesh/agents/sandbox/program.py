@@ -1,6 +1,7 @@
 """The command line and environment of one agent's process: what it sees, and at which paths.
 
-A closed sandbox has fixed paths, so files that name them (a venv, a coding agent's history) work after a move:
+A closed sandbox uses the same paths on every node. Files that contain absolute paths, such as a venv or a coding
+agent's history, therefore keep working when a run moves to another node. The paths are:
 
     /task  /out  /home/agent  /agent    the directories task, out, state and work, each a mount of its own
     /tmp  /dev/shm                      on disk, and new for each process
@@ -9,7 +10,8 @@ A closed sandbox has fixed paths, so files that name them (a venv, a coding agen
     /run/python                         the package `zenmesh`, read-only
     /run/lender                         on an image: the lender's system, read-only
 
-Other agents see their four directories in one mount, at the real path, and can rename files between them.
+Outside a closed sandbox, an agent sees its four directories at their real paths. They share one mount, so the agent
+can rename files from one directory to another.
 """
 
 from __future__ import annotations
@@ -78,7 +80,11 @@ def keeps_process(pool: Pool) -> bool:
 
 
 def write_shared_files(shared: Path) -> None:
-    """Write the files that all sandboxes mount: hosts, accounts, preset settings, and a symlink to `zenmesh`."""
+    """Write the files that all sandboxes mount into the directory `shared`.
+
+    These are the `hosts`, `passwd` and `group` files, each preset's settings files, and a symlink to the `zenmesh`
+    package.
+    """
     (shared / "python").mkdir(mode=0o700, parents=True, exist_ok=True)
     texts = {shared / "hosts": f"127.0.0.1 localhost {socket.gethostname()}\n::1 localhost ip6-localhost\n"}
     for name, preset in PRESETS.items():
@@ -113,9 +119,9 @@ class Setup:
 
     @property
     def of_project(self) -> object | None:
-        """The project's image and environment variables, or None if the project sets neither.
+        """The project's container image and environment variables, or None if the project sets neither.
 
-        If either is set, the borrower's code may run as soon as a process starts.
+        Both let the borrower run code in a process from the moment that it starts, for example through LD_PRELOAD.
         """
         return (self.image, self.env) if self.image or self.env else None
 
@@ -138,7 +144,7 @@ class Setup:
     def stays_warm(self) -> bool:
         """Whether an agent's process may be kept alive between the turns of a conversation.
 
-        This requires a closed sandbox. Without one, the process could replace its own directories.
+        This is allowed only in a closed sandbox, where the process cannot replace the directories that it works in.
         """
         return bool(self.pool.coding_agent and self.pool.warm_s) and self._closed
 
@@ -220,9 +226,10 @@ class Setup:
 
     @cached_property
     def _links(self) -> dict[Path, Path]:
-        """Return the symlinks to recreate in the sandbox, mapped to their targets.
+        """Return the symlinks to recreate in the sandbox, as a dict of path to target.
 
-        These are the symlinks outside the system directories through which a tool or the pool's program is started.
+        They are needed when a tool or the pool's program is started through a symlink that is outside the system
+        directories.
         """
         program = Path(self.pool.command[0])
         is_link = program.is_absolute() and os.path.islink(program) and not is_below(program, SYSTEM)
@@ -276,10 +283,10 @@ class Setup:
         return [*shown, *(Mount(source, target, writable=True) for source, target in own.items())]
 
     def _ca_store_mounts(self, space: Workspace) -> list[Mount]:
-        """Return mounts that replace the system's CA bundle with the gateway's, which extends it.
+        """Return mounts that replace the system's CA bundle with one that also contains the gateway's CA certificate.
 
-        Some programs, such as wget, ignore variables like SSL_CERT_FILE. A process can start before the gateway has
-        written the bundle, so the file is created here. The gateway then writes to the same file.
+        This is needed for programs such as wget, which ignore variables like SSL_CERT_FILE. If the gateway has not
+        written its bundle yet, an empty file is created and mounted, and the gateway fills it in later.
         """
         (bundle := space.sockets / BUNDLE).touch()
         if self.image is None:

@@ -147,9 +147,10 @@ def _covers(mounts: Iterable[Mount], hidden: Sequence[Path]) -> Iterator[tuple[P
 
 
 def _open() -> list[str]:
-    """Return the bubblewrap options for an open sandbox.
+    """Return the bubblewrap options for an open sandbox, which exposes most of the machine to the agent.
 
-    They drop the capabilities with which an agent could remove the mounts that hide secret paths.
+    The options drop CAP_SYS_ADMIN and CAP_SYS_PTRACE, so that the agent cannot unmount whatever hides the node's
+    secrets.
     """
     drops = ["--cap-drop", "CAP_SYS_ADMIN", "--cap-drop", "CAP_SYS_PTRACE"]
     return ["--dev-bind", "/", "/", "--unshare-pid", "--proc", "/proc", *drops]

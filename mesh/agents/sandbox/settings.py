@@ -1,10 +1,10 @@
-"""Writes the package manager and git settings that normally live in a user's home, as the sandbox's system settings.
+"""Writes package manager and git settings for a sandbox, in place of those that a user's home would provide.
 
-Because they are system settings, the project's own files take precedence, except for a `.yarnrc`. There are three
-kinds:
+They are installed as system-wide settings, so the project's own settings files (except `.yarnrc`) override them.
+Three kinds of settings are written:
 
-- Settings inferred from the project's lock files. Teams usually keep these in each developer's home. Without them,
-  a single `uv add` would move every package to the public index.
+- Package index settings, inferred from the project's lock files. Without them, a single `uv add` would switch every
+  package in the lock file to the public index.
 - The lender's extra indexes, if their hosts are allowed. Passwords and tokens are removed.
 - URL rewrites that make git fetch from allowed hosts over HTTPS, because the sandbox has no SSH key.
 """
@@ -114,8 +114,8 @@ def _npm(task: Path, paths: Collection[bytes], pool: Pool) -> Iterator[str]:
 def _yarn(task: Path, paths: Collection[bytes], pool: Pool) -> Iterator[str]:
     """Yield the lines of Yarn 1's system settings file.
 
-    Yarn 1 reads only command-line options from that file, so the first line is an option that loads the same file
-    again as a regular yarnrc.
+    Yarn 1 reads only command-line options from this file, and ignores ordinary settings. As a workaround, the first
+    line is a `--use-yarnrc` option that makes Yarn load the same file again as a regular settings file.
     """
     if settings := _registries(_texts(task, paths, (b"yarn.lock",), MAX_LOCKS), pool):
         yield f'--use-yarnrc "{YARNRC}"'

@@ -11,11 +11,11 @@ A fork costs 1.5 MB. An agent in bubblewrap does not need one, because its PID n
 
 From the control socket, the supervisor first reads what to start (`marshal`, see `processes.py`). TERM then asks the
 agent to exit, and EOF kills it immediately. Once no descendant is left, the supervisor reports how the agent ended.
-The stream also ends whenever the node dies, for any reason.
+If the node dies for any reason, the supervisor sees EOF and kills the agent.
 
 PAUSE stops all of the agent's processes, and is acknowledged with the same byte once they have stopped. RESUME
-continues them. A process can make the kernel wake it with a timer that sends SIGCONT, so a paused agent that runs is
-killed.
+continues them. A process could resume itself with a timer that sends SIGCONT, so the supervisor kills any agent that
+runs while it should be paused.
 
 WATCH is acknowledged with the same byte once the agent has run since the last acknowledgement. An idle agent uses no
 additional memory, processes or disk, so neither the supervisor nor the node measures it. The supervisor checks once
@@ -167,9 +167,10 @@ class _Tree:
         return _reap()[0].get(self.agent)
 
     def end(self) -> int:
-        """Kill all of the agent's processes, and wait for them to exit.
+        """Kill all of the agent's processes, wait for them to exit, and return the agent's exit status.
 
-        Return the agent's exit status. The value is accurate only if `status()` has not already reaped the agent.
+        If `status()` has already reaped the agent, its real exit status is no longer available, and the result is
+        `-SIGKILL`.
         """
         return _end_all(self.agent).get(self.agent, -signal.SIGKILL)
 
@@ -277,10 +278,10 @@ class _Activity:
 
 
 class _Alarms:
-    """A thread that wakes a sandbox's supervisor when the sandbox has used CPU time.
+    """A thread that polls the CPU clocks of all sandboxes, and wakes a sandbox's supervisor if it has been active.
 
-    This thread reads only CPU clocks. Each supervisor reads /proc itself, so an agent that is slow to measure does
-    not delay the checks of other agents.
+    The slower work of measuring resource usage in /proc is left to each supervisor, so that one agent cannot delay
+    the monitoring of the others.
     """
 
     def __init__(self) -> None:
@@ -322,9 +323,10 @@ def _next_look() -> float:
 
 
 def _supervise_in_fork(handles: list[int]) -> int:
-    """Fork a supervisor, and return its process ID, or 0 on failure.
+    """Fork a supervisor process for one agent, and return its process ID, or 0 if the fork fails.
 
-    This closes `handles` in the current process, except that the control socket stays open on success.
+    `handles` are the agent's file descriptors. The parent closes its copies, except that it keeps the control socket
+    open after a successful fork.
     """
     try:
         child = os.fork()
@@ -400,10 +402,10 @@ def _supervise(tree: _Tree, handles: list[int]) -> None:
 
 
 def _watch(tree: _Tree, control: socket.socket, quota: dict[str, int]) -> tuple[int | None, str]:
-    """Execute the node's orders and enforce the limits until the agent exits or must be killed.
+    """Execute the node's orders and enforce the resource limits until the agent exits or must be killed.
 
-    Return (exit status, reason to kill). The status is None if the agent has not exited, and the reason is empty if
-    it need not be killed.
+    Return a tuple of the agent's exit status (None if it is still running) and the reason for killing it ("" if there
+    is none).
     """
     activity, is_limited = _Activity(tree), any(quota.values())
     status, failure, is_asked, has_run = None, "", False, False
@@ -603,9 +605,10 @@ def _descendants(process: int) -> list[int]:
 
 
 def _children(process: int) -> list[int]:
-    """Return a process's children.
+    """Return the process IDs of a process's children.
 
-    The list may be incomplete while children are exiting, so callers must repeat the call until it is empty.
+    The list may be incomplete if some children are exiting. To kill all children, a caller must therefore repeat the
+    call until the list is empty.
     """
     children: list[int] = []
     if not _SUBREAPS:

@@ -75,9 +75,10 @@ def settings(root: str = "") -> list[str]:
 
 
 def secrets(shown: Iterable[str], root: str = "") -> Iterator[Path]:
-    """Yield the paths that the sandbox must hide.
+    """Yield the secret paths that the sandbox must hide.
 
-    These are the private key directories, and anything in `shown` that is under /etc and is not world-readable.
+    These are the system's private key directories, and any files under /etc that `shown` would expose but that are
+    not world-readable.
     """
     yield from (Path(root + path) for path in _KEYS if os.path.exists(root + path))
     for path in shown:

@@ -56,7 +56,10 @@ class ToolMounts:
 
 
 def needs_of(tools: Iterable[str], readable: Iterable[str] = ()) -> ToolMounts:
-    """Return the mounts that the sandbox needs to run `tools`. If program names clash, the earlier tool wins."""
+    """Return the mounts that the sandbox needs to run `tools`.
+
+    If several tools provide a program with the same name, the tool that is listed first takes precedence.
+    """
     needs = ToolMounts()
     seen: set[Path] = set()
     of_system: list[Path] = []  # their directories come last, or all of the system would shadow later tools

@@ -1,7 +1,9 @@
-"""A project's services, such as a database. They run alongside the setup, each turn and the check.
+"""Runs a project's services, such as a database, during the setup command, the agent's turns and the check command.
 
-Each sandbox has its own network, so the services are started separately in each sandbox, and share the limits of the
-command that runs there. `script.py` provides a wrapper that starts and stops them around a command, which is used for
-most agents. A coding agent's sandbox starts before the task and may outlive it, so `turn.py` starts and stops the
-services for each of its turns.
+Each sandbox has its own network, so each starts its own copy of the services. The services count toward that
+sandbox's resource limits.
+
+For most agents, `script.py` wraps the command in a script that starts and stops the services. A coding agent's
+sandbox starts before its task arrives and may outlive the task, so `turn.py` starts and stops the services for each
+turn.
 """

@@ -1,8 +1,10 @@
-"""The command prefix that runs services around a command.
+"""Builds a command prefix that starts a project's services, runs a command, and then stops the services.
 
-It is an `sh` script, so that it works in any root that can run a setup command. A service keeps its data in
-`$SERVICE_DATA`. That directory is empty for the setup, and is saved with the setup's result. Each turn and each check
-gets a copy, so the check sees the tables that the setup created, but never the rows that the agent added.
+The prefix is an `sh` script, so it works in any container image that can run a setup command.
+
+A service keeps its data in the directory `$SERVICE_DATA`. The directory is empty when the setup command starts, and
+is saved when the command ends. Each turn and each check starts from a copy of the saved data. For example, the check
+sees the tables that the setup created, but never the rows that the agent added.
 """
 
 from __future__ import annotations

@@ -60,7 +60,10 @@ def _split(text: str) -> tuple[set[tuple[str, ...]], list[str]]:
 
 
 def _imported(statement: str) -> Iterator[tuple[str, ...]]:
-    """Yield a tuple of words for each item in an import statement: the source module first, the bound name last."""
+    """Yield a tuple for each name that an import statement imports.
+
+    The first element is the source module. The last is the name that the statement binds, which may be an alias.
+    """
     source = " ".join(_SOURCE.findall(statement))
     for item in re.split(r"[,\n]", _SOURCE.sub("", statement)):
         if words := [word for word in re.findall(r"\w+|\*", item) if word != "import"]:
@@ -70,8 +73,8 @@ def _imported(statement: str) -> Iterator[tuple[str, ...]]:
 def _without_new_tests(lines: list[str], known: set[str]) -> list[str]:
     """Return `lines` with the newly added tests and their annotations removed.
 
-    `known` contains the names of the existing tests. A new test with one of these names is not removed, because it
-    would replace the existing test and so counts as a change.
+    `known` contains the names of the tests in the original file. Tests with these names are always kept. A new test
+    that reuses such a name would override the original test, so it must remain visible as a change.
     """
     kept: list[str] = []
     annotated: dict[int, int] = {}  # by indentation: where in `kept` the annotations of the next statement begin

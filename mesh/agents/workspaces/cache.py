@@ -257,9 +257,10 @@ class Cache:
 
 
 def size_of(directory: Path) -> int:
-    """Return a directory's size, or a huge number if it cannot be measured, so that its entry is evicted.
+    """Return the disk usage of a cached directory, in bytes.
 
-    The huge number is harmless if the measurement failed because a task has just taken the directory.
+    If the directory cannot be measured, return a huge number so that it is evicted. The measurement can also fail
+    because a task has just moved the directory out of the cache. The huge number then has no effect.
     """
     try:
         return files.disk_usage(directory)

@@ -6,13 +6,14 @@
     NAME/trash/      the files that the check removed, if the next task ran the check itself
     arriving         a flag file; removing it stops writing a tree that is still downloading
 
-A large repository that is new to this node is written as a cached tree while its chunks are downloading, so its task
+A large repository that is new to this node is written as a cached tree while its chunks are downloading, so the task
 only has to move the files into place.
 
 A tree that is too large for the cache is still given to a task that is waiting for it, unless the disk is too full
 for that task.
 
-The list of valid trees is kept only in memory. No tree is reused after a crash, and the next start removes them all.
+The list of valid trees is kept only in memory. No tree is reused after a crash, and the node removes all trees
+when it starts.
 """
 
 from __future__ import annotations
@@ -118,11 +119,11 @@ class KeptTrees:
     async def take(self, key: Key, root: bytes | None = None) -> AsyncIterator[Path | None]:
         """Yield the path of the most recently cached repository tree for `key`, or None if there is none.
 
-        The tree is removed when the block exits. A tree that is still being downloaded is used only if its root chunk
-        ID is `root`.
+        The tree is removed from the cache when the block exits. A tree that is still being downloaded is considered
+        only if its root chunk ID equals `root`.
 
-        The tree may still contain files that the previous agent modified. Pass it only to `trees.write`, which checks
-        for such files.
+        Do not use the tree's files directly, because the previous agent may have modified them. Pass the path to
+        `trees.write`, which discards modified files.
         """
         own = (tree for tree in reversed(self._cache.all(_Tree)) if tree.path.parent == self._directory)
         if (tree := next((tree for tree in own if tree.key == key and tree.arriving in (None, root)), None)) is None:

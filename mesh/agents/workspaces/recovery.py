@@ -27,7 +27,7 @@ RUNNING, ENDED, LEFT, PLANNING = "running", "ended", "left", "planning"
 
 
 class Running(msgspec.Struct):
-    """Saved on disk while an agent works on a run, so that the work can be recovered after a crash."""
+    """The state of a run in progress. It is saved on disk so that the agent's work can be recovered after a crash."""
 
     order: RunTask
     baseline: Baseline
@@ -68,7 +68,7 @@ def note(side: Path, fact: Running | RunEnded | KeptPaths) -> None:
 
 
 def note_planning(side: Path, planning: bool) -> None:
-    """Record whether the run's changes are awaiting approval."""
+    """Record in the directory `side` whether the run is in plan mode, for use in crash recovery."""
     with suppress(OSError):
         if planning:
             (side / PLANNING).touch()
@@ -104,7 +104,7 @@ def noted(side: Path) -> Running | RunEnded | None:
 
 
 def forget_ended(side: Path, unless: Container[str]) -> None:
-    """Delete the recovery note for a finished run, unless the run's ID is in `unless`. This blocks."""
+    """Delete the crash recovery file for a finished run, unless the run's ID is in `unless`. This blocks."""
     with suppress(FileNotFoundError, msgspec.DecodeError):
         if msgspec.msgpack.decode((side / ENDED).read_bytes(), type=RunEnded).run not in unless:
             (side / ENDED).unlink()

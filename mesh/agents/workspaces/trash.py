@@ -31,10 +31,11 @@ class Trash:
             self.filled = True
 
     def take_contents(self, directory: Path, spare: Set[str] = frozenset()) -> None:
-        """Move a directory's contents to the trash, keeping the directory itself, which a running agent may use.
+        """Move a directory's contents to the trash, except for the entries named in `spare`.
 
-        Entries named in `spare` are kept. However, if any other entry cannot be renamed, the whole directory is
-        emptied in place. Raises OSError if `directory` is a symlink.
+        The directory itself is kept, because a running agent may be using it. If an entry cannot be moved, this falls
+        back to deleting everything in the directory, including the entries in `spare`. Raises OSError if `directory`
+        is a symlink.
         """
         handle = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
         try:

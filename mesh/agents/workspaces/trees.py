@@ -1,9 +1,11 @@
-"""Writes a task's repository, and checks it afterwards so that the next task can reuse it (see `kept_trees.py`).
+"""Writes a task's repository to disk, and later finds its modified files so that the next task can reuse the rest.
 
-Both steps need about 1.3 KB of memory per file, and Python returns little of that memory to the system. A large tree
-is therefore handled in a separate process, which takes a tenth of a second to start. For a new tree, that process
-starts a second one to write git's packs in parallel. If the next task arrives before the check, one process does both
-steps. All functions block.
+See `kept_trees.py` for how the files are cached. All functions block.
+
+Both steps need about 1.3 KB of memory per file, and Python returns little of that memory to the system. A large
+repository is therefore handled in a separate process, which takes a tenth of a second to start. If there is no cached
+copy, a second process writes git's pack files in parallel. If the next task arrives before the modified files have
+been found, a single process finds them and writes the new repository.
 """
 
 from __future__ import annotations
@@ -40,10 +42,11 @@ def write(
 ) -> tuple[Baseline, int | None]:
     """Write a repository to `directory`, reusing files from the cached tree `kept`. Raises OSError and ZenmeshError.
 
-    If `check` has not yet removed the modified files from `kept`, that is done first.
+    Files in `kept` that an earlier agent modified are never reused (see `check`).
 
-    Return the repository's baseline, which is used to detect later changes, and its size. The size is None unless the
-    `inventory` file was written and the tree can be cached.
+    Return (baseline, size). The baseline records the files as written, so that later changes can be detected. The
+    size is returned only if the tree can be cached, which requires that the `inventory` file was written. Otherwise
+    it is None.
     """
     with as_directory_error(directory):
         entries = sum(listing.entries for listing in read_root(store.get(root)).listings)
@@ -81,10 +84,10 @@ def write_ahead(root: bytes, chunks: ArrivingChunks, kept: Path) -> None:
 
 
 def check(kept: Path, trash: Trash, was_filtered: bool = False) -> None:
-    """Remove every file that the agent may have modified from a kept tree.
+    """Remove every file that the agent may have modified from the cached repository tree `kept`.
 
-    `was_filtered` means that the agent ran under the seccomp filter, so it could not change a file's contents without
-    changing its ctime (see `sandbox/seccomp.py`). Raises OSError, ZenmeshError and msgspec.DecodeError.
+    Set `was_filtered` if the agent ran under the seccomp filter (see `sandbox/seccomp.py`). Such an agent cannot
+    change a file's contents without also changing its ctime. Raises OSError, ZenmeshError and msgspec.DecodeError.
     """
     work = partial(_check, kept, trash, was_filtered)
     if _is_large(kept):

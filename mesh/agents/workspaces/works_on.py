@@ -89,7 +89,11 @@ class OwnProject:
         return replace(order, files=base, repo=True, project=replace(project, image=image))
 
     def _pack(self, order: RunTask) -> BasePacked:
-        """Pack the tip of the base branch, after merging in accepted changes that the branch lacks. This blocks."""
+        """Pack the files at the tip of the project's base branch, as the starting point for `order`. This blocks.
+
+        If the order builds on accepted changes that are not in the branch yet, they are merged into the packed files.
+        Changes that conflict are skipped.
+        """
         repository = OwnRepository(self._top)
         tip = repository.tip(self._pool.start_ref(branch := self._pool.base or repository.default_branch()))
         wanted = lacking(repository, tip, [AcceptedChange(*astuple(one)) for one in order.builds_on])

@@ -220,9 +220,11 @@ class Workspace:
             move_contents(self._arriving / directory.name, directory)
 
     def keep_guest(self) -> None:
-        """Permanently keep the `work` directory that arrived with a run from another node.
+        """Make the `work` directory that arrived with a run from another node this agent's permanent `work`
+        directory.
 
-        This has no effect unless this agent's own `work` directory, which was moved aside for the run, is empty.
+        The agent's original `work` directory was moved aside when the run arrived. If the original is not empty, this
+        method does nothing, so that its files are not lost.
         """
         with suppress(OSError):
             self._host.rmdir()
@@ -237,7 +239,7 @@ class Workspace:
     def is_small(self) -> bool:
         """Return True if a quick check shows that the workspace is too small to exceed any disk limit.
 
-        The result is always False if the agent received files from the borrower.
+        If the workspace contains files from the borrower, return False without checking.
         """
         if self.baseline.stamps or os.path.lexists(self._other_tmp):
             return False
@@ -249,9 +251,9 @@ class Workspace:
         return not _is_untouched(self.state) and _is(stat.S_ISDIR, self.state)
 
     def clear(self) -> None:
-        """Empty the task's directories while the process keeps running.
+        """Empty the task's directories without stopping the agent's process.
 
-        If `is_clean` is False afterwards, the caller must call `reset`.
+        Errors are ignored, so check `is_clean` afterwards. If it is False, call `reset`.
         """
         self.baseline = files.Baseline()
         with suppress(OSError, files.DirectoryError):
@@ -330,7 +332,9 @@ class Workspace:
         return files.snapshot(directory, self._store, tell, caps)
 
     def untouched(self) -> Untouched:
-        """Return an empty `Untouched` record, which `disk_usage` fills with the task's unmodified paths."""
+        """Return a new `Untouched` object to pass to `disk_usage`, which records the task's unmodified paths in
+        it.
+        """
         return Untouched(self.baseline.stamps, os.fsencode(self.task.name) + b"/")
 
     def disk_usage(self, untouched: Untouched | None = None) -> int:

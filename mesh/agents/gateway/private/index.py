@@ -83,10 +83,10 @@ class Index:
         return bool(pattern and (base := self.closeness(url)) and pattern.fullmatch(url.raw_path.decode(), base))
 
     async def allowed(self, url: httpx.URL, indexes: Sequence[Index]) -> httpx.URL | None:
-        """Return the URL to request with this index's token, or None if the token must not be sent for `url`.
+        """Check whether this index's token may be sent for `url`. Return the URL to request if so, and None if not.
 
-        The token may be sent for a package page, and for a file that a package page links to. The pages of the
-        lender's other `indexes` are also searched, because they may link to files stored under this index's URL.
+        The token may be sent only for package pages, and for files that a package page links to. The link may also be
+        on a page of another index in `indexes`, because one index can list files that are stored in another.
         """
         if self.is_page(url) or self._matches(self._kind.file, url):
             return url
@@ -113,10 +113,10 @@ class Index:
         return self.url.copy_with(raw_path=(path + ".metadata" * (file != target) + mark + query).encode())
 
     def note(self, page: httpx.URL, link: str) -> httpx.URL | None:
-        """Record a link found on a package page, so that the index's token may be sent when it is requested.
+        """Record that the package page `page` contains `link`, which allows the token to be sent for that link.
 
-        Return the link's absolute URL, or None if the link is rejected. A link is accepted only if it points to this
-        index's host. If `page` is on another host, the link must also be under this index's URL.
+        Return the link's absolute URL, or None if the link is rejected. The link must point to this index's host. If
+        `page` is on a different host, the link must also start with this index's base URL.
         """
         with suppress(httpx.InvalidURL, ValueError):
             if self.is_here(url := page.join(link)) and (address_of(page) == self.address or self.closeness(url)):

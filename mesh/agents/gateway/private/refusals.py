@@ -1,4 +1,7 @@
-"""Reports that an index denied access to a package. pip and uv would only report the package as missing."""
+"""Reports that a package index denied access to a package.
+
+Without this report, the user would only see pip or uv claim that the package does not exist.
+"""
 
 from __future__ import annotations
 

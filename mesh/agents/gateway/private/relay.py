@@ -230,9 +230,9 @@ def _address_in(tunnel: h11.Request) -> str:
 
 
 def _passed(request: h11.Request, *, in_parts: bool) -> Headers:
-    """Return the headers to forward to the index.
+    """Return the request headers to forward to the package index.
 
-    The Range header is forwarded only if `in_parts` is set. Reading a page in ranges could evade masking and leak a
-    token piece by piece.
+    The Range header is forwarded only if `in_parts` is true. The gateway masks tokens in the index's pages, and an
+    agent could bypass the masking by requesting a page a few bytes at a time.
     """
     return [(name, value) for name, value in request.headers if name in _ASKED or (in_parts and name == b"range")]

@@ -1,11 +1,12 @@
-"""Decides which index URLs get the token: package pages, and the files that those pages link to.
+"""Decides which requests to a package index are sent with the lender's token.
 
-A forge serves source archives, its API and its tokens from the same host as its packages, and an index may store its
-files at any path. A file name therefore does not prove that a URL is a package file. The name is only used to find
-the package page, which must link to the file. The exception is npm's standard tarball path under the index URL, which
+The token is sent only for package pages, and for the files that those pages link to. A URL that merely looks like a
+package file is not enough, because a service such as GitLab serves private source archives and its API from the same
+host as its packages, and an index may store its files at any path. The file name is used only to locate the package
+page, which must then link to the file. The one exception is npm's standard tarball path under the index URL, which
 needs no link.
 
-A *target* is a URL's path and query, as sent in the request.
+In this module, a *target* is a URL's path and query, as sent in the request.
 """
 
 from __future__ import annotations

@@ -97,10 +97,12 @@ def trust_variables(
     hosts: Collection[str] = (),
     is_remote: bool = False,
 ) -> dict[str, str]:
-    """Return the environment variables that point programs at the CA bundle in `directory`, if it is needed.
+    """Return the environment variables that point programs at the CA bundle in `directory`, if they need the bundle.
 
-    The bundle contains the lender's and the gateway's CA certificates. Set `is_remote` if the gateway runs on another
-    machine. The lender's certificate settings are then unknown, so the bundle is used whenever `hosts` is not empty.
+    The bundle contains the lender's and the gateway's CA certificates.
+
+    Set `is_remote` if the gateway runs on another machine. This machine then cannot tell whether the lender has
+    custom certificates, so it uses the bundle whenever the pool allows any `hosts`.
     """
     private = *(IndexToken.parse(entry).url for entry in entries), *with_tokens(indexes, hosts)
     has_tls = mirrors_in(indexes) or any(url.startswith("https:") for url in private)

@@ -52,10 +52,11 @@ def missing_programs() -> str:
 
 
 class Pull:
-    """One image pull into the empty `directory`.
+    """Downloads and unpacks one container image into the empty `directory`.
 
-    `tell` receives progress messages. `make_room` is called with the pull's current size, and returns how many more
-    bytes the pull may use, or raises ImageUnavailable. No single file may exceed `most` bytes.
+    The callback `tell` receives progress messages. The callback `make_room` receives the number of bytes written so
+    far. It returns how many more may be written, or raises ImageUnavailable if the image does not fit. `most` is the
+    maximum size of a single file, in bytes.
     """
 
     def __init__(

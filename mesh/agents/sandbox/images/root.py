@@ -1,8 +1,8 @@
-"""An unpacked image: the checks before its first use, and the mounts that make it a sandbox's root.
+"""Validates an unpacked container image, and builds the mounts that make it a sandbox's root filesystem.
 
-A mount point cannot be created inside a read-only mount. If the sandbox needs a new mount point in one of the image's
-directories, that directory's entries are therefore mounted individually. This also means that bubblewrap never
-resolves one of the image's symlinks.
+The image is mounted read-only, so new mount points cannot be created in it. If one of its directories needs a new
+mount point, the entries of that directory are mounted one by one. As a result, bubblewrap never has to resolve a
+symlink in the image.
 """
 
 from __future__ import annotations
@@ -54,9 +54,10 @@ class Root:
         return "/" / real.relative_to(self.directory) if real and _kind(real) == stat.S_IFREG else None
 
     def mounts(self, others: Iterable[Mount]) -> list[Mount]:
-        """Return the mounts that expose the image as the sandbox's root. Raises OSError.
+        """Return the mounts that expose the image as the sandbox's root filesystem. Raises OSError.
 
-        `others` are the sandbox's other mounts. The image is split up as needed to create mount points for them.
+        `others` are the sandbox's other mounts. The image is read-only, so missing mount points cannot be created in
+        it. If a directory lacks a required mount point, its entries are therefore mounted one by one.
         """
         taken = dict.fromkeys(map(Path, _OF_SANDBOX)) | {mount.target: mount.source for mount in others}
         missing = [target for target, source in taken.items() if not self._has_place(target, source)]

@@ -116,7 +116,7 @@ class ImageStore:
     def release(self, agent: str) -> None:
         """Unpin the agent's image so that it can be evicted.
 
-        A paused process may still be using the image, but that process is never resumed.
+        This is safe even if a paused process is still using the image, because that process will never be resumed.
         """
         self._held.pop(agent, None)
 
@@ -148,9 +148,9 @@ class ImageStore:
             raise
 
     def _make_room(self, pool: Pool, used: int) -> int:
-        """Evict images to make room for a pull of `used` bytes so far, and return how many more it may use.
+        """Evict images to make room for a pull that has written `used` bytes so far.
 
-        Raises ImageUnavailable if the pull does not fit.
+        Return how many more bytes the pull may write. Raises ImageUnavailable if the pull does not fit.
         """
         most, self._reached = pool.images_mib << 20, (self._reached[0], max(self._reached[1], used))
         in_use = sum(stored.size for path, stored in self._stored.items() if path in self._held.values())
