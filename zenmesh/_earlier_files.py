@@ -13,9 +13,9 @@ EXCLUDED, IGNORED, HELD = Refusal.EXCLUDED, Refusal.IGNORED, Refusal.HELD
 
 
 def safe_edits(earlier: SentTree, result: bytes | None, later: SentTree | None, store: Chunks) -> dict[bytes, Edit]:
-    """Return the edits in the agent's `result` that are safe to apply to the tree `earlier`.
+    """Return the edits from the agent's `result` that are safe to apply to the tree `earlier`.
 
-    If the tree `later` is given, edits to files that exist in `earlier` but not in `later` are omitted.
+    `later` is an optional newer version of that tree. Edits to files that were removed in `later` are omitted.
     """
     return {
         path: edit

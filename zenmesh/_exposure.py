@@ -30,7 +30,7 @@ def exposed(place: Path, known: set[bytes]) -> list[bytes]:
 
 
 def exposed_by(patch: Patch, place: Path) -> list[bytes]:
-    """Return the paths in the directory `place` that are excluded from the conversation but not ignored by git."""
+    """Return the paths in the directory `place` that the conversation's rules exclude but git does not ignore."""
     paths = set() if patch.conversation.sent.checkout is None else set(git.repository_paths(place, lambda _: None))
     refused = patch.conversation.rules.refused(paths)
     return outermost(refused, paths - refused.keys())

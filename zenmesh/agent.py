@@ -290,9 +290,10 @@ class Task:
                 self._report("release", key)
 
     def _request(self, key: str, timeout: float | None) -> None:
-        """Ask the node for permission to run a once-only action.
+        """Ask the node for permission to run the once-only action `key`.
 
-        No new request is sent if an earlier, abandoned call has already sent one for the same key.
+        If an earlier call sent this request and was interrupted before it read the response, the request is not sent
+        again.
         """
         with self._changes:
             self.check()
@@ -352,8 +353,8 @@ class Task:
     def _end(self) -> None:
         """Mark the task as ended, so that no new once-only action can start.
 
-        Before reporting the task's outcome, the caller must wait for the actions in progress (`_granted`) to finish.
-        Reporting the outcome releases the task's permission to run those actions.
+        Actions that have already started (`_granted`) may still be running. The caller must wait for them before it
+        reports the task's outcome to the node, because that report ends the task's permission to run them.
         """
         with self._changes:
             self._ended = True
@@ -428,9 +429,9 @@ def _explain_unknown(key: str, before: str) -> str:
 
 @contextmanager
 def _watchdog(timeout: float | None) -> Iterator[None]:
-    """Exit the process if the block takes longer than `timeout`.
+    """Exit the process if the block takes longer than `timeout`, plus a grace period.
 
-    The node normally enforces the timeout. This is a fallback in case the node hangs or is too old to enforce it.
+    This is a fallback. The node normally enforces the timeout, but it may hang or be too old to do so.
     """
     if timeout is None:
         yield
@@ -493,9 +494,9 @@ class _Changes:
 
 
 def _encode(op: str, members: dict[str, object]) -> bytes:
-    """Encode a message to the node as JSON.
+    """Encode a message for the node as JSON.
 
-    Invalid Unicode raises an error in a "result" message. In all other messages, the invalid characters are replaced.
+    Invalid Unicode characters are replaced, except in a "result" message, where they raise an error.
     """
     text = json.dumps({"op": op, **members}, allow_nan=False, ensure_ascii=False)
     return text.encode(errors="strict" if op == "result" else "replace")
@@ -615,8 +616,8 @@ class Agent:
     async def _serve(self, node: _Node, started: tuple[Task, object] | None) -> None:
         """Perform tasks in the running event loop.
 
-        If a task has already been started, `started` is a pair of that task and the awaitable that the agent's
-        function returned for it.
+        If the agent's function has already been called for a task, pass that task and the returned awaitable as
+        `started`. That task is finished first.
         """
         if started is not None:
             await self._perform(node, started[0], lambda task: started[1])
@@ -638,7 +639,8 @@ class Agent:
     async def _replace_executor(self) -> None:
         """Replace asyncio's default thread pool, and wait for the old pool's threads to finish.
 
-        Cancelling `asyncio.to_thread` does not stop its thread, which could then write into the next task's files.
+        This is needed because cancelling `asyncio.to_thread` does not stop its thread. A thread left over from one
+        task could otherwise write to the next task's files.
         """
         import asyncio
         from concurrent.futures import ThreadPoolExecutor

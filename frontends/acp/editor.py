@@ -42,7 +42,10 @@ class Editor:
         self._message = markdown.Message()
 
     def say(self, line: str, voice: Voice = "words", *, whole: bool = True) -> None:
-        """Add a line of the agent's Markdown. If `whole` is false, `line` is only the beginning of a line."""
+        """Append a line of the agent's Markdown to the message being shown in the editor.
+
+        Pass `whole=False` if the rest of the line has not arrived yet.
+        """
         if voice != self._voice:
             self.end_message()
             self._voice = voice
@@ -65,7 +68,8 @@ class Editor:
     def end_message(self) -> None:
         """End the current message, closing any open code block.
 
-        An editor parses each message separately, and may display the next message directly below this one.
+        The message must be complete by itself, because an editor parses each message separately. It ends with a
+        newline, because the editor may display the next message directly below it.
         """
         if self._voice is not None:
             self._chunk(self._message.end() + "\n")

@@ -193,7 +193,10 @@ class TurnView:
         return _Call(call, parts)
 
     def _diff(self, event: TaskEvent) -> list[Content]:
-        """Return one diff per hunk, because the event contains hunks rather than whole files."""
+        """Convert a diff event to content that the editor can display.
+
+        Each hunk becomes a separate diff, because the event does not contain the whole file.
+        """
         path, text = local_path(self._directory, event["path"]), escaped(event["text"])
         if path is None or not text:
             return [text_content(f"{markdown.code(event['path'])}\n{text and markdown.block(text, 'diff')}")]

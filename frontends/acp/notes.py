@@ -22,7 +22,7 @@ class Note:
     """The stored state of one editor session.
 
     `turn` is the ID of the last turn that the session sent. `chosen` contains the option values that the user has
-    selected since that turn.
+    selected since that turn was sent.
     """
 
     conversation: str | None = None

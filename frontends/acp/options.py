@@ -59,10 +59,10 @@ class Options:
         return self.chosen.get("lender", "").partition("@")[2]
 
     def look(self, client: Client) -> None:
-        """Fetch the offers of coding agents from the node, and store them in `offers`.
+        """Fetch the available coding agents from the node, and store them in `offers`.
 
-        Lenders that run an older release do not mark their offers as coding agents. To find their offers too, the
-        selected agent type is looked up by name if it is missing from the first result.
+        Lenders that run an older release do not indicate which of their agents are coding agents, so the first query
+        misses them. If the selected agent type is missing, a second query therefore looks it up by name.
         """
         if (name := self.chosen.get("project")) and self.fixed_type is None:
             project = client.project(name)

@@ -1,8 +1,9 @@
 """Converts the content blocks of an editor's prompt into text and attachments.
 
-Some editors add the open file to every prompt. A mentioned file that is not already sent with the repository is
-therefore only sent with the user's permission. Files that are part of the repository are mentioned by name only. Text
-that the editor embeds is included in the prompt, since it may be a selection or have unsaved edits.
+- A mentioned file that is sent with the repository is referred to by name only.
+- Any other mentioned file is attached only if the user agrees. The user may not have meant to mention it, because
+  some editors add the open file to every prompt.
+- Text that the editor embeds is included in the prompt, because it may be a selection or contain unsaved edits.
 """
 
 from __future__ import annotations
@@ -53,7 +54,10 @@ class Prompt:
 
 
 async def read(editor: Editor, blocks: Sequence[object], directory: Path, sent: str | None) -> Prompt:
-    """Build a prompt from content blocks. `sent` is the root hash of the last turn's files. Raises ZenmeshError."""
+    """Build a prompt from the editor's content blocks. Raises ZenmeshError.
+
+    `sent` is the root hash of the files that were sent with the previous turn.
+    """
     prompt, files = Prompt(), {path for block in blocks if (path := _file_of(_uri_of(block))) and _sends(block, path)}
     private = await in_thread(lambda: private_files(files, directory, sent)) if files else set()
     refused = {path for path in sorted(private) if not await _may_send(editor, path)}
@@ -102,9 +106,9 @@ async def _may_send(editor: Editor, path: Path) -> bool:
 
 
 def _sends(block: object, path: Path) -> bool:
-    """Return True if a path that the prompt mentions has contents that can be sent.
+    """Return True if there is content to send for a `path` that the prompt mentions.
 
-    This is true for any file. For a directory, it is true only if the editor has embedded text for it in `block`.
+    A file always has content. A directory has content only if the editor has embedded text for it in `block`.
     """
     return isinstance(block, schema.EmbeddedResourceContentBlock) or not os.path.isdir(path)
 

@@ -1,4 +1,7 @@
-"""Presents the agent's questions to the user: as a form if the editor supports it, or as permission requests."""
+"""Presents the agent's questions to the user.
+
+A question is shown as a form if the editor supports forms, and otherwise as one or more permission requests.
+"""
 
 from __future__ import annotations
 
@@ -44,8 +47,8 @@ def consent_parts(event: TaskEvent) -> tuple[str, str]:
 async def _consents(editor: Editor, question: str, words: str) -> bool:
     """Ask the user a yes/no question, and return True if the answer is yes.
 
-    The question is shown as a form if the editor supports forms. A permission request is only the fallback, because
-    the editor may be configured to approve all permission requests automatically.
+    The question is shown as a form if the editor supports forms, and otherwise as a permission request. Forms are
+    preferred because the editor may be configured to approve all permission requests automatically.
     """
     if editor.has_forms:
         choices = [{"const": "no", "title": "No"}, {"const": "yes", "title": "Yes"}]

@@ -48,10 +48,10 @@ class Agent:
         self._connection = connection
 
     def observe(self, event: StreamEvent) -> None:
-        """Watch the raw message stream, and stop a prompt's turn when the editor sends `$/cancel_request`.
+        """Watch the raw ACP messages, and stop the running turn if the editor cancels its prompt request.
 
-        The prompt's handler cannot do this itself, because it cannot distinguish that cancellation from the editor
-        exiting.
+        The editor does this by sending `$/cancel_request`. The prompt's handler cannot stop the turn itself, because
+        the handler is also cancelled when the editor exits, and it cannot tell the two cases apart.
         """
         method, params, id_ = (event.message.get(name) for name in ("method", "params", "id"))
         if event.direction is StreamDirection.OUTGOING:
@@ -144,10 +144,10 @@ class Agent:
             session.cancel()
 
     async def ext_method(self, method: str, params: dict[str, Any]) -> dict[str, Any]:
-        """Handle `session/steering`, the ACP extension that Claude Code and Codex use to message a running turn.
+        """Handle `session/steering`, an ACP extension for sending a message to a running turn.
 
-        If no turn is running, the message normally starts a new turn. The editor can opt out of this, and resend the
-        message as a prompt itself.
+        Claude Code and Codex use the same extension. If no turn is running, the message starts a new turn, unless the
+        editor has indicated that it will resend the message as a prompt in that case.
         """
         if method != "session/steering":
             raise acp.RequestError.method_not_found(f"_{method}")
@@ -186,7 +186,10 @@ class Agent:
 
 
 async def _prompt_in_background(session: Session, blocks: list[object]) -> None:
-    """Run a prompt in the background. No request is waiting for it, so errors are shown as notes."""
+    """Run a prompt in the background.
+
+    Errors are shown as messages in the editor, because there is no pending request to return them to.
+    """
     try:
         await session.prompt(blocks)
     except ZenmeshError as error:

@@ -121,7 +121,7 @@ class Session:
             self._stopping = asyncio.create_task(self._stop(set(self._prompts)))
 
     def close(self) -> None:
-        """Stop notifying the editor about the changes that the agent requested from other projects."""
+        """Stop polling for updates on the change requests that the agent has sent to other projects."""
         if self._watching is not None:
             self._watching.cancel()
 
@@ -185,8 +185,8 @@ class Session:
     def _follow_mode(self, plans: bool) -> None:
         """Switch the session into or out of plan mode to match the current turn, and notify the editor.
 
-        A turn can enter plan mode because of the repository's settings or the agent's own decision. If the session
-        were not updated, the user's next message would turn plan mode off again.
+        A turn can enter plan mode without the user selecting it, because of the repository's settings or the agent's
+        own decision. If the session's mode were not updated, the user's next message would turn plan mode off.
         """
         if self.options.mode != (mode := PLAN if plans else DEFAULT):
             self.options.choose("mode", mode)

@@ -26,10 +26,10 @@ class Choice:
     """A selection menu.
 
     `answer` is a future that resolves to the selected indexes or to the typed text. If `other` is set, the menu also
-    accepts free text, and shows `other` as the hint for it.
+    accepts free text, and `other` is the hint that invites the user to type it.
 
-    If `of_agent` is true, the user can still run slash commands while the menu is open. It is set for the agent's
-    questions and plans, for example, so that the user can look at the diff before answering.
+    If `of_agent` is true, the user can run slash commands while the menu is open. For example, the user can look at
+    the diff before answering an agent's question or approving its plan.
     """
 
     def __init__(

@@ -82,10 +82,10 @@ def _paths(completer: Completer, beginning: str, event: CompleteEvent) -> Iterat
 
 
 def _matches(files: list[str], part: str, listed: str) -> Iterator[Completion]:
-    """Yield completions for the paths in `files` that contain `part`, ignoring case.
+    """Yield completions for the paths in `files` that contain the text `part`, ignoring case.
 
-    If `listed` is not empty, paths that start with it are skipped. Matches in the file name rank above matches in a
-    directory name.
+    Matches in the file name rank above matches in a directory name. If the prefix `listed` is not empty, paths that
+    start with that prefix are skipped.
     """
     wanted = part.lower()
     found = (path for path in files if wanted in path.lower() and not (listed and path.startswith(listed)))

@@ -160,8 +160,8 @@ class Follower:
     async def _poll_turns(self) -> list[Turn]:
         """Fetch and return the conversation's new turns.
 
-        If an earlier turn's change is under review, this also displays any new decision by the project's owner. The
-        decision must appear before the new turns, because it may have started one of them.
+        If an earlier turn's change is under review, any new review decision is displayed first. The order matters
+        because the decision may have started one of the new turns.
         """
         turns = await self._later_turns()
         if (asked := self._in_review) is not None:
@@ -266,9 +266,9 @@ class Follower:
         self._view.screen.refresh()
 
     async def _ask(self, task: Task, question: TaskEvent) -> None:
-        """Ask the user a question, and repeat it until the node accepts the answer.
+        """Show the agent's question to the user, and ask again until the node accepts the answer.
 
-        This task is cancelled if the question is closed in the meantime.
+        This coroutine is cancelled if the question is closed while it is waiting.
         """
         while True:
             try:
@@ -292,8 +292,8 @@ class Follower:
     def _show_end(self, turn: TaskInfo, *, with_result: bool, ran: bool = True) -> None:
         """Show a finished turn's outcome: its result, its check, its review and any error.
 
-        Pass `ran=False` if the check was not run for this turn, because it had already passed on the same files. The
-        "passed" line is then omitted.
+        Pass `ran=False` if the check was skipped because it had already passed on the same files. The line that
+        reports a passed check is then omitted.
         """
         view, result, check = self._view, turn["result"], turn.get("check")
         if is_rewind(turn):  # the result comes from the node, and the check from an earlier turn

@@ -55,7 +55,7 @@ Parts = Callable[[], Sequence[RenderableType]]
 class _Output(Vt100_Output):
     """Terminal output that buffers each frame and flushes it once, to avoid flicker.
 
-    While a frame is being drawn, requests to disable bracketed paste mode are ignored.
+    It also ignores requests to disable bracketed paste mode while a frame is being drawn.
     """
 
     in_frame = False

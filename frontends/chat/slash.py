@@ -1,9 +1,12 @@
 """Formats the slash commands that are forwarded to the agent.
 
-Only the agent knows which commands it supports. Its adapter (`mesh.agents.acp.prompts`) treats a line such as
-`/health answers 500` as an ordinary message if `/health` is not a command, but rejects an unknown command name that
-is alone on its line. The chat therefore inserts a line break after the command name, so that a mistyped command is
-rejected instead of being sent to the model.
+Only the agent knows which commands it supports. If a prompt starts with an unknown command, the agent's adapter
+(`mesh.agents.acp.prompts`) looks at the rest of the line:
+
+- If more text follows, as in `/health returns 500`, the prompt is sent to the model as an ordinary message.
+- If the command is alone on its line, the prompt is rejected.
+
+The chat inserts a line break after the command name, so that a mistyped command is always rejected.
 """
 
 from __future__ import annotations

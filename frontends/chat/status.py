@@ -46,7 +46,7 @@ def above(talk: ChatController, unsent: list[str], commands: Sequence[str] = ())
 def footer(talk: ChatController, hint: str) -> Iterator[RenderableType]:
     """Yield the lines below the input field.
 
-    Important items come first, since a narrow terminal truncates the line.
+    The most important status items come first, so that they stay visible if a narrow terminal truncates the line.
     """
     follower, choices = talk.follower, talk.view.choices
     if hint or choices:

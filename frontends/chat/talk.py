@@ -225,7 +225,10 @@ class ChatController:
             await in_thread(self.conversation.cancel)
 
     async def require(self, ability: str) -> list[Offer]:
-        """Return the offers of this agent type that support `ability`. Raises Rejected if there are none."""
+        """Return the available agents of the conversation's type that support `ability`.
+
+        Raises Rejected if there are none.
+        """
         able = [offer for offer in await self.offers(self.conversation.type) if ability in offer.abilities]
         if not able:
             raise Rejected(

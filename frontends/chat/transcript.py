@@ -117,8 +117,9 @@ class Transcript:
         return parts
 
     def _interrupt_view(self) -> None:
-        """Tell the `EventView` that other output has been printed, so that it starts a new block with a blank row and
-        title.
+        """Tell the `EventView` that other output has been printed since its last row.
+
+        The view then starts its next output with a blank row and a title.
         """
         self._view.take({"seq": 0, "kind": "text", "text": "…"})
 

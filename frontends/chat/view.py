@@ -80,8 +80,8 @@ class View:
     def warn_of_files_again(self) -> None:
         """Forget which warnings about files have been shown, so that they are shown again if they recur.
 
-        Repeated warnings are normally suppressed. Without these warnings, the user could mistake a partial diff or
-        apply for a complete one.
+        A repeated warning is normally suppressed. However, if `/diff` or `/apply` leaves out files, the user must be
+        warned every time, or they might assume that the result is complete.
         """
         self._of_files.clear()
 

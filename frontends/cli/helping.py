@@ -82,7 +82,10 @@ class Command(TyperCommand):
         return validated_late(super().get_params(ctx))
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
-        """Reject a repeated --type. The parser would silently keep the last value and could pick the wrong agent."""
+        """Parse the arguments, and reject them if --type is given more than once.
+
+        By default, the parser silently keeps the last value, which could select the wrong agent.
+        """
         given = self.make_parser(ctx).parse_args(args=list(args))[2]
         if sum("--type" in one.opts and not one.multiple for one in given) > 1 and not ctx.resilient_parsing:
             ctx.fail("--type cannot be used more than once")
@@ -125,7 +128,10 @@ def _write_section(formatter: Any, title: str, rows: list[Row]) -> None:
 
 
 def _row(option: Any, ctx: Any) -> Row:
-    """Return the help row for an option, with the parser's `[default: 3; 2<=x<=16]` rewritten as sentences."""
+    """Return the help row for an option.
+
+    Annotations such as `[default: 3; 2<=x<=16]` are rewritten as sentences: "From 2 to 16. Default: 3."
+    """
     name, text = option.get_help_record(ctx)
     sentences = [_sentence(option)]
     notes = text.removeprefix(sentences[0]).strip().removeprefix("[").removesuffix("]").split("; ")

@@ -1,8 +1,9 @@
 """A JSON-lines agent that indexes text files. The demo does not use it, but it is kept for compatibility.
 
-The result contains the file, line and word counts, the most common long words, and the index's SHA-256, so that two
-runs can be compared. The agent caches each file's words in its working directory until the task is done, so after a
-migration it resumes with the next file.
+The result contains the file, line and word counts, the most common long words, and a SHA-256 hash of the index. The
+hash can be used to compare two runs.
+
+The agent caches its progress in its working directory after each file, so that it can resume after a migration.
 """
 
 from __future__ import annotations

@@ -117,7 +117,10 @@ def _offer_project(story: Story, alice: Swarm, bob: Swarm) -> None:
 
 
 def _fix_and_move(story: Story, variant: _Variant, bob: Swarm, first: Swarm, second: Swarm) -> None:
-    """Run the demo's first task, and migrate its agent halfway through, without interrupting Bob's command."""
+    """Run the demo's first task, and migrate its agent to another node while the task is running.
+
+    The `task submit` command that started the task keeps running throughout.
+    """
     submit = f'zenmesh task submit --text "make the failing test pass" --type coder {variant.first}'
     with contextlib.closing(story.start(bob, submit)) as output:
         with story.step("bob sends it to the agent"):

@@ -55,7 +55,10 @@ class Story:
         self.steps.append({"step": text, "seconds": round(time.monotonic() - began, 3)})
 
     def type(self, swarm: Swarm, line: str, *, quiet: bool = False, status: int = 0) -> None:
-        """Show a command and run it as the user of `swarm`. Raises Unavailable if its exit status is not `status`."""
+        """Show a command line, and run it against the node of `swarm`.
+
+        Raises Unavailable if the command's exit status differs from the expected `status`.
+        """
         with contextlib.closing(self.start(swarm, line, status=status)) as output:
             for text in output:
                 if not quiet:

@@ -1,7 +1,7 @@
 """A JSON-lines agent that makes the same edits as `coder.py`, for machines where coding agents cannot run.
 
-This agent may run without a sandbox, and `demo --keep` leaves it available to borrowers. For safety, it therefore
-rejects all files except the demo's own, and never runs a borrower's commands.
+For safety, it accepts only the demo's own files, and never runs a borrower's commands. These limits are needed
+because it may run without a sandbox, and remains available to borrowers after `demo --keep`.
 """
 
 from __future__ import annotations

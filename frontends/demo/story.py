@@ -96,9 +96,9 @@ def _prepare_plan(story: Story, swarms: list[Swarm]) -> bool:
 
 
 def _follow_plan(story: Story, bob: Swarm, alice: Swarm) -> Iterator[None]:
-    """A generator that checks the demo's plan each time it is advanced, and ends when the plan is done.
+    """Monitor the demo's plan until it is done, and then show the resulting branches.
 
-    If the plan fails or is cancelled, it is run again. Once it is done, the resulting branches are shown.
+    This generator polls the plan once per iteration. If the plan fails or is cancelled, it is run again.
     """
     while (state := bob.ask("plan/show", name=projects.PLAN).get("state")) != "DONE":
         if state in ("FAILED", "CANCELLED"):

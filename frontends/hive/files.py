@@ -30,8 +30,8 @@ class UnknownSchema(UsageError):
 def database(path: Path) -> Iterator[sqlite3.Connection]:
     """Open an existing SQLite database for one short transaction.
 
-    The database is opened read-write even for reading, because SQLite only removes the `-wal` file when a read-write
-    connection closes. A leftover `-wal` file would stop ruflo from working if its native addon is missing.
+    The database is always opened read-write, because a read-only connection leaves SQLite's `-wal` file behind when
+    it closes. On installations without its native SQLite addon, ruflo cannot work while that file exists.
     """
     try:
         with closing(sqlite3.connect(f"{path.as_uri()}?mode=rw", uri=True, timeout=_LOCK_WAIT_S)) as db, db:
@@ -71,11 +71,11 @@ def read_json(path: Path, kind: type[T]) -> T:
 
 
 def replace_if_unchanged(path: Path, old: bytes | None, new: bytes) -> None:
-    """Replace a file's contents with `new`, unless they have changed from `old`.
+    """Replace a file's contents with `new`, but only if they are still equal to `old`.
 
-    claude-flow rewrites the file in place without a lock, and its write takes precedence in a race. To detect such a
-    write, a hard link to the old file is kept during the swap. If claude-flow wrote to the old file in the meantime,
-    that file is restored.
+    claude-flow rewrites the file in place without taking a lock, and its writes must not be lost. This function
+    therefore keeps a hard link to the old file while it swaps in the new one. If claude-flow wrote to the old file
+    during the swap, the old file is restored.
     """
     path = path.resolve()
     path.parent.mkdir(exist_ok=True)

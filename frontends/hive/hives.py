@@ -47,9 +47,9 @@ class Hive(ABC):
     stores: Sequence[Store]
 
     def entries(self) -> list[Entry]:
-        """Return the entries that the hive stored, excluding those written by the bridge, oldest first.
+        """Return the entries that the hive stored, oldest first. Entries written by the bridge are excluded.
 
-        For duplicate keys, the last entry wins.
+        A key can occur more than once. In that case, its last entry is the current one.
         """
         found = [entry for store in self.stores for entry in store.entries() or () if not entry.ours]
         found.sort(key=lambda entry: entry.written_ms)

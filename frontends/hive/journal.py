@@ -45,8 +45,7 @@ class Journal:
         self._execute("INSERT OR REPLACE INTO answers VALUES (?, ?)", id_, json.dumps(answer))
 
     def prune(self, stored: Iterable[str], now: float) -> None:
-        """Delete the responses to requests that have been absent from the hive's memory for at least `KEEP_S`
-        seconds.
+        """Delete the responses to requests that the hive removed from its memory over `KEEP_S` seconds ago.
 
         `stored` lists the requests that are still in the hive's memory. Their responses must be kept, because the
         bridge would treat a request without a response as new and execute it again.

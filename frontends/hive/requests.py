@@ -59,7 +59,7 @@ class Submit(_Request):
 class Step(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):
     """One step in a plan that the hive has requested.
 
-    A step in a plan file can name any repository, but this step can only send the hive's own repository.
+    Unlike a step in a plan file, it cannot specify a repository path. It can only send the hive's own repository.
     """
 
     text: str
@@ -127,7 +127,10 @@ class Requests:
         return {key: answer for key, text in requests.items() if (answer := self._journal.get(_id_of(key, text)))}
 
     def advance(self, key: str, text: str) -> None:
-        """Start a new request, or poll a pending one. Only raises errors that are worth retrying."""
+        """Start a new hive request, or check the progress of a pending one.
+
+        Temporary errors are raised, so that the caller can retry. Other errors are recorded as the request's outcome.
+        """
         id_ = _id_of(key, text)
         known = self._journal.get(id_)
         if known and known["state"] not in PENDING:
@@ -269,7 +272,8 @@ def _parse(text: str) -> _Request:
 def _answer_of(task: Task, most: int = MAX_RESULT) -> Answer:
     """Build the response to the hive for a task.
 
-    The state and result come first, because `claude-flow memory query` shows only the first 100 characters.
+    The state and result are the first fields, because `claude-flow memory query` shows only the first 100 characters
+    of a value.
     """
     info = task.info
     answer: Answer = {"state": info["state"]}

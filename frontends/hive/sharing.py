@@ -58,7 +58,10 @@ class Sharing:
         return {entry for entry in stored if entry.key in done}
 
     def fetch(self, status: Status) -> dict[Place, object]:
-        """Return the entries of the global namespace and of the other members' shared namespaces."""
+        """Return the entries to copy from the federation into the hive.
+
+        These are the entries in the global namespace, and those that other members have shared from their own hives.
+        """
         values = {(GLOBAL, key): value for key, value in self._read(status, None).items()}
         for swarm in (member["swarm"] for member in status["members"] if member["swarm"] != status["swarm"]):
             for path, value in self._read(status, swarm).items():

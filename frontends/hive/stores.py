@@ -78,7 +78,10 @@ def _changes(entries: Sequence[Entry], wanted: Values, taken: Collection[Entry])
 
 
 class Store(ABC):
-    """One memory file of a hive, limited to the bridge's namespaces and the `shared` ones."""
+    """One file in which a hive stores its memory.
+
+    Only the bridge's own namespaces and the namespaces listed in `shared` are accessed.
+    """
 
     def __init__(self, path: Path, shared: Sequence[str]) -> None:
         self.path = path
@@ -101,9 +104,9 @@ class Store(ABC):
         return self._entries
 
     def mirror(self, wanted: Values, taken: Collection[Entry] = ()) -> None:
-        """Add, update and delete the entries that the bridge manages in this store, so that they match `wanted`.
+        """Add, update and delete the bridge's entries in this store, so that they match `wanted`.
 
-        Entries that the hive itself wrote are left alone, unless they are listed in `taken`.
+        Entries that the hive wrote are modified only if they are listed in `taken`.
         """
         entries = self.entries()
         if entries is not None and any(_changes(entries, wanted, taken)):

@@ -17,9 +17,9 @@ CANCEL_AFTER_S = 15  # the node cancels a question this long after its last hear
 class QuestionHeartbeat:
     """Wraps API calls, so that questions to other projects are cancelled if this MCP server dies.
 
-    MCP clients often kill their servers, so cleanup at exit is not reliable. Instead, while a question is unanswered,
-    a thread repeatedly asks the node to cancel it after a delay. Each request resets the delay, so the question is
-    cancelled only when the requests stop.
+    MCP clients often kill their servers, so cleanup at exit is not reliable. While a question is unanswered, a thread
+    therefore sends heartbeats. Each heartbeat tells the node to cancel the question after a delay, and restarts that
+    delay. If the heartbeats stop, the delay expires and the node cancels the question.
     """
 
     def __init__(self, call: Callable[[str, Json], Json]) -> None:

@@ -70,10 +70,13 @@ def _wrap(line: str) -> list[str]:
 
 
 async def _ask(form: Elicit[Consent], context: Context) -> Elicit[Consent] | Consent:
-    """Return the user's answer to `form`, or the form itself if the `mcp` package has to present it.
+    """Ask the user to fill in a consent form, and return the answer.
 
-    MCP makes an answer's `content` optional, but the package rejects an Accept without it. Every field of the form
-    has a default, so such an answer means that the user accepted the form unchanged.
+    If the protocol version does not let the server send requests, `form` itself is returned, and the `mcp` package
+    presents it to the user.
+
+    A client may accept a form without sending any `content`. MCP allows this, but the `mcp` package rejects it, so
+    this function treats it as accepting the form's default values.
     """
     if context.session.can_send_request:  # before MCP 2026-07-28
         answer = await context.session.elicit_form(

@@ -87,7 +87,7 @@ def make_server(target: str | None, credentials: str | None, root: Path, no_sett
 def _call_for_user(node: Client, conversation: str, no_settings: bool, operation: str, fields: Json) -> Json:
     """Send a `ProjectTools` call to the node, with the restrictions from the user's settings file applied.
 
-    Lent agents do not use this function. Their calls are limited by their task's restrictions.
+    This is only used for the user's own agent. Calls from a lent agent are restricted by the settings of its task.
     """
     if operation == "project/request":
         fields = fields | {"allowed": changeable(ignored=no_settings)}
@@ -102,7 +102,8 @@ def _call_for_user(node: Client, conversation: str, no_settings: bool, operation
 def _tool(method: Callable[..., str]) -> Callable[..., Awaitable[str]]:
     """Wrap an MCP tool so that it runs in a thread.
 
-    Errors and warnings may contain untrusted names, so they are marked as quoted data, just like the tool's results.
+    The wrapper also marks the tool's errors and warnings as quoted data, because they may contain untrusted text that
+    the model must not treat as instructions.
     """
 
     @functools.wraps(method)

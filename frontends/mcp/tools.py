@@ -200,8 +200,8 @@ class Tools:
     def _request(self, task: str) -> dict[str, Any] | None:
         """Return the change request that a task belongs to, or None if there is none.
 
-        If the request's outcome is waiting in the user's inbox and no conversation is waiting for it, the outcome is
-        dismissed, because the model is about to receive it.
+        The caller reports the request's outcome to the model, so this also removes the outcome from the user's inbox.
+        The outcome stays in the inbox if the request was made from a conversation.
         """
         try:
             (row,) = self._node.call("request/sent", {"request": task})["requests"]
@@ -321,10 +321,11 @@ class Tools:
         return "Done."
 
     def _own_turn(self, name: str) -> Task:
-        """Return the task `name`, after checking that any files it sent came from within the MCP server's directory.
+        """Return the task with the ID `name`, after checking that the MCP tools are allowed to use it.
 
-        The same check is applied to the last turn of the task's conversation. Continuing the conversation would send
-        that turn's repository again, and the MCP tools must never send files from outside their directory.
+        The tools must never send files from outside the MCP server's directory, so any files that the task sent must
+        have come from that directory. The last turn of the task's conversation is checked too, because continuing the
+        conversation would resend that turn's repository.
         """
         task = self._node.task(name)
         turns = [task]
@@ -378,7 +379,10 @@ def _submitted(task: Task) -> str:
 
 
 def _page_of(patch: bytes, offset: int) -> str:
-    """Return one page of a diff as quoted text, followed by the names of the files that are not fully shown yet."""
+    """Return the page of a diff that starts at `offset`, quoted for the model.
+
+    If the diff continues after this page, the names of the remaining files are appended.
+    """
     files = [(file.name, file.text) for file in files_of(patch)]
     whole = "".join(text for _, text in files)
     end = offset + len(whole[offset : offset + MAX_BYTES].encode()[:MAX_BYTES].decode(errors="ignore"))

@@ -271,9 +271,10 @@ def asked_title(event: TaskEvent) -> str:
 
 
 def is_note(event: TaskEvent) -> bool:
-    """Return True if the event is a note from the lender's node that should be shown immediately.
+    """Return True if the event is a notice from the lender's node that should be shown immediately.
 
-    Notes about omitted files are excluded, because they are shown later with the changes.
+    Returns False for notices about files that the lender did not return. Those are shown later, with the task's
+    changes.
     """
     note = note_in(event["text"]) if event["kind"] == "stderr" else None
     return note is not None and note.code not in OF_FILES

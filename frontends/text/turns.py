@@ -14,7 +14,10 @@ _APPLIED = {True: "applied", False: "not applied", None: None}
 
 
 def last_turn_text(row: Mapping[str, Any]) -> str:
-    """Describe the last turn, such as "running", "needs input", "failed 3 h ago", or "3 h ago" if it succeeded."""
+    """Describe the state of a conversation's last turn, such as "running" or "failed 3 h ago".
+
+    For a successful turn, only the time is shown, such as "3 h ago".
+    """
     turn = row["last_turn"]
     if not turn["ended_ms"]:
         return "needs input" if turn.get("question") else str(turn["state"]).lower()

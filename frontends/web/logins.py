@@ -77,9 +77,9 @@ class Logins:
         return response
 
     def issue(self, request: Request) -> Token:
-        """Issue a new token to a client with a valid certificate or browser login.
+        """Issue an access token to a client that has a valid certificate or is logged in through a browser.
 
-        An existing token cannot be used to obtain a new one.
+        An existing token is not accepted as a credential here, so tokens cannot be used to renew themselves.
         """
         grant = self._grant(request)
         if grant is None and not (self._has_cookie(request) and _same(_bearer(request), self._page_key)):

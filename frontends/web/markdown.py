@@ -88,7 +88,10 @@ def _visible(line: str) -> str:
 
 
 def _written_out(tokens: Iterable[Token]) -> Iterator[Token]:
-    """Add tokens that display link targets and code block languages, and keep list item numbers as written."""
+    """Yield the Markdown `tokens`, adding tokens that make link targets and code block languages visible.
+
+    Numbered list items keep the numbers from the source instead of being renumbered.
+    """
     target = ""
     for token in tokens:
         if token.type in ("link_open", "image"):

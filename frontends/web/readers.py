@@ -1,7 +1,7 @@
 """Prevents clients with the `read` scope from changing any state.
 
-Some read operations have side effects. Fetching a result allows the node to evict it, and attaching to a task makes
-its agent wait for the client's answers.
+Some read operations have side effects, which this module turns off. For example, fetching a result allows the node to
+evict that result, and attaching to a task makes the agent wait for the client to answer its questions.
 """
 
 from __future__ import annotations
@@ -22,9 +22,10 @@ class Peeking:
         self._node = node
 
     def request(self, method: str, target: str, body: bytes = b"") -> tuple[int, bytes]:
-        """Forward a request to the node, with the options that cause side effects turned off.
+        """Forward a request to the node, after turning off any options that have side effects.
 
-        An invalid body is replaced by a body that the node will reject.
+        If the body cannot be parsed, its options cannot be turned off. It is then replaced with `[]`, which the node
+        rejects.
         """
         if target in _FETCHING or target == _ATTACHING:
             try:

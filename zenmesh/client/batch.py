@@ -71,8 +71,8 @@ class Batch:
     def _submit(self, group: list[Fields]) -> Iterator[Task]:
         """Submit one group of the batch's tasks.
 
-        While the node's queue is full, this yields finished tasks, because fetching their results frees space in the
-        queue.
+        If the node's queue is full, this generator waits for earlier tasks and yields them as they finish. Fetching
+        their results frees space in the queue for the new group.
         """
         while True:
             try:

@@ -35,7 +35,10 @@ def change_pool(
 
 
 def environment_warnings(helper: Helper | None, pool: Mapping[str, Any]) -> Iterator[str]:
-    """Warn about a pool's environment variables that have changed since the local federation started."""
+    """Warn if an environment variable that a pool uses has changed since the local federation started.
+
+    The pool's agents will still see the old value.
+    """
     for name in pool.get("environment", ()):
         if helper is not None and helper.environment.get(name) != os.environ.get(name):
             yield f"agents will not see the current value of {name}: set it before starting the local federation"
@@ -72,7 +75,8 @@ def command_of(worker: Worker) -> Sequence[str]:
 def as_list(value: str | os.PathLike[str] | Sequence[str | os.PathLike[str]] | None) -> list[str] | None:
     """Convert an option's value to a list of strings for the CLI.
 
-    An empty list becomes `[""]`, which is how the CLI represents one. None is returned unchanged.
+    An empty list is converted to `[""]`, because the CLI uses an empty string to clear a list. None is returned
+    unchanged.
     """
     if value is None:
         return None

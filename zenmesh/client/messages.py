@@ -81,9 +81,9 @@ class Subscription:
         self._closed = True
 
     def _pages(self) -> Iterator[dict[str, Any]]:
-        """Return an iterator over the pages of messages that come after those already buffered.
+        """Return an iterator over the next pages of messages, starting after the last page that was buffered.
 
-        Fetching a page does not modify the subscription, so waiting for one is safe to cancel.
+        Fetching a page does not modify the subscription, so cancelling a fetch loses no messages.
         """
         fields = {"prefix": self._prefix, "cursor": self._page_end}
         deadline = Deadline(self._timeout, "no message arrived")

@@ -44,9 +44,9 @@ def warn_of_earlier_tasks(session: Session, sent: str) -> None:
 
 
 def warn_of_open_steps(session: Session, plan: PlanInfo) -> None:
-    """Warn if a plan's unfinished steps contain newly excluded files.
+    """Warn if a plan's unfinished steps contain files that the user has excluded since submitting the plan.
 
-    All steps in a repository are sent the same files, so only one step per repository is checked.
+    Only one step per repository is checked, because all steps for a repository receive the same files.
     """
     tasks = {step["origin"]: step["task"] for step in plan["steps"] if step["origin"] and step["state"] not in ENDED}
     with suppress(ZenmeshError):
@@ -58,9 +58,10 @@ def warn_of_open_steps(session: Session, plan: PlanInfo) -> None:
 
 
 def _note_exclusions(session: Session, place: Path, rules: Rules) -> bool:
-    """Save a digest of the exclusion rules that apply to every task sent from the directory `place`.
+    """Return True if the exclusion rules for the directory `place` have changed since the last call.
 
-    Return True if the rules have changed since the digest was last saved. If there are no such rules, return False.
+    Only rules that apply to every task from that directory count. Their digest is saved on disk for the next
+    comparison. Returns False if there are no such rules.
     """
     patterns = own_excludes(ignored=session.restrictions is None)
     common = Rules(patterns, ignore_files=rules.ignore_files, other_ignore_files=rules.other_ignore_files)

@@ -1,8 +1,9 @@
-"""Pack a repository into the local node before a turn is sent, so that the turn only has to read later changes.
+"""Pack a repository's files into the local node in advance, so that the next turn is sent faster.
 
-No task refers to the packed data, so the node never sends it to anyone. The turn still scans the files itself, and
-packing in advance does not record the ignore rules. It therefore affects only how long a turn takes to send, never
-which files are sent.
+When the turn is sent, only the files that have changed in the meantime need to be read.
+
+Packing in advance never affects which files a lender receives. The node does not send the packed data until a task
+refers to it, and the turn selects its files by scanning the repository with the current ignore rules.
 """
 
 from __future__ import annotations
@@ -63,8 +64,8 @@ class PackingAhead:
         def call(operation: str, body: bytes) -> bytes:
             """Send one request to the node, without retrying.
 
-            Retrying would show the user a reconnection warning if the node has stopped. The request also fails on
-            older nodes, which do not support packing in advance.
+            A failure is expected if the node has stopped, or is too old to support packing in advance. Retrying would
+            only show the user a needless reconnection warning.
             """
             pause()
             return bytes_of(*self._session.transport.request("POST", f"/v1/{AHEAD.get(operation, operation)}", body))

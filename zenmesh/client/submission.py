@@ -72,7 +72,10 @@ def _plain(name: str, value: Any) -> object:
 
 
 def blocked_swarms(session: Session) -> list[str]:
-    """Return the members that this node has blocked. They receive a task only if the task names them explicitly."""
+    """Return the members that this node has blocked.
+
+    The node sends a task to a blocked member only if the user has explicitly selected that member.
+    """
     return _blocked(session) or []
 
 
@@ -90,7 +93,7 @@ def _blocked(session: Session) -> list[str] | None:
 def _despite_block(session: Session, options: TaskOptions) -> Sequence[str] | None:
     """Return the `despite_block` request field: the swarms that may run the task even if they are blocked.
 
-    Return None unless both the `despite_block` and `to` options are set and the node supports blocking.
+    Return None if the `despite_block` or `to` option is not set, or if the node does not support blocking.
     """
     passed = options.get("despite_block")
     if passed is None or not options.get("to") or _blocked(session) is None:
@@ -99,9 +102,9 @@ def _despite_block(session: Session, options: TaskOptions) -> Sequence[str] | No
 
 
 def _chat_fields(session: Session, options: TaskOptions, last: TaskInfo | None, files: str) -> dict[str, object]:
-    """Return the request fields specific to chat turns.
+    """Return the request fields that apply only to chat turns, such as when to run the check.
 
-    Older nodes do not support these fields, and run the check after every turn.
+    The result is empty if the node is too old to support these fields. Such a node runs the check after every turn.
     """
     if not (options.get("checks") and session.has("chats")):
         return {}
@@ -317,10 +320,11 @@ def _repository_fields(
 
 
 def apply_id_of(turn: TaskInfo) -> str:
-    """Return the ID under which `apply` records that a turn's changes were applied.
+    """Return the ID that `apply` uses to record that a turn's changes were applied.
 
-    If consecutive turns started from the same uploaded files, each turn's changes include those of the earlier turns.
-    All of those turns therefore use the ID of the first.
+    Consecutive turns that started from the same uploaded files share one ID, which is the ID of the first of those
+    turns. They share it because their changes are cumulative: each turn's changes include those of the turns before
+    it.
     """
     return turn.get("first_turn") or turn["id"]
 

@@ -138,7 +138,10 @@ class Task:
 
     @contextmanager
     def _attached(self) -> Iterator[None]:
-        """Send heartbeats from a thread, so that the task stays attached while the caller waits for a person."""
+        """Keep this client attached to the task during the block, by sending heartbeats from a thread.
+
+        Without them, the node would assume that the client has left while the user is still typing an answer.
+        """
         gone = threading.Event()
 
         def tell() -> None:
@@ -237,10 +240,10 @@ class Task:
         return turn
 
     def _check_next_turn(self) -> None:
-        """Raise Rejected if a message would start a new turn that resends files which the user has since excluded.
+        """Raise Rejected if sending a message would start a turn with files that the user has since excluded.
 
-        If the last turn is still running, only warn: its lender already has the files, and the user must still be
-        able to steer it.
+        If the last turn is still running, this gives a warning rather than an error. That turn's lender already has
+        the files, and the user must remain able to send messages to the running agent.
         """
         from zenmesh.files import DirectoryError
         from zenmesh.files.borrower.withdrawn import newly_excluded_files
@@ -519,7 +522,7 @@ class Task:
     def _secrets(self, place: Path) -> Secrets:
         """Collect the secrets to mask in commit messages and pull requests.
 
-        The secrets are taken from the untracked files in `place` and from the conversation's transcript.
+        Secrets are searched for in the conversation's messages, and in untracked files in the directory `place`.
         """
         from zenmesh.handover.masking import Secrets
 
@@ -533,7 +536,8 @@ class Task:
     def _request(self) -> str:
         """Return the beginning of the prompt that produced this task's files.
 
-        If this task is a `/rewind` command, the prompt is taken from the turn that the conversation was rewound to.
+        If this task records a `/rewind` command, it has no prompt of its own. The prompt of the turn that the
+        conversation was rewound to is used.
         """
         info = self.info
         while is_rewind(info) and (earlier := info.get("continues")):
@@ -544,7 +548,7 @@ class Task:
     def _checked(self) -> str | None:
         """The ID of the file tree on which the task's check command passed.
 
-        This is "" if the check passed but the tree is unknown, and None if the check has not passed.
+        The value is None if the check has not passed, and "" if it passed but the tree was not recorded.
         """
         check = self.info.get("check")
         return check.get("tree") or "" if check and check["status"] == "passed" else None
@@ -565,10 +569,7 @@ class Task:
             )
 
     def _warn_of_check(self) -> None:
-        """Warn if the task's check passed but might fail on a fresh checkout.
-
-        The warning is given even if the task finished long ago.
-        """
+        """Show the warnings from the task's check, such as that it might fail on a fresh checkout."""
         if check := self.info.get("check"):
             for warning in check.get("warnings", ()):
                 self._warn_once(Coded(Code.UNCHECKED, warning, self.id))
@@ -584,7 +585,11 @@ class Task:
         return self.info
 
     def _warn_of_withdrawn(self, lenders: list[str]) -> None:
-        """Warn if a retry or a move has sent new `lenders` files that the user's ignore rules now exclude."""
+        """Warn if a task has moved to new `lenders` with files that the user's ignore rules now exclude.
+
+        A retry or a migration resends the task's original files, even if the rules have changed since it was
+        submitted.
+        """
         from zenmesh.files.borrower.withdrawn import newly_excluded_files
 
         with suppress(ZenmeshError):
@@ -627,10 +632,10 @@ class Task:
         raise UsageError(f"task {short} has no files: it returned none, or they expired after 7 days")
 
     def _warn_of_later_work(self) -> None:
-        """Warn if a later turn of the same conversation returned newer changes than this task did.
+        """Warn if a later turn of the same conversation has newer changes than this task.
 
-        Users can easily use an outdated turn by mistake: `say` accepts the ID of any turn, so they often keep using
-        the first turn's ID.
+        It is easy to apply an outdated turn by mistake. Because `say` accepts the ID of any turn, users often keep
+        using the first turn's ID.
         """
         if "first_turn" not in self.info or not self.info.get("conversation"):
             return
@@ -659,9 +664,9 @@ class Task:
 
 
 def _follow_excludes(turn: Mapping[str, Any]) -> None:
-    """Add the exclude patterns from the user's settings file to the ignore rules that are stored for `turn`.
+    """Add the exclude patterns from the user's settings file to the stored ignore rules for `turn`.
 
-    Does nothing if the turn's conversation ignores the settings file.
+    Does nothing if the settings file is disabled for the turn's conversation.
     """
     from zenmesh.conversation import notes, settings
     from zenmesh.files.borrower import origins

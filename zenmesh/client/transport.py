@@ -44,7 +44,10 @@ class _Full(Exception):
 
 
 class _Idle(NamedTuple):
-    """An idle keep-alive connection. A forked process must not reuse its parent's connection."""
+    """An idle keep-alive connection.
+
+    `pid` identifies the process that opened it, because a forked child must not reuse its parent's connection.
+    """
 
     sock: socket.socket
     since: float

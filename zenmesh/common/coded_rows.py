@@ -32,8 +32,8 @@ def warnings_in(row: Mapping[str, Any], task: str = "") -> list[Coded]:
 def field_code(row: Mapping[str, Any], field: str, place: str = "") -> str:
     """Return the code of the error or warning message in `row[field]`, or "" if it has none.
 
-    Older nodes send messages without codes. In that case, the code is looked up by the message's text in `SENTENCES`,
-    the table of old messages. `place` selects the section of that table, and defaults to `field`.
+    Older nodes send messages without codes, so their messages are looked up by text in `SENTENCES`, a table of known
+    messages. `place` is the section of the table to search. By default, it is the section named after `field`.
     """
     if f"{field}_code" in row:
         return row[f"{field}_code"] or ""

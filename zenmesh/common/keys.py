@@ -1,8 +1,8 @@
-"""Default idempotency keys, for tasks submitted without one. Such a task's key is also its ID.
+"""Default idempotency keys, for tasks that are submitted without a key.
 
-The client generates the key so that it can retry a submission whose response was lost. The last digits are a
-checksum, which lets the node distinguish it from a user's key and use it as the ID. Older nodes treat it like any
-other key.
+The client generates a key so that it can safely retry a submission whose response was lost. A generated key ends with
+a checksum, which distinguishes it from a key that the user chose. The node uses a generated key as the task's ID.
+Older nodes treat it as an ordinary key.
 """
 
 from __future__ import annotations

@@ -138,9 +138,9 @@ class Root(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def listings(self) -> tuple[Listing, Listing, Listing]:
-        """Return the root's main listing, followed by the `extra` and `local` listings.
+        """Return the root's three listings: the main listing, `extra` and `local`.
 
-        Readers of every manifest format version can read the main listing.
+        Only the main listing is visible to readers of manifest format version 1.
         """
         return Listing(self.entries, self.size, self.pages), self.extra, self.local
 
@@ -225,7 +225,10 @@ def chunks_of_page(chunk: bytes) -> list[bytes]:
 
 
 def in_order(entries: Iterable[Entry]) -> Iterator[Entry]:
-    """Yield a directory's entries. Raises ManifestError unless they are sorted, unique and follow their parents."""
+    """Yield a directory's entries, checking their order.
+
+    Raises ManifestError if an entry is out of order, is a duplicate, or is not preceded by its parent directory.
+    """
     last: list[bytes] = []
     parents = 0  # this many parts of `last` are directories
     for entry in entries:
@@ -278,9 +281,10 @@ def _check(entry: Entry) -> None:
 
 
 def stays_inside(path: bytes, target: bytes) -> bool:
-    """Return True if a symlink at `path` with this target cannot escape the directory, regardless of other symlinks.
+    """Return True if a symlink at `path` that points to `target` cannot lead outside the manifest's directory.
 
-    The target may contain `..` only at its start, and at most once for each directory above the symlink.
+    To guarantee this whatever other symlinks exist, `..` components are allowed only at the start of the target.
+    Their number must not exceed the symlink's depth in the directory.
     """
     if target in (b".", b"") or b"\0" in target:
         return target == b"."
@@ -298,13 +302,17 @@ def shown(path: bytes) -> str:
 def ends_shared_chunk(path: bytes, size: int) -> bool:
     """Return True if this small file should be the last one packed into the current shared chunk.
 
-    The decision is based on a hash of the path, with a probability proportional to the file's size.
+    The result is pseudo-random, based on a hash of the path. The larger the file, the more likely it is to end the
+    chunk.
     """
     return _draw(path) * _SHARED_ENDS < size << 32
 
 
 def ends_page(path: bytes, size: int) -> bool:
-    """Return True if this entry should end the current manifest page, which has reached `size` bytes."""
+    """Return True if the entry at `path` should be the last one on the current manifest page.
+
+    `size` is the page's size so far, in bytes.
+    """
     return size >= _PAGE or _draw(path) * _PAGE_ENDS < 1 << 32
 
 

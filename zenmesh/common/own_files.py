@@ -76,9 +76,10 @@ def look() -> bool:
 
 
 def glance() -> None:
-    """Check for changed source files cheaply, by calling `look()` only if a package directory has been modified.
+    """Check whether the source files have changed, skipping the full scan when possible.
 
-    git, pip and uv replace files by creating new ones, so every upgrade modifies a directory.
+    The full scan, `look()`, runs only if a package directory has been modified. This detects every upgrade, because
+    git, pip and uv replace a file by creating a new one, which modifies its directory.
     """
     if _watch is not None:
         _watch.glance()

@@ -31,9 +31,9 @@ def withdrawn_text(lender: str, type_: str) -> str:
 
 
 def access_text(pools: Sequence[tuple[str, str]], me: str) -> str:
-    """Suggest which lenders to ask for access.
+    """Return advice on how this swarm, named `me`, can ask lenders for access to their agents.
 
-    `pools` lists the (lender, type) of each pool that is lent only to other members.
+    `pools` contains a (lender, agent type) pair for each pool that this swarm is not allowed to borrow.
     """
     asks = (f"{lender} to run `zenmesh lend {type_} --add {me}`" for lender, type_ in pools[:_NAMED])
     return f"ask {', or '.join(asks)}"

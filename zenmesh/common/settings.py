@@ -157,9 +157,9 @@ class Setting(NamedTuple):
 
 
 def _all(decision: Gets | str, **others: Gets | str) -> Decisions:
-    """Return a mapping that assigns `decision` to every kind of derived task.
+    """Return a mapping from each kind of derived task to the way in which it inherits a setting.
 
-    Keyword arguments override single kinds.
+    `decision` is the default for all kinds. Use keyword arguments, named after the kinds, to specify exceptions.
     """
     return dict.fromkeys(Derived, decision) | {Derived[kind.upper()]: other for kind, other in others.items()}
 

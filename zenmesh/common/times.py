@@ -115,5 +115,5 @@ def time_text(wall_ms: float, now_s: float | None = None) -> str:
 
 
 def expected_text(expected_ms: int | None) -> str:
-    """Describe when a queued task can expect an agent, or return "" if that is unknown."""
+    """Describe when an agent is expected to be free for a queued task. Return "" if that is unknown."""
     return f"the next agent will be free by {time_text(expected_ms)}" if expected_ms else ""

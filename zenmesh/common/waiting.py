@@ -39,10 +39,10 @@ def shielded(work: Callable[[], T]) -> T:
 
 
 def resolve(value: Any, async_variant: str = "AsyncClient") -> Any:
-    """Return `value`, the return value of a user's callback, after awaiting it if it is awaitable.
+    """Return the result of a user's callback, awaiting `value` first if it is awaitable.
 
-    Awaiting is only possible if the call came through the async API. In the synchronous API, an awaitable causes a
-    TypeError whose message recommends using `async_variant`.
+    Async callbacks are supported only in the async API. In the synchronous API, an awaitable `value` raises a
+    TypeError that tells the user to switch to the API named by `async_variant`.
     """
     while isinstance(value, Awaitable):
         if (run := run_in_loop.get(None)) is None:

@@ -28,9 +28,9 @@ def remember(conversation: str, messages: Iterable[tuple[str, str]]) -> None:
 
 
 def forget(conversation: str) -> list[str]:
-    """Delete a conversation's message hashes, since they could be used to confirm a guessed prompt.
+    """Delete the stored hashes of a conversation's messages. Return a list of warnings, empty on success.
 
-    Return a list of warnings, which is empty on success.
+    The hashes must not outlive the conversation, because anyone who reads them could verify a guess at a prompt.
     """
     try:
         _note(conversation).unlink(missing_ok=True)

@@ -76,9 +76,9 @@ class Secrets:
         self._parts: dict[str, str] = {}  # the label of each part of a random value
 
     def add_files(self, directory: Path, exclude: Sequence[str] = (), include: Sequence[str] = ()) -> None:
-        """Add the secrets found in files that will not be sent with the task.
+        """Add the secrets found in files that will not be sent with the task. Raises DirectoryError.
 
-        Secrets files are searched for in `directory` and in the user's home directory. Raises DirectoryError.
+        This reads files that typically contain secrets, both in `directory` and in the user's home directory.
         """
         with as_directory_error(directory):
             survey = DirectoryScan(directory, repo=True, note=False)
@@ -177,7 +177,10 @@ def _secret_files(directory: Path) -> Iterator[bytes]:
 
 
 def _has_secrets(folder: bytes, name: bytes) -> bool:
-    """Return True if a file may contain secrets. Vendored config files are skipped, as they only contain examples."""
+    """Return True if a file's name or location suggests that it contains secrets.
+
+    Config files under `vendor/` do not count, because they contain only example values.
+    """
     has_keys = bool(_WITH_KEYS.fullmatch(name)) or folder.endswith((b"/secrets", b"/.secrets"))
     return looks_secret(name, 0, bytes) or (has_keys and b"/vendor/" not in folder)
 

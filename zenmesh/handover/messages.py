@@ -35,7 +35,7 @@ class Message(NamedTuple):
 
 
 class OmittedEntry(NamedTuple):
-    """A user entry in a transcript that is not transferred to the other agent."""
+    """A part of a user's message, such as an attachment, that is left out when a conversation is transferred."""
 
     kind: str
     text: str = ""
@@ -50,15 +50,16 @@ def messages_of(role: Role, texts: Iterable[str]) -> list[Message]:
 
 
 def is_added(text: str) -> bool:
-    """Return True if a user message appears to have been inserted by the agent program."""
+    """Return True if a message with the user role appears to come from the coding agent itself, not the user."""
     text = _REMINDER.sub("", _CONTROLS.sub("", text)).lstrip()
     return bool(_ADDED.match(text)) and not _PASTE.match(text)
 
 
 def kept_of(content: object) -> list[OmittedEntry]:
-    """List the parts of a prompt that are not transferred: attachments, and text that the agent program inserted.
+    """List the parts of a prompt that are left out when a conversation is transferred to another agent.
 
-    Notes that zenmesh itself added are not listed.
+    These are attachments, and text that the coding agent inserted into the prompt. Text that zenmesh inserted is not
+    listed.
     """
     added = (text for text in texts_of(content) if is_added(text) and not text.startswith("<zenmesh-note>"))
     kinds = (

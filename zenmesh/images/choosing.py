@@ -121,7 +121,7 @@ def with_image(
 
 
 def reader_of(directory: Path) -> Read:
-    """Return a function that reads the beginning of a regular file, given its path within `directory`."""
+    """Return a function that takes a path relative to `directory`, and reads that file up to a size limit."""
 
     def read(name: str) -> bytes:
         with suppress(OSError):
@@ -134,10 +134,10 @@ def reader_of(directory: Path) -> Read:
 
 
 def _pools(session: Session) -> list[Mapping[str, Any]]:
-    """Return the available agents that work on a borrower's files, as opposed to a lender's own project.
+    """Return the available agents that work on files sent by the borrower.
 
-    Returns an empty list if the session is not allowed to list agents, as with a task socket or restricted
-    credentials.
+    Agents that work on their lender's own project are excluded. The list is empty if the session is not allowed to
+    list agents, for example because it uses a task's socket or restricted credentials.
     """
     with suppress(Rejected):
         listed = session.retry("agents")

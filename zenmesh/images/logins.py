@@ -46,10 +46,10 @@ def login_from_program(registry: str) -> dict[str, str]:
 
 
 def _program_for(registry: str) -> str:
-    """Return the name of the Docker credential helper to use for `registry`, or "" if no helper should be used.
+    """Return the name of the Docker credential helper to use for `registry`, or "" if none is needed.
 
-    The configuration files are read in order of precedence. If a file contains the credentials themselves, the search
-    stops there, because skopeo can read them without a helper.
+    The configuration files are searched in order of precedence. If the first match contains the credentials directly,
+    the result is "", because skopeo can read them without a helper.
     """
     named = os.environ.get
     files = (

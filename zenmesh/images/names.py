@@ -85,9 +85,9 @@ def allows(rules: Iterable[str], name: str) -> bool:
 
 
 def lack_of(rules: Iterable[str], name: str, type_: str) -> str:
-    """Explain why agents with the allowlist `rules` cannot use the image `name`.
+    """Return the reason why the allowlist `rules` does not permit the image `name`.
 
-    Return "" if the image is allowed or `name` is empty.
+    Return "" if the image is permitted, or if `name` is empty.
     """
     if not name or allows(rules, name):
         return ""

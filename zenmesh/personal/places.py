@@ -1,4 +1,4 @@
-"""Locates the lender's copy of a borrower's personal files, and the symlinks through which an agent finds them."""
+"""Defines where a lender stores a borrower's personal files, and the symlinks that expose them to an agent."""
 
 from __future__ import annotations
 

@@ -49,7 +49,10 @@ class Admitted(NamedTuple):
 
 
 def admit(path: PurePosixPath, data: bytes) -> Admitted:
-    """Sanitize the file at `path` in the personal directory for sending. Raises FileSkipped."""
+    """Return a sanitized version of a personal file's contents, `data`.
+
+    `path` is the file's location in the directory of personal files. Raises FileSkipped if the file must not be sent.
+    """
     check_place(path)
     kind = path.parts[0]
     is_parsed = kind != "skills" or path.name.casefold() == SKILL.casefold()
@@ -105,6 +108,9 @@ def _holds_token(data: bytes) -> bool:
 
 
 def _is_real(token: str) -> bool:
-    """Return False for documentation placeholders, such as sk-ant-xxxx…, and for hyphenated words."""
+    """Return True if `token` looks like a real secret.
+
+    Returns False for documentation placeholders, such as sk-ant-xxxx…, and for ordinary hyphenated words.
+    """
     is_random = len(set(token)) > 12 and re.search(r"[A-Z]|[a-z0-9]{16}", token) and sum(map(str.isdigit, token)) > 2
     return bool(is_random) and "EXAMPLE" not in token

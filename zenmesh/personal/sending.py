@@ -87,9 +87,10 @@ class Personal:
             self._take_group(named, _GROUPS)
 
     def _take_group(self, group: Path, depth: int) -> None:
-        """Add the skills in a directory.
+        """Add all skills found in the directory `group`.
 
-        Subdirectories are included, because some agents search them for skills too.
+        Subdirectories are searched up to `depth` levels deep, because some agents also load skills from
+        subdirectories.
         """
         for path in self._inside(group):
             if path.name.startswith("."):
@@ -147,9 +148,10 @@ class Personal:
         return True
 
     def _has_instructions(self, data: bytes) -> bool:
-        """Return True if `data`, the content of an instructions file, is empty or has already been added.
+        """Return True if an instructions file with the contents `data` would add nothing new.
 
-        Duplicates are common, because many users share one instructions file between several agents.
+        This is the case if the file is empty or duplicates one that has already been added. Duplicates are common,
+        because many users share one instructions file between several agents.
         """
         known = (file.data for place, file in self.files.items() if place.parts[0] == "instructions")
         return not data.strip() or data in known

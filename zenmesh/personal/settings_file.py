@@ -1,7 +1,7 @@
 """Parse the user's settings file: defaults for new conversations, personal files, and forge commands.
 
-This file has no settings in common with a project's `.zenmesh.toml`, which an agent can edit. Command-line options
-override both files.
+None of these settings can be set in a project's `.zenmesh.toml`, because an agent can edit that file. Command-line
+options override both files.
 """
 
 from __future__ import annotations
@@ -55,10 +55,10 @@ class UserSettings:
                 warn(self._unknown(name, value))
 
     def defaults(self, types: Sequence[str], turn: Derived | None = None) -> dict[str, Any]:
-        """Return the default options for a task that uses the given agent `types`.
+        """Return the user's default options for a task that uses the given agent `types`.
 
-        If `turn` is given, the task continues a conversation, so options that it inherits from the previous turn are
-        omitted.
+        Pass `turn` if the task continues a conversation. The result then omits the options that such a task inherits
+        from the previous turn.
         """
         same_type = not types or "type" not in self.values or list(types) == [self.values["type"]]
         return {
@@ -70,9 +70,9 @@ class UserSettings:
         }
 
     def remember(self, named: Mapping[str, Sequence[str]]) -> None:
-        """Append a `personal` table to the settings file, preserving the rest of the file. Raises OSError.
+        """Append a `[personal]` table to the settings file, preserving the rest of the file. Raises OSError.
 
-        The file must not have that table yet.
+        Call this only if the file does not already contain that table.
         """
         self.values[PERSONAL] = named
         lines = [f"[{PERSONAL}]  # these files are sent to the lenders of your coding agents"]
@@ -138,9 +138,10 @@ class UserSettings:
         return {host.lower(): command for host, command in table.items()}
 
     def _unknown(self, name: str, value: object) -> str:
-        """Return the warning for an unknown setting, which may be meant for a newer version of zenmesh.
+        """Return a warning about an unknown setting.
 
-        Raises UsageError if the name is more likely to be a typo, or a known setting in the wrong place.
+        An unknown setting is normally not an error, because it may be meant for a newer version of zenmesh. However,
+        this raises UsageError if the name looks like a typo, or is a known setting in the wrong place.
         """
         from zenmesh.personal.rules import KINDS
 

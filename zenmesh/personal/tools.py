@@ -44,9 +44,9 @@ def _named(text: str) -> set[str]:
 
 
 def _switched_off(table: str) -> set[str]:
-    """Return the tools that a table of permissions disables.
+    """Return the tools that a sub-agent's permissions table disables.
 
-    "ask" counts as disabled, since nobody is available to confirm.
+    A tool whose permission is "ask" counts as disabled, because no user is available to approve its use.
     """
     switches = _SWITCH.findall(table)
     off = _named(" ".join(name for name, value in switches if value not in _ON))

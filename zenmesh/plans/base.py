@@ -83,9 +83,10 @@ class Bases:
 
         `last` is the root hash of those files, and `now` is the root hash of the repository's current files.
 
-        If `may_adopt` is true, files that were sent from another machine's clone are also accepted. They are then
-        recorded as coming from `repo`, with its ignore rules. Raises UsageError if the plan must reuse such files,
-        but `repo` is missing the commit that they were based on.
+        The previous run may have been submitted from a clone on another machine. If `may_adopt` is true, its files
+        are accepted and recorded as coming from `repo`, so that the ignore rules of `repo` apply to them. This
+        requires `repo` to contain the commit that the files were based on. If that commit is missing and the user
+        asked to keep the previous files, UsageError is raised.
         """
         old, new = bytes.fromhex(last), bytes.fromhex(now)
         if (note := origins.recall(old)) is not None:
@@ -121,9 +122,10 @@ class Bases:
         return any(row["state"] == "DONE" and self._root_of(row["task"]) == root for row in self._last_run)
 
     def _stays(self, repo: Path, last: str, now: str) -> bool:
-        """Decide whether to resend the previous run's files (`last`) instead of the current files (`now`).
+        """Return True if the plan should reuse the files of its previous run rather than the current files.
 
-        The user is told how the two differ.
+        `last` and `now` are the root hashes of the previous and the current files. If the user has changed any files
+        since the previous run, this also reports those changes.
         """
         old, new, warn = bytes.fromhex(last), bytes.fromhex(now), self._session.warn
         try:

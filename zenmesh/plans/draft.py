@@ -90,9 +90,9 @@ def _file_in(answer: str) -> str:
 
 
 def _check(path: Path, text: str, agents: Agents) -> None:
-    """Validate a drafted plan.
+    """Validate a plan that an agent has drafted.
 
-    Fields that would let the drafting agent send other files, or replace an existing plan, are rejected.
+    The draft must not use fields that could send files from another repository or replace an existing plan.
     """
     file, types = PlanFile(path, text), sorted({str(row["type"]) for row in _rows(agents)})
     for key in tomllib.loads(text).keys() - {"steps", "max_usd"}:

@@ -97,9 +97,10 @@ class Plan:
         return made
 
     def _warn_of_steps_before(self, last: PlanStepInfo) -> None:
-        """Warn about files that lenders did not return from a repository's steps before its final step, `last`.
+        """Warn about files that a lender did not return from a step that precedes the step `last`.
 
-        Those files will be missing from the repository's branch.
+        `last` is the final step for its repository. The files will be missing from the branch that is created from
+        it.
         """
         for step in self.info["steps"]:
             if step["origin"] == last["origin"] and step is not last:
@@ -164,9 +165,10 @@ def _last_steps(plan: PlanInfo) -> list[PlanStepInfo]:
 
 
 def _remember(plan: PlanInfo, file: PlanFile, *, restricted: bool) -> None:
-    """Save the plan details that the node does not store.
+    """Save the details of a plan that the node does not store.
 
-    These are the path of the plan file, and whether the restrictions in the user's settings file apply to its steps.
+    Two things are saved locally: the plan file's path, and a flag that indicates whether the steps are subject to the
+    restrictions in the user's settings file.
     """
     from zenmesh.conversation import notes
     from zenmesh.files.borrower import origins

@@ -187,9 +187,10 @@ class PlanFile:
         return [steps[name] for name in order]
 
     def _check_budget(self, written: list[Step]) -> None:
-        """Reject a `max_usd` setting at the end of the file, because it was probably meant for the whole plan.
+        """Reject a `max_usd` setting at the very end of the plan file, unless every step has its own limit.
 
-        TOML assigns such a key to the last step, which would leave the other steps without a limit.
+        The user probably meant to limit the whole plan. However, TOML assigns a trailing key to the last step, which
+        would leave the other steps without a limit.
         """
         if not (written and list(written[-1].fields)[-1:] == ["max_usd"]):
             return
@@ -203,7 +204,10 @@ class PlanFile:
             )
 
     def _check_repositories(self) -> None:
-        """Check that all steps in a repository select the same files, because those steps share their changes."""
+        """Check that all steps that use the same repository have the same file selection settings.
+
+        The settings must match because these steps build on each other's changes.
+        """
         first: dict[Path, Step] = {}
         for step in self.steps:
             other = step if step.repo is None else first.setdefault(step.repo, step)

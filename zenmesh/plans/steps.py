@@ -61,10 +61,12 @@ def with_merges(steps: Sequence[Step]) -> list[Step]:
         above[step.name] = {one for need in step.needs for one in (need, *above[need]) if repos[one]}
 
     def joined(candidates: set[str], like: Step) -> list[str]:
-        """Find one step that includes the changes of all `candidates` in the same repository as the step `like`.
+        """Find or create a step that combines the changes of the steps named in `candidates`.
 
-        If no existing step includes them all, a merge step is added. Returns a list with that step's name, or an
-        empty list if no candidate uses the repository.
+        Only candidates that use the same repository as the step `like` count. If none of them already includes the
+        changes of all the others, a merge step is added.
+
+        Returns a list that contains the resulting step's name, or an empty list if no candidate uses that repository.
         """
         own = {name for name in candidates if repos[name] == like.repo}
         newest = frozenset(own - {one for name in own for one in above[name]})

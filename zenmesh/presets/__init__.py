@@ -23,19 +23,19 @@ _WITHOUT_PRESET = any_of([preset.dialect for preset in PRESETS.values()])
 
 
 def dialect_of(preset: str) -> Dialect:
-    """Return a preset's ACP dialect.
+    """Return the ACP dialect of a preset's agent, which describes how it deviates from the protocol.
 
-    If `preset` is empty, return a combination of all dialects, because a supported coding agent may have been lent as
-    a plain command instead of through its preset.
+    If `preset` is empty, the dialects of all presets are combined. A pool without a preset may still run a supported
+    coding agent, which its lender configured as a plain command.
     """
     return PRESETS[preset].dialect if preset else _WITHOUT_PRESET
 
 
 def declared_by(preset: str) -> tuple[Ability, ...]:
-    """Return the optional features that a preset supports.
+    """Return the optional features that a preset's agent supports.
 
-    An agent without a preset is assumed to support all of them. If a task needs a feature that such an agent does not
-    actually support, the task fails.
+    If `preset` is empty, the agent's features are unknown, so all features are returned. A task then fails if it uses
+    a feature that the agent lacks.
     """
     if not preset:
         return tuple(Ability)

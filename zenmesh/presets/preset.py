@@ -47,8 +47,8 @@ class PoolSettings(NamedTuple):
     def longest_answer(self) -> int:
         """The maximum number of output tokens.
 
-        It is at most a quarter of the context window, because servers reject a request if its prompt plus the maximum
-        output would exceed the window.
+        This is capped at a quarter of the context window, to leave room for the prompt. Servers reject a request if
+        the prompt and the maximum output together exceed the window.
         """
         return min(LONGEST_ANSWER, self.context_window // 4)
 
@@ -86,10 +86,10 @@ PLAIN_ACP = Dialect()
 
 
 def any_of(dialects: Sequence[Dialect]) -> Dialect:
-    """Combine several ACP dialects into one that can handle messages from any of their agents.
+    """Combine the ACP dialects of several agents into one that can handle messages from any of them.
 
-    Only the fields that react to an agent-specific marker in a message are combined. This is safe because such a
-    field has no effect on agents that never send the marker.
+    The result includes only the dialect fields that are triggered by an agent-specific marker in a message. Those
+    fields are safe to combine, because they have no effect on agents that never send the marker.
     """
 
     def plain_form(message: str, form: Json) -> tuple[str, Json]:

@@ -1,6 +1,7 @@
 """Detect stray characters, such as typographic quotes, in setup and check commands.
 
-A shell would still run such a command, and a check might even pass without testing what was intended.
+A shell does not reject these characters, so a check that contains one could pass without testing what the user
+intended.
 """
 
 from __future__ import annotations
@@ -20,9 +21,10 @@ _TYPOGRAPHIC = re.compile(r"[\u2018-\u201f\u00ab\u00bb\uff02\uff07]|(?<!\S)[\u20
 
 
 def find_stray_character(command: str) -> str:
-    """Describe the first stray character in a command, or return "" if there is none.
+    """Describe the first stray character in a command, such as a typographic quote.
 
-    The result is a sentence fragment that follows the command's name in a message.
+    The result is a phrase for an error message, such as "contains the invisible character …". It is "" if the command
+    has no stray characters.
     """
     if found := _ESCAPED.search(command):
         return f"contains the control character {_place(command, found.start())}: {BACKSLASH}"

@@ -1,7 +1,7 @@
 """A project's sandbox requirements: `hosts`, `tools` and `env` in its `.zenmesh.toml`.
 
-A borrower chooses these names and a lender pastes them into a shell, so the patterns allow only shell-safe
-characters.
+These names may contain only shell-safe characters. They come from a borrower, and appear in suggested commands that a
+lender may paste into a shell.
 """
 
 from __future__ import annotations

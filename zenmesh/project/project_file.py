@@ -1,8 +1,10 @@
 """Parse `.zenmesh.toml`: a project's setup, check, services and sandbox requirements.
 
 An agent can edit this file, so its settings affect only what runs inside a lender's sandbox, and cannot grant any
-additional access. A typo in the file's name, location or contents is an error, because work would otherwise be
-accepted without a check.
+additional access.
+
+A misnamed or misplaced file is an error, and so is a typo in the file. Ignoring such a mistake would cause the
+agent's work to be accepted without running the project's check.
 """
 
 from __future__ import annotations

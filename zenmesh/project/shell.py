@@ -41,9 +41,9 @@ def strict(script: str) -> str:
 
 
 def hiding_filter(script: str) -> str:
-    """Return the name of a program, such as `tee`, that ends a pipeline in `script` and so hides its failures.
+    """Return the name of a filter program, such as `tee`, that hides failures in `script`, or "" if none does.
 
-    Return "" if the script has no such pipeline.
+    A pipeline's exit status is that of its last program, so `pytest | tee log` succeeds even if pytest fails.
     """
     tokens, last = _tokens(script), ""
     words = [token.text for token in tokens]
@@ -83,7 +83,7 @@ def _guards(tokens: list[_Token]) -> Iterator[tuple[int, int, str]]:
 def _inner_scripts(tokens: list[_Token]) -> Iterator[tuple[int, int, str]]:
     """Yield the position and text of each script that is nested in `sh -e -c '…'`.
 
-    A plan uses this form to combine the checks of its steps.
+    Such nested scripts occur when the checks of several plan steps are combined into one command.
     """
     for at, (text, end) in enumerate(tokens):
         before = " ".join(["", *(token.text for token in tokens[max(0, at - 3) : at])])

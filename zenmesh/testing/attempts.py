@@ -126,7 +126,10 @@ class _Killed(BaseException):
 
 
 class Execution:
-    """Runs a task to its end: one attempt, and a retry if the attempt reaches `crash`."""
+    """Runs one task to completion.
+
+    If `crash` is given and the worker reaches that point, the attempt is killed and the task is retried once.
+    """
 
     def __init__(self, submission: Submission, crash: Crash | None = None) -> None:
         self.submission = submission
@@ -137,7 +140,10 @@ class Execution:
         self.initial = {} if submission.saved is None else {f"state/{_SAVED}": _file(json.dumps(submission.saved))}
 
     def execute(self) -> WorkerRun:
-        """Return what the worker did. Raises the worker's exception, unless the submission allows it."""
+        """Run the task, and return a record of what the worker did.
+
+        An exception from the worker is re-raised, unless the submission allows that exception.
+        """
         __tracebackhide__ = True
         checkpoint = self._attempt(self.initial)
         if checkpoint is not None and self.crash is not None:
@@ -223,10 +229,10 @@ class _SimulatedNode:
                 self.reach("after_once", key)
 
     def reach(self, point: Point, name: int | str) -> None:
-        """Called at each point where the worker could crash.
+        """Handle a point in the worker's execution at which a crash can be simulated.
 
-        In the initial run, this records the point so that it can be tested later. In a run with a planned crash, it
-        kills the attempt if this is the chosen point.
+        In the initial run, which has no crash, the point is recorded so that a later run can test it. In those later
+        runs, the attempt is killed if this is the point being tested.
         """
         execution = self.execution
         if execution.crash is None:
@@ -259,7 +265,7 @@ class _SimulatedNode:
 
 
 class _ObservedTask(Task):
-    """The real `Task`, except that it records saves and actions, and never waits for the clock."""
+    """A `Task` for tests. It records saves and once-only actions, and its `sleep` returns immediately."""
 
     def __init__(self, node: _SimulatedNode, message: dict[str, Any], *, resumed: bool) -> None:
         super().__init__(cast("_Node", node), message, resumed=resumed)
@@ -326,8 +332,8 @@ def _call(agent: Agent, task: Task) -> object:
 def _fast_directory() -> str | None:
     """Return an in-memory directory for temporary files, or None if there is no suitable one.
 
-    A crash test calls `save` thousands of times, and each call takes milliseconds on a disk. The in-memory directory
-    is not used if it is too small or does not allow executing files, which is common in containers.
+    This speeds up crash tests, which call `save` thousands of times. A directory is unsuitable if it is too small or
+    does not allow executing files, both of which are common in containers.
     """
     if not os.access(_MEMORY, os.W_OK):
         return None

@@ -313,8 +313,8 @@ class AsyncFederation(AsyncLocalFederation):
 def _is_failure(error: BaseException) -> bool:
     """Return True if `error` would fail a test.
 
-    This includes the exception that `pytest.fail` and `pytest.raises` use to report a failure, which is not a
-    subclass of `Exception`.
+    Besides ordinary exceptions, this is true for the exception raised by `pytest.fail` and by a failed
+    `pytest.raises`. That exception needs a special case because it is not a subclass of `Exception`.
     """
     if isinstance(error, BaseExceptionGroup):
         return any(map(_is_failure, error.exceptions))

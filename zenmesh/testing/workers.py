@@ -179,7 +179,10 @@ def _submission(
 
 
 def _compare(run: WorkerRun, expected: WorkerRun) -> None:
-    """Raise AssertionError if `run` repeated or omitted an action, or its outcome differs from that of `expected`."""
+    """Compare a `run` that included a crash with the `expected` run, which had no crash.
+
+    Raises AssertionError if `run` repeated or omitted an action, or produced a different result or different files.
+    """
     __tracebackhide__ = True
     omitted = [key for key in expected.actions if key not in run.actions and run.error is None]
     for key in [*(Counter(run.actions) - Counter(expected.actions)), *omitted]:

@@ -90,7 +90,7 @@ def fuzz(
 
 
 def _hunt(plan: Plan, first: int, most: int | None, limit_s: float | None, jobs: int, as_json: bool) -> list[Verdict]:
-    """Run consecutive seeds starting at `first`, and return the verdicts by seed.
+    """Run consecutive seeds starting at `first`, and return their verdicts, sorted by seed.
 
     The search stops after `most` seeds or `limit_s` seconds, whichever comes first.
     """

@@ -101,9 +101,11 @@ def live(
 def _chosen(
     name: str, swarms: int | None, seed: int | None, lasting: str | None
 ) -> tuple[Scenario, Path, str, Sequence[AnyAction] | None]:
-    """Return the selected scenario, its directory, the command that reruns it, and the actions that must take effect.
+    """Load or generate the scenario that the command line selects.
 
-    The last value is None if the seed chose the faults, because the network may not support all of them.
+    Returns the scenario, its directory, the command that reruns it, and the actions that must take effect for the run
+    to be conclusive. The last value is None if the faults were generated randomly, because the network may not
+    support all of them.
     """
     from chaos.live.named import STORIES, make_plan, scenario_of
     from chaos.live.settings import settings_of
@@ -258,7 +260,10 @@ def _faults(result: Result) -> list[str]:
 
 
 def _disturbed(tasks: list[dict[str, Any]]) -> str:
-    """Format the tasks that a fault affected, as a suffix such as "; disturbed task 3cc76095 (retried)"."""
+    """Describe the tasks that a fault affected, for example "; disturbed task 3cc76095 (retried)".
+
+    The result is meant to be appended to another line.
+    """
     if len(tasks) > MAX_TASKS:
         return f"; disturbed {len(tasks)} tasks ({sum(task['retried'] for task in tasks)} retried)"
     names = [f"task {task['task'][:8]} ({'retried' if task['retried'] else 'not retried'})" for task in tasks]

@@ -144,8 +144,8 @@ def _run(
 ) -> dict[str, Any]:
     """Run a scenario in the simulator, and return the result as a JSON object.
 
-    `written` lists the scenario's hand-written actions, as opposed to randomly generated ones. They are used to
-    decide whether the run is inconclusive.
+    `written` lists the actions that the scenario's author specified, as opposed to randomly generated ones. If one of
+    them does not take effect, a `strict` run is inconclusive.
     """
     from chaos.simulator.runner import run as run_in_world
 

@@ -64,7 +64,8 @@ def show_running(home: Home, status: Result, summary: str, as_json: bool) -> Non
 def _start(home: Home) -> Result:
     """Start the node unless it is already starting, and wait until it responds.
 
-    If the node is installed as a service, start the service, which uses the API keys that were saved for it.
+    If the node is installed as a service, it is started through the service manager, so that it gets the API keys
+    that were saved for the service.
     """
     process, log, deadline = None, home.path / background.LOG, time.monotonic() + START_S
     if holder_of(home.path) is None:

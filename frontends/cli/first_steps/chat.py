@@ -241,7 +241,7 @@ def _with_piped(text: str) -> str:
 def _send(node: Client, chat_options: ConversationOptions, id_: str | None, typed: str) -> str:
     """Send the prompt `typed`, together with any piped input, as a new turn. Return the turn's ID.
 
-    If there is nothing to send, return the ID of the resumed conversation's last turn.
+    When a conversation is resumed without a prompt, nothing is sent, and the ID of its last turn is returned.
     """
     if typed.split() in (["/pr"], ["/pr", "fix"]):
         raise UsageError("/pr works only in an interactive chat: use `zenmesh pr show` or `zenmesh pr fix` instead")
@@ -270,10 +270,10 @@ def begin(node: Client, options: ConversationOptions) -> Conversation:
 
 
 def _warn_of_unsent_files(conversation: Conversation, chat_options: ConversationOptions, typed: str) -> None:
-    """Warn about files that will not be sent.
+    """Warn about instruction files and mentioned files that will not be sent to the agent.
 
-    An interactive chat would ask about these files, but this function never prompts. Answers that the user gave in
-    earlier interactive chats still apply.
+    This function never prompts. If the user agreed to send a file in an earlier interactive chat, that choice still
+    applies.
     """
     from zenmesh.conversation.mentions import include_instructions, missing_files
 

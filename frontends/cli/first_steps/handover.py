@@ -36,9 +36,10 @@ def show_all(outbound: Outbound) -> None:
 
 
 def agreed(node: Client, outbound: Outbound, options: ConversationOptions, *, asks: bool) -> bool:
-    """Show what will be sent and to which lenders, and ask the user to confirm.
+    """Show which messages will be sent and to which lenders, and ask the user to confirm.
 
-    The imported conversation is added to the chat's options, `options`. Returns False if the user declines.
+    Returns False if the user declines. Otherwise, the imported conversation is stored in `options`, so that the
+    chat's first turn sends it.
     """
     offers = _offers(node, outbound, options)
     swarms = sorted({offer.swarm for offer in offers})
@@ -55,9 +56,10 @@ def agreed(node: Client, outbound: Outbound, options: ConversationOptions, *, as
 
 
 def _offers(node: Client, outbound: Outbound, chat_options: ConversationOptions) -> list[Offer]:
-    """Return the agent offers that can continue the imported conversation. All have the same agent type and preset.
+    """Return the available agents that can continue the imported conversation.
 
-    Offers for the same coding agent that created the local conversation are preferred.
+    All returned agents have the same type and preset. If possible, they are the same coding agent that the user ran
+    locally.
     """
     offered = coding_offers(node, chat_options.type, as_list(chat_options.options.get("to")))
     for preset in (outbound.program.preset, *MOVABLE):

@@ -232,7 +232,8 @@ def _pair_or_found(home: Home, name: str | None, listen: list[str] | None, mdns:
 def _configured_members(home: Home) -> list[str]:
     """Return the addresses of the members listed under `bootstrap` in config.toml.
 
-    Return [] if this node itself is on the list. Such a node is expected to create the federation, not to join one.
+    Return [] if the list includes this node, because a node that is on its own list is expected to create the
+    federation rather than join one.
     """
     from bootstrap.home.keyfiles import NODE, read_key
     from bootstrap.home.multiaddrs import parse_typed
@@ -273,10 +274,10 @@ def default_swarm_name() -> str:
 def _home(
     option: str | None, swarm: str | None, project: str | None, listen: list[str], mdns: bool | None, tell: Tell
 ) -> Home:
-    """Open or create the home.
+    """Open the home, creating it if necessary.
 
-    A new home saves `listen` and `mdns` in its configuration, so that a later start without these options does not
-    expose the node more widely.
+    For a new home, `listen` and `mdns` are saved in config.toml. Otherwise, starting the node later without these
+    options could expose it to more of the network than the user intended.
     """
     from bootstrap.home.home import Home
     from bootstrap.identity.founding import found_home, rename_swarm
@@ -345,7 +346,7 @@ def _join_at(home: Home, members: list[str], as_json: bool) -> None:
 def _switch_or_dial(home: Home, federation: str, member: str, as_json: bool) -> None:
     """Offer to switch to the federation that `member` belongs to.
 
-    If the swarm does not switch, warn that `--bootstrap` will connect to the member without joining its federation.
+    If the swarm stays in its current federation, warn that `--bootstrap` will only connect to `member`.
     """
     from frontends.cli.node.switching import membership_status, offer_switch
 

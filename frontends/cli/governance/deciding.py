@@ -108,7 +108,7 @@ def approve(
 def decide_alone(asked: SubmittedProposal, as_json: bool, done: str) -> int:
     """Approve a proposal when this swarm is the only voter.
 
-    If the proposal takes effect, print the message `done`. Otherwise, print the decision.
+    If the proposal takes effect, the success message `done` is printed. Otherwise, the proposal's outcome is printed.
     """
     with suppress(UsageError):  # it is no longer open, because the voting policy has decided it
         asked.client.vote(asked.proposal, "approve")
@@ -122,8 +122,8 @@ def decide_alone(asked: SubmittedProposal, as_json: bool, done: str) -> int:
 def await_decision(asked: SubmittedProposal) -> dict[str, Any]:
     """Wait until the proposal is decided, and return the decision with its proof.
 
-    Raises NoQuorum if the proposal could not be closed by its deadline. Raises NotRunning if this node stops,
-    although the other members can still decide the proposal.
+    Raises NoQuorum if there is still no decision after the proposal's deadline. Raises NotRunning if this node stops
+    while waiting. In that case, the other members may still decide the proposal.
     """
     if sys.stderr.isatty():
         print(f"proposed {asked.proposal}: waiting for votes. Cast your own with `zenmesh vote`", file=sys.stderr)

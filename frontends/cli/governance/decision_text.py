@@ -100,9 +100,9 @@ def details_text(details: Mapping[str, object], names: Names, short: bool) -> st
 
 
 def _named_in(certificate: str) -> str:
-    """Return the swarm and project names from a hex certificate, without verifying it.
+    """Return the swarm and project names from a hex-encoded certificate, without verifying it.
 
-    Text that is not a certificate is returned unchanged.
+    If the argument is not a certificate, it is returned unchanged.
     """
     from consensus.certificates import peek_cert
 

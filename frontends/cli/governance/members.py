@@ -78,8 +78,9 @@ def members(
 
 
 def _has_laptops(status: Result) -> bool:
-    """Return True if this swarm is a non-voting member, or if another member is non-voting by design, such as a
-    laptop.
+    """Return True if this swarm has no vote, or if any member was deliberately admitted without one.
+
+    Such members are typically laptops.
     """
     return has_no_vote(status) or any(one.get("intended") for one in status.get("without_vote", ()))
 
@@ -282,7 +283,10 @@ def demote(
 
 
 def _warn_if_no_voter_may_fail(before: Result, home: str | None) -> None:
-    """Warn if the federation could tolerate a failure before this swarm gave up its vote, and no longer can."""
+    """Warn if giving up this swarm's vote has left the federation unable to tolerate a voter failure.
+
+    `before` is the node's status from before the vote was given up.
+    """
     if not (before["quorum"] or {}).get("crash_faults_tolerated"):
         return
     quorum = ask(home, "status")["quorum"]

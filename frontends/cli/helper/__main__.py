@@ -1,7 +1,7 @@
 """The helper process's entry point. It serves one Python program, and stops that program's nodes on exit.
 
 The command-line argument is the program's process ID, and standard input is a socket connected to the program. The
-helper starts no threads before it has forked its nodes, because forking is unsafe after that.
+helper must fork its nodes before it starts any threads, because forking a multithreaded process is unsafe.
 """
 
 from __future__ import annotations

@@ -22,7 +22,8 @@ _PR_SET_PDEATHSIG = 1
 def preload_node() -> None:
     """Import the modules that a node needs.
 
-    Call this before importing any of libp2p's dependencies, because some of them are replaced by stubs.
+    This replaces some of libp2p's dependencies with stubs, so it must be called before any of those dependencies is
+    imported.
     """
     from mesh.runtime.stubs import import_libp2p_lean
 

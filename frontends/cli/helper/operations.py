@@ -28,7 +28,10 @@ class Operations:
         self._controller: Controller | None = None
 
     def start(self, swarms: list[str], directory: str | None, config: dict[str, Any], faults: bool) -> dict[str, str]:
-        """Start a local federation, and return its directory. `faults` enables the `test` operation."""
+        """Start a local federation, and return its directory.
+
+        If `faults` is true, faults can then be injected by calling `test()`.
+        """
         from frontends.cli.helper.forking import launch_node, preload_node
 
         preload_node()

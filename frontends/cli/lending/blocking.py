@@ -77,9 +77,10 @@ def _change(option: str | None, swarm: str, *, blocks: bool) -> Blocked:
 
 
 def _lift_inherited(option: str | None, swarm: str, members: Members) -> bool:
-    """Unblock a swarm whose block this node inherited from the previous queen. Return True if there was such a block.
+    """Remove a block on `swarm` that this node inherited from the previous queen in a failover.
 
-    An inherited block is stored in the node's state, so editing config.toml does not remove it.
+    Return True if there was such a block. An inherited block is stored in the node's state, so editing config.toml
+    does not remove it.
     """
     return members.name(swarm) in members.blocked and ask(option, "lent/unblock", {"swarm": swarm})["lifted"]
 

@@ -33,7 +33,10 @@ class Members:
         return [one for one in listed if self.name(one) != self.name(swarm)]
 
     def borrowers(self, pool: Pool | None) -> list[str]:
-        """Return the swarms that may borrow a pool. If the node is not running, the configured list is used as is."""
+        """Return the names of the swarms that may borrow a pool.
+
+        If the node is not running, the names in the pool's configuration are not checked against the member list.
+        """
         if pool is None:
             return []
         listed = list(map(self.name, pool.lend_to))

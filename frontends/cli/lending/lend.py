@@ -306,9 +306,9 @@ def _install(home: str | None, preset: str | None) -> None:
 
 
 def _try_hard_work(home: Home, pool: Pool, lent: Lent) -> str:
-    """Test the model that the agent uses for hard tasks, if that differs from the model for short prompts.
+    """Run an extra test if the pool's agent uses a separate model for hard tasks.
 
-    Returns an error message, or "" on success.
+    Returns an error message, or "" if the test passed or was not needed.
     """
     from frontends.cli.lending.model_trial import model_for_hard_work, try_model
 

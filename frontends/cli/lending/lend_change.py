@@ -264,8 +264,8 @@ def _checked(file: ConfigFile, table: Mapping[str, Any]) -> tuple[Config, Pool]:
 def _check_models(pool: Pool, names: Iterable[str]) -> None:
     """Raise UsageError if a model name is an alias that the vendor's API would not accept.
 
-    A coding agent may define its own aliases for the vendor's models. The check is skipped if the pool uses a
-    different model server, where the same names may be real model IDs.
+    Some coding agents define their own aliases for the vendor's models, but the API requires the real model ID. Pools
+    that use another model server are not checked, because the same names may be valid there.
     """
     if pool.preset and APIS[pool.model_api].is_vendor(pool.model_url):
         for name in names:
@@ -323,10 +323,10 @@ def _warnings(pool: Pool, sandbox: Sandbox) -> Iterator[str]:
 
 
 def _key_warnings(home: Home, pools: Sequence[Pool]) -> Iterator[str]:
-    """Warn about key files in directories that agents in a closed sandbox can read.
+    """Warn about API key files that are in directories which sandboxed agents can read.
 
-    The sandbox hides a key file by mounting over it. If the file is replaced, that mount disappears and the new file
-    is exposed.
+    The sandbox hides a key file by mounting over it. If the file is replaced, that mount disappears and the agent can
+    read the new file.
     """
 
     def real(path: str | Path) -> Path:
@@ -354,9 +354,10 @@ def restart_notice(types: Sequence[str]) -> str:
 
 
 def save_and_reload(home: Home, file: ConfigFile, on_edited: Callable[[list[str]], None] | None = None) -> bool:
-    """Save the file and reload the node, rolling back if the reload fails. Return False if no node is running.
+    """Save the config file and reload the node. Return False if no node is running.
 
-    `on_edited` is called with the agent types whose code has changed, if any. By default, a notice is printed.
+    If the reload fails, the previous file is restored. If the reload finds that the code of some agent types has
+    changed, `on_edited` is called with those types. Without that callback, a notice is printed.
     """
     file.save()
     try:

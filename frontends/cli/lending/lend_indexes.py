@@ -19,8 +19,8 @@ from wire.errors import UsageError
 def token_entry(given: str, indexes: Iterable[str]) -> str:
     """Convert an `--index-token` value to an `index_tokens` entry. Raises UsageError.
 
-    The entry always includes the index URL, so that the token is not sent to a different index if `--index` changes
-    later.
+    The entry always includes the index URL. This keeps the token from being sent to a different index if the user
+    later changes `--index`.
     """
     kind, _, file = given.partition("=")
     index = next((index for index in indexes if index.startswith(f"{kind}=")), "")
@@ -35,18 +35,20 @@ def token_entry(given: str, indexes: Iterable[str]) -> str:
 
 
 def allowed_indexes(hosts: Collection[str], indexes: Collection[str]) -> list[str]:
-    """Return the package indexes from the user's own configuration whose host is in `hosts`, as `KIND=URL` strings.
+    """Return the package indexes that the user's package managers are configured for, as `KIND=URL` strings.
 
-    `indexes` lists the indexes that are already chosen, in the same format. Their kinds are left out of the result.
+    Only indexes whose host is in `hosts` are returned. An index is skipped if `indexes`, which has the same format,
+    already contains one of the same kind.
     """
     named = {index.partition("=")[0] for index in indexes}
     return [f"{kind}={url}" for kind, url in own_indexes().items() if kind not in named and allows_url(url, hosts)]
 
 
 def index_hints(pool: Pool) -> Iterator[str]:
-    """Suggest an `--index` option for each of the user's package indexes that the pool does not use yet.
+    """Suggest `--index` options for package indexes that the user has configured but the pool does not use.
 
-    An index is only suggested if the pool allows its host, or the host of the corresponding public index.
+    An index is suggested only if the pool is allowed to reach either that index or its public counterpart, such as
+    PyPI.
     """
     named = {index.partition("=")[0] for index in pool.indexes}
     chosen = set(pool.allow_hosts).difference(map(index_host, pool.indexes))

@@ -79,8 +79,8 @@ def _install(preset: Preset, *options: str) -> str:
 def find_command(given: Sequence[str], *, scripts: Path | None = None) -> Found:
     """Resolve a command's program and script to absolute paths. Raises UsageError.
 
-    The script is looked up in the current directory, and then in the directory `scripts`. If `scripts` is None, the
-    script is not looked up, because the borrower will send it.
+    The script is looked up first in the current directory, and then in the directory given by `scripts`. Pass None
+    for `scripts` to skip the lookup if the borrower will send the script.
     """
     command = list(given)
     if scripts and (place := script_of(command)) is not None:
@@ -111,9 +111,9 @@ def _is_runtime(program: str) -> bool:
 
 
 def _package_of(script: str) -> list[str]:
-    """Return a script's path and its `node_modules` directories.
+    """Return the paths that a script needs: the script itself and its `node_modules` directories.
 
-    The rest of the script's directory is not included, because it may contain private files.
+    The directory that contains the script is not included, because it may contain private files.
     """
     path = Path(script)
     around = [folder for folder in path.parents if folder.name == "node_modules"]

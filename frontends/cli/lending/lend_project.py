@@ -115,10 +115,10 @@ def name_warnings(pool: Pool, pools: Iterable[Pool]) -> list[str]:
 
 
 def _excluded_on_disk(top: Path, paths: list[bytes]) -> str:
-    """Return, as text for a warning, those `paths` that the ignore files in the working tree exclude.
+    """Return a short list, as text, of the `paths` that the working tree's ignore files exclude.
 
-    The owner may assume that these paths are private. However, a pool only applies the ignore files that are
-    committed on its base branch, so borrowers can still read them.
+    The list is used in a warning, because the owner may assume that these paths are private. In fact, borrowers can
+    read them: a pool applies only the ignore files that are committed on its base branch.
     """
     with suppress(DirectoryError, OSError):  # a bare repository has no working tree
         is_excluded = DirectoryScan(top.resolve(), repo=True, note=False).rules.exclusion()

@@ -61,9 +61,10 @@ def unpriced_models(pool: Pool) -> list[str]:
 
 
 def cache_warnings(prices: Iterable[str]) -> Iterator[str]:
-    """For each model price that has no rates for cached tokens, report the rates that will be assumed.
+    """Yield a warning for each model price that does not specify rates for cached tokens.
 
-    These rates matter because most of an agent's input is read from the cache.
+    The warning states the rates that zenmesh will assume. They have a large effect on the cost, because most of an
+    agent's input is read from the cache.
     """
     for price in (named_price(text) for text in prices if text.rpartition("=")[2].count(",") == 1):
         if price.input:

@@ -36,9 +36,10 @@ def try_tools(home: Home, config: Config, pool: Pool) -> Iterator[str]:
 
 
 def environment_warnings(pool: Pool, earlier: Sequence[str]) -> Iterator[str]:
-    """Warn if a newly added tool exposes its whole environment, such as a virtual environment, to tasks.
+    """Warn if a newly added tool would let tasks read the whole environment that it is installed in.
 
-    In an interactive session, ask for confirmation instead, and raise UsageError if the user declines.
+    For example, a tool in a virtual environment exposes every package in that environment. In an interactive session,
+    the user is asked to confirm, and UsageError is raised if they decline.
     """
     known = needs_of(map(os.path.expanduser, earlier)).places
     for place in needs_of(map(os.path.expanduser, pool.tools)).places:

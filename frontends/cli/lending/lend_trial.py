@@ -45,8 +45,10 @@ class TrialRun:
 def try_pool(home: Home, config: Config, pool: Pool) -> list[str]:
     """Test a pool's agent by starting it once, and return any warnings.
 
-    An agent that runs outside the closed sandbox is not tested, unless it is a Python function. Raises UsageError or
-    ConfigError if the agent is unusable.
+    Agents that are not confined to the closed sandbox are skipped, because a test run could modify the user's files.
+    Python functions are always tested, because the test only imports them.
+
+    Raises UsageError or ConfigError if the agent is unusable.
     """
     function, _ = function_of(pool.command)
     # An open agent can access the user's files, so a test run could modify them. A function is only imported.

@@ -132,9 +132,9 @@ def _show_runs(result: Result) -> None:
 
 
 def _listed(run: Result, kind: str, mark: str = "") -> list[str] | None:
-    """Format one of the lists in a run's record, selected by `kind`.
+    """Return the display lines for the list `run[kind]`, such as the commands that the agent ran.
 
-    If some items were not stored, their count is appended. Continuation lines are indented.
+    If the stored list was truncated, a final line gives the number of missing items.
     """
     texts = run.get(kind, ())
     lines = [line for text in texts for line in (mark + text).expandtabs(4).replace("\n", "\n  ").split("\n")]

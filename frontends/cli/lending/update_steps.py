@@ -49,9 +49,9 @@ class Updated(TypedDict):
 
 
 def update_all(home: Home, type_: str | None, agent: str | None, prices: str | None) -> Updated:
-    """Update the agents and the prices to the given versions. A version of None skips that update.
+    """Update the coding agents to version `agent`, and the model prices to version `prices`.
 
-    Invalid arguments raise UsageError before anything is downloaded.
+    Pass None to skip either update. Invalid arguments raise UsageError before anything is downloaded.
     """
     for option, version in (("--agent", agent), ("--prices", prices)):
         if version is not None and version != LATEST and not agents.VERSION.fullmatch(version):
@@ -157,5 +157,8 @@ def _switch(home: Home, pool: Pool, preset: Preset, old: agents.Installation) ->
 
 
 def _without_agent(readable: Sequence[str], old: agents.Installation) -> list[str]:
-    """Remove the old agent version from a sandbox's readable paths, so that the old version can be deleted."""
+    """Return a sandbox's `readable` paths without those that belong to the `old` agent installation.
+
+    Once the sandbox no longer refers to that installation, it can be deleted.
+    """
     return [path for path in readable if not ("node_modules" in path and old.program.is_relative_to(path))]

@@ -52,10 +52,11 @@ def reissue(
     backups: Callable[[Result, str], list[Backup]],
     until_ms: int | None = None,
 ) -> Result:
-    """Sign and submit a new certificate for this swarm, and return the swarm's updated member row.
+    """Sign and submit a new certificate for this swarm, and return the swarm's updated member record.
 
-    The `backups` callback returns the backups to list in the certificate. The certificate is valid until `until_ms`,
-    or for a year by default, and never expires before the certificate that it replaces.
+    The `backups` callback returns the backup nodes to list in the certificate. The certificate expires at `until_ms`,
+    which defaults to one year from now. If necessary, this time is extended so that the new certificate expires after
+    the current one.
     """
     from bootstrap.identity.backups import certified, root_key
     from mesh.runtime import clock

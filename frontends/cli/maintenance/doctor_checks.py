@@ -264,8 +264,8 @@ def _node(subject: _Subject) -> Iterator[Check]:
 def _clones(subject: _Subject) -> Iterator[Check]:
     """Report other nodes that appear to be using this node's identity.
 
-    This is only a warning. Any member or LAN host can claim this node's identity, and such a claim must not be enough
-    to fail a health check.
+    This is a warning rather than a failure. Any member or LAN host can claim to have this node's identity, so a
+    failure would let other machines make the health check fail.
     """
     status = subject.status or {}
     for clone in status.get("clones", ()):
@@ -341,7 +341,10 @@ def _agents(subject: _Subject) -> Iterator[Check]:
 
 
 def _pool(subject: _Subject, pool: Pool) -> Check:
-    """Check a pool. Agent startup and Ray cluster capacity can only be checked while the node is running."""
+    """Check the health of a pool's agents.
+
+    Problems with agent startup or Ray cluster capacity are detected only if the node is running.
+    """
     found, on_ray = f"{pool.count} of type {pool.type}", pool.engine is Engine.RAY
     rows = _ask(subject.home, "agents")["agents"] if subject.status else []
     rows = [row for row in rows if row["type"] == pool.type]

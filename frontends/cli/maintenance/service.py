@@ -104,7 +104,10 @@ def service_of(home: Path) -> Service:
 
 
 def check_possible(option: str | None) -> None:
-    """Raise UsageError if services are unavailable. `up` calls this before it creates a home or uses a ticket."""
+    """Raise UsageError if this machine has no usable service manager.
+
+    `zenmesh up` calls this first, so that it fails before it creates a home or uses up a ticket.
+    """
     service_of(_located(option)).check_manager()
 
 

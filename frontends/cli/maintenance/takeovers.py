@@ -1,6 +1,6 @@
-"""`takeover request`, `sign` and `submit`: recover a federation that has lost its creator.
+"""`takeover request`, `sign` and `submit`: recover a federation whose creator is permanently gone.
 
-A takeover is needed if the creator was lost before it transferred governance to the members. `request` and `submit`
+A takeover is needed only if the creator had not yet transferred governance to the members. `request` and `submit`
 require a running node. `sign` does not, so that it can run wherever the root key is stored.
 """
 

@@ -117,11 +117,11 @@ def create(
 def _default_rules(home: Home, leaving: MembershipStatus | None) -> int:
     """Return the version of the protocol rules that a new federation should use.
 
-    This is the oldest version, except in two cases that select the version that supports autopilot:
+    The default is the oldest version. The version that supports autopilot is used in two cases:
 
     - The home's configuration enables autopilot.
-    - The swarm is abandoning a federation whose rules already supported autopilot. Its members are known to support
-      those rules, and may be enabling autopilot on the command line, which leaves no trace in the configuration.
+    - The swarm is abandoning a federation whose rules already supported autopilot. The members of that federation may
+      be enabling autopilot with a command-line option, which is not visible in the configuration.
     """
     from consensus.genesis import VERSION
     from consensus.governance.state import AUTOPILOT
@@ -182,9 +182,10 @@ def admit(
 
 
 def _waits(status: Result, swarm: str, code: str | None) -> bool:
-    """Return True if the node has a pending request from `swarm`, with the pairing code `code` if given.
+    """Return True if `swarm` has a request that is waiting for this node's approval.
 
-    If there is no such request, the node will reject the command, so there is no point in prompting the user.
+    If `code` is given, the request must have that pairing code. This is checked before prompting the user, because
+    the node would reject an approval that matches no request.
     """
     if code is not None:
         return any(

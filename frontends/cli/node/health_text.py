@@ -28,8 +28,8 @@ def health_text(health: dict[str, Any] | None, now_ms: float) -> str | None:
 def quorum_remedy(status: Mapping[str, Any]) -> str:
     """Return advice for restoring the quorum.
 
-    If this node has a slow disk, that is reported first, because it causes missed responses even on a healthy
-    network.
+    If this node has a slow disk, the advice is to fix the disk first, because a slow disk causes timeouts even on a
+    healthy network.
     """
     if status.get("slow_sync_s"):
         return "start by fixing this node's slow disk"
@@ -55,9 +55,9 @@ def fleet_text(fleet: Mapping[str, Any] | None) -> str | None:
 
 
 def quorum_facts(quorum: dict[str, Any], governed_by: str) -> dict[str, object]:
-    """Return rows for `facts()` that show the quorum's state, its rule, and how to restore it.
+    """Return the `facts()` rows that show the quorum's state, the quorum rule, and how to restore a lost quorum.
 
-    There are no rows while the federation's creator governs alone.
+    There are no rows until the federation's creator has transferred governance to the members.
     """
     if governed_by == "creator":
         return {}

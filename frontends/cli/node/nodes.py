@@ -76,10 +76,10 @@ def run(
 
 
 def _join_by_address(home: Home, addresses: list[str]) -> None:
-    """Save a pending request to join through one of `addresses`, as `join --peer` does.
+    """Save a join request, which the node will send to one of `addresses` once it has started.
 
-    This does not pair with the member to obtain a ticket. Pairing would delay the node's startup, and may be
-    unnecessary, since a script may provide a ticket once the node is running.
+    Like `join --peer`, this does not pair with the member to obtain a ticket. Pairing would delay the node's startup,
+    and a script may provide a ticket anyway once the node is running.
     """
     from bootstrap.home.config import override
     from bootstrap.identity.founding import save_pending_join

@@ -157,9 +157,11 @@ def refusal(status: Result) -> str | None:
 def follow(look: Callable[[], Result], tell: Callable[[str], None], *, until_ready: bool) -> Result:
     """Print the startup progress of a node that runs in another process, and return its last status.
 
-    This waits until the node has tried to connect to each of its relays. With `until_ready`, it also waits until the
-    node is ready or its join request is rejected. The wait has a timeout. A pairing code is always printed to
-    standard error, so that the user sees it even if `tell` discards its messages.
+    This returns once the node has tried to connect to each of its relays, or after a timeout. If `until_ready` is
+    true, it also waits until the node is ready or its join request is rejected.
+
+    Progress messages are passed to the `tell` callback. A pairing code is printed directly to standard error, so that
+    the user sees it even if the callback prints nothing.
     """
     story, deadline = StatusDiffer(), time.monotonic() + _FOLLOW_S
     printed_code = None

@@ -54,7 +54,8 @@ class Activity:
 def activity_of(node: Client) -> Activity:
     """Fetch the node's agents and unfinished tasks.
 
-    The result is empty if the node has no federation. It contains no tasks if the node is too old to list them.
+    The result is empty if the node has not joined a federation. If the node is too old to list its tasks, the result
+    contains only the agents.
     """
 
     def tasks(state: str, limit: int) -> list[Result]:
@@ -121,7 +122,10 @@ def attention(status: Result, activity: Activity) -> list[str]:
 
 
 def other_version(status: Result) -> Iterator[str]:
-    """Warn if the node runs a different release from this command, as it does between an upgrade and a restart."""
+    """Warn if the node and the CLI are running different versions of zenmesh.
+
+    This happens when zenmesh has been upgraded but the node has not been restarted yet.
+    """
     if (version := status.get("version", "0.5 or older")) != VERSION:
         yield (
             f"the node is running zenmesh {version}, but this command is {VERSION}: restart the node after upgrading"

@@ -41,10 +41,12 @@ _GONE = ("LEFT", "EXPELLED")
 
 
 def membership_status(home: Home, *, abandon: bool = False, with_all: bool = False) -> MembershipStatus | None:
-    """Return this swarm's status in the federation that it is about to leave, or None if it has no federation.
+    """Return this swarm's membership status in its current federation, before it switches to another.
 
-    Raises Rejected if the swarm cannot leave. `with_all` means that all members are leaving, for example because a
-    fleet has accidentally created two federations. In that case no other member depends on this swarm's vote.
+    Returns None if the swarm has no federation. Raises Rejected if the swarm is not allowed to leave.
+
+    Set `with_all` if all members are leaving together, for example because a fleet has accidentally created two
+    federations. The swarm may then leave even if the old federation needs its vote.
     """
     if (genesis := genesis_of(home)) is None:
         return None

@@ -13,9 +13,9 @@ from zenmesh.project.needs import lend_options
 
 
 def allow(home: str | None, top: Path, settings: Result) -> None:
-    """Record the user's consent for local checks of the repository `top` to use the hosts and tools that it requires.
+    """Allow local checks of the repository `top` to use the hosts and tools that its settings require.
 
-    Raises UsageError.
+    The user's consent is saved for later checks. Raises UsageError.
     """
     from mesh.agents.sandbox import consent
 
@@ -36,9 +36,9 @@ def allow(home: str | None, top: Path, settings: Result) -> None:
 
 
 def warn_of_exposed_paths(home: str | None, top: Path, settings: Result) -> None:
-    """List the directories that `--allow` would expose to the sandbox if it were run from this shell.
+    """Tell the user which directories the project's checks could read after `project check --allow`.
 
-    Nothing is listed if the user has already consented.
+    Nothing is printed if the user has already given consent.
     """
     from mesh.agents.sandbox import consent
 

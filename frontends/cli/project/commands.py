@@ -156,10 +156,10 @@ def _show_outcome(task: Task, settings: Result) -> None:
 
 
 def _type_at(node: Client, swarm: str) -> str:
-    """Return the agent type to use on the lender `swarm`.
+    """Return the agent type to borrow from the lender `swarm`.
 
-    If the lender offers coding agents, only those are considered. Raises UsageError unless exactly one type
-    qualifies.
+    If the lender offers any coding agents, its other agents are ignored. Raises UsageError unless exactly one type
+    remains.
     """
     end = time.monotonic() + STARTING_S  # either node may just have started
     while not (types := _types_at(node, swarm)) and time.monotonic() < end:

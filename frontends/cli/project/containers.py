@@ -115,9 +115,10 @@ def _base_image(beside: Directory, settings: dict[str, Any], missing: list[str])
 
 
 def _service(compose: str, name: str) -> dict[str, Any]:
-    """Return the simple `key: value` pairs of a Compose service, at any nesting depth.
+    """Return the scalar settings of the Docker Compose service `name`, including nested ones.
 
-    Regular expressions are used in place of a YAML parser, because the result is only a suggestion.
+    The file is scanned with regular expressions rather than parsed as YAML. This is accurate enough, because the
+    result is only used to suggest settings.
     """
     blocks = re.findall(rf"(?m)^( +){re.escape(name)}:.*\n((?:\1 .*\n|[ \r]*(?:#.*)?\n)*)", compose + "\n")
     # Take the least indented match, since `depends_on` may also name the service.
@@ -128,7 +129,7 @@ def _service(compose: str, name: str) -> dict[str, Any]:
 def _stage(dockerfile: str, given: dict[str, Any], target: str) -> tuple[str, int]:
     """Return the base image of a Dockerfile stage, and the number of build steps on top of that image.
 
-    The stage is `target` if it exists, and otherwise the last stage.
+    The stage named `target` is used. If there is no such stage, the last stage is used.
     """
     stages, name, arguments = {"": ("", 0)}, "", dict(given)
     dockerfile = _HERE_DOCUMENT.sub("<<", dockerfile)

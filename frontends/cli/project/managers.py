@@ -153,9 +153,10 @@ def _node(here: Directory) -> Manager | None:
 
 
 def _package_of(here: Directory, tool: str, is_classic: bool) -> str:
-    """Return the npm package that provides the project's version of the package manager `tool`.
+    """Return the npm package to install in order to get the package manager `tool`.
 
-    The package manager is installed with npm because Node.js 25 and later do not include Corepack.
+    The package is pinned to the version that the project uses. Corepack is not used to install it, because Node.js 25
+    and later do not include Corepack.
     """
     pinned = _pinned(here, tool)
     if tool == "pnpm":

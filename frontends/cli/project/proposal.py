@@ -103,7 +103,8 @@ def propose(top: Path, on_image: bool = False) -> Proposal:
 def _parts(top: Path) -> Iterator[_Part]:
     """Yield the package managers found in the project root, and then those in its immediate subdirectories.
 
-    A subdirectory, such as `frontend`, is only included for languages that the root does not use.
+    A package manager in a subdirectory, such as `frontend`, is skipped if the root already has one for the same
+    language.
     """
     at_top = dict(managers_in(Directory(top)))
     yield from (_Part(".", manager) for manager in at_top.values())
@@ -146,9 +147,10 @@ def _variables(env: dict[str, str]) -> str:
 
 
 def _image(container: Container, tools: list[str], is_chosen: bool) -> str:
-    """Return the `image = …` line for a generated `.zenmesh.toml`, preceded by comments about the dev container.
+    """Return the `image = …` line for a generated `.zenmesh.toml`, preceded by explanatory comments.
 
-    If `is_chosen` is true, the value is the dev container's image. Otherwise the value is empty.
+    If `is_chosen` is true, the line selects the dev container's image. Otherwise it is `image = ""`, which selects no
+    image.
     """
     if not container.file:
         return ""

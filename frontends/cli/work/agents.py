@@ -240,7 +240,10 @@ def _reach(offer: Result) -> tuple[str, str | None]:
 
 
 def _free(offer: Result) -> str:
-    """Describe how many of an offer's agents are free. A total of 0 means that the lender is draining."""
+    """Describe how many of an offer's agents are free, such as "2 of 3".
+
+    An offer with no agents at all means that the lender is draining, and is described as such.
+    """
     return f"{offer['free']} of {offer['total']}" if offer["total"] else "none (draining)"
 
 

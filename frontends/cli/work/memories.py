@@ -161,9 +161,9 @@ def _either(shared: bool, swarm: str | None) -> None:
 
 
 def _element(text: str) -> object:
-    """Parse `text` as JSON if possible, and otherwise treat it as a string.
+    """Parse a set element from the command line as JSON, falling back to a plain string.
 
-    Raises UsageError if it looks like a command-line option.
+    Raises UsageError if `text` starts with `--`, because it is probably a mistyped option.
     """
     try:
         return parsed(text)

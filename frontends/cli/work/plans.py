@@ -177,9 +177,10 @@ def _keeps_base(bar: Bar, change: str) -> bool:
 
 
 def _checked_here(file: PlanFile, plan: Result) -> list[tuple[Path, Result]]:
-    """Return the repository and task fields of each plan step that still needs to be checked in this node's sandbox.
+    """Return the repository and task fields of each plan step whose check may still run on this node.
 
-    These are the unfinished best-of-N steps, and the steps whose changes an unfinished step will merge.
+    Two kinds of step qualify: unfinished best-of-N steps, and steps whose changes are inputs to an unfinished merge
+    step.
     """
     open_ = [step for step in plan["steps"] if step["state"] != "DONE"]
     names = {step["name"] for step in open_}

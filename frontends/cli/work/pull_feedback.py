@@ -220,9 +220,9 @@ class _CommittingPublisher(pulls.Publisher):
 
 
 def _check_push(status: PullRequestStatus, publisher: pulls.Publisher | None) -> None:
-    """Before the turn starts, check for problems that would prevent its result from being pushed.
+    """Check that the agent's fix can be pushed, before the agent starts working on it.
 
-    With --pr, such a problem is an error. Without --pr, it is only a warning.
+    A problem raises OperationFailed if --pr was given. Otherwise it is printed as a warning.
     """
     from zenmesh.conversation.pulls.hook import has_hook
     from zenmesh.conversation.pulls.pushing import check_push

@@ -77,8 +77,8 @@ class Publisher:
     def check_task(self, turn: Task | None, repo: StrPath | None, *, may_exist: bool = False) -> None:
         """Check that a pull request can be opened for a task's result.
 
-        Pass `may_exist=True` if the task may have been submitted before. The requested branch name is then not
-        validated, because the earlier run may have created that branch.
+        Pass `may_exist=True` if the task may have been submitted before. This skips the validation of the requested
+        branch name, because the earlier submission may already have created the branch.
         """
         from zenmesh.conversation.pulls import sources
         from zenmesh.conversation.pulls.destination import PullRequestOptions
@@ -215,10 +215,10 @@ def _agrees() -> bool:
 
 @contextmanager
 def explained(again: str = "", place: Path | None = None) -> Iterator[None]:
-    """Add context to any ZenmeshError raised in the block.
+    """Add context to the message of a ZenmeshError that is raised in the block.
 
-    `place` is the repository that the error concerns. `again` is the command that the user can run to retry without
-    starting another agent turn.
+    `place` is the repository that the error concerns. `again` is a command to suggest to the user, which retries the
+    failed step without running the agent again.
     """
     from zenmesh.conversation.pulls.destination import PullRequestEnded
 

@@ -1,7 +1,8 @@
 """`task map`: run one task for each line of a file.
 
-A batch has a random key, which is stored in the user's state directory until the batch finishes. Repeating the
-command therefore resumes an interrupted batch, but reruns a finished batch from the start.
+Each batch gets a random idempotency key, which is stored in the user's state directory until the batch finishes. If
+the command is interrupted, running it again resumes the batch. Once the batch has finished, running the command again
+starts a new batch.
 """
 
 from __future__ import annotations

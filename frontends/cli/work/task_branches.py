@@ -19,9 +19,9 @@ if TYPE_CHECKING:
 
 
 def check_branch(name: str, repo: StrPath | None, turn: Task | None) -> None:
-    """Check that the branch `name` can be created, so that the command fails before the task starts.
+    """Check up front that the branch `name` can be created, so that no task is started in vain.
 
-    `turn` is an existing task in the same conversation, if there is one.
+    `turn` is an earlier task in the same conversation, if there is one.
     """
     from zenmesh import files
     from zenmesh.files.borrower import origins
@@ -38,7 +38,10 @@ def check_branch(name: str, repo: StrPath | None, turn: Task | None) -> None:
 def make_branch(
     task: Task, name: str, directory: str | None, source: str | None = None, include: Sequence[str] = ()
 ) -> Result:
-    """Create the branch and return it as a JSON row. Errors include the task ID, which the user may not know yet."""
+    """Create a branch with the task's changes, and return its details as a JSON object.
+
+    Error messages include the task ID, because the command may not have printed it yet.
+    """
     from zenmesh.files import DirectoryError
 
     try:

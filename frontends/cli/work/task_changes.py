@@ -150,7 +150,10 @@ def apply_changes(
 
 
 def has_changes(task: Task) -> bool:
-    """Return whether a task has any changes to apply. A warning is printed for each excluded file."""
+    """Return True if a task has any changes to apply.
+
+    As a side effect, this prints a warning for each changed file that will not be applied.
+    """
     with suppress(ZenmeshError):  # `task diff` will report the error
         return bool(task.changes())
     return True

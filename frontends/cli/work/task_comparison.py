@@ -63,10 +63,10 @@ def _tests(one: Result) -> str | None:
 
 
 def _why(one: Result, has_logs: bool) -> str:
-    """Explain why one attempt of a best-of-N task passed or failed.
+    """Explain the verdict on one attempt of a best-of-N task.
 
-    If the lender reported a pass but the check failed locally, the text says so without accusing the lender of lying.
-    The check may be flaky, or may need tools that only the lender has.
+    If the check passed on the lender but failed locally, the text only states what the lender reported. A mismatch
+    does not prove that the lender lied: the check may be flaky, or may need tools that only the lender has.
     """
     is_refuted = one["verdict"] == "failed" and one["lender_says_passed"]
     parts = ["its lender reported that it passed" * bool(is_refuted), one["why"]]

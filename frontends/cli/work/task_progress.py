@@ -98,8 +98,10 @@ def _start(above: Callable[[], list[Row]]) -> Progress:
 def follow(task: Task, quiet: bool, silent_s: float, attached: bool = False) -> str:
     """Show a task's progress until it ends, and return the agent's last response as it was displayed.
 
-    If there is no terminal and the task is still queued after `silent_s` seconds, each distinct reason for the wait
-    is printed once. If `attached` is true, the user is prompted to answer the agent's questions.
+    If `attached` is true, the user is prompted to answer the agent's questions.
+
+    Without a terminal there is no progress bar. In that case, if the task is still queued after `silent_s` seconds,
+    the reason is printed, and is printed again whenever it changes.
     """
     began, last_reason, terminal = time.monotonic(), None, sys.stderr.isatty()
     last_words = LatestResponse()

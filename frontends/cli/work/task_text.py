@@ -185,7 +185,8 @@ def show_tasks(result: Result, filtered: bool) -> None:
 def _brief(task: Result) -> str | None:
     """Return a short note about a task for the task list.
 
-    The note is the reason why the task is waiting or has failed, its latest progress message, or its input.
+    Depending on the task's state, the note is the reason why it is queued, its latest progress message, or its error.
+    If none of these is available, the note shows the task's review state or its input.
     """
     said = {"QUEUED": task["reason"], "RUNNING": task["note"], "FAILED": task["error"]}.get(task["state"])
     said = "waiting for your answer" if task.get("question") else said or review_text(task) or _input(task)

@@ -49,9 +49,9 @@ PAGE = 50  # the default page size on a terminal
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _Delivery:
-    """What to do with a task's result once it has finished.
+    """The command-line options that control what happens to a finished task's result.
 
-    These options are validated up front, so that a mistake is not discovered after hours of work.
+    They are validated before the task is submitted, so that a mistake is not discovered after hours of work.
     """
 
     out: Path | None
@@ -263,9 +263,9 @@ def deliver(turn: Task, *, apply: bool, publisher: pulls.Publisher | None, as_js
 
 
 def deliver_turns(node: Client, turn: Task, as_json: bool) -> int:
-    """Wait for the turn that received a message, print it, and return the exit code.
+    """Wait for `turn`, to which the user has just sent a message, and print its result. Return the exit code.
 
-    If the message arrived too late for that turn and started a new one, the new turn is printed too.
+    If the turn ended before the message arrived, the message starts a new turn, whose result is printed too.
     """
     delivery = _Delivery(out=None, apply=False, branch=None, raw=False, quiet=False, as_json=as_json)
     while as_json and (later := turn.wait().get("next_turn")):  # only one object is printed
@@ -448,10 +448,10 @@ def rm(
 
 
 def _unapplied(node: Client, filters: Result) -> list[str]:
-    """List the conversations that have unapplied changes and that `task/rm` might delete with these filters.
+    """List the conversations with unapplied changes that `task/rm` might delete, given these `filters`.
 
-    The list may include conversations that will not be deleted, because only the node can evaluate the `fetched`
-    filter.
+    The `fetched` filter is ignored, because only the node can evaluate it. The list may therefore include
+    conversations that will not be deleted.
     """
     ended_by_ms = (time.time() - filters.get("older_than_s", 0)) * 1000
     return [
@@ -470,10 +470,10 @@ def _id_of(node: Client, task: str) -> str:
 
 
 def _unless_logged(events: list[TaskEvent], task: Task) -> list[TaskEvent]:
-    """Return the `events` that `task logs` should show, or [] if it should show the task's log instead.
+    """Return `events` if `task logs` should show them, or [] if it should show the task's log.
 
-    The log is used if it is not empty and the events contain only plain output, with no tool calls, to-do lists,
-    steering messages, questions or plans. Unlike the events, the log also includes the lender's notes.
+    The events are shown if the log is empty, or if they include a tool call, to-do list, steering message, question
+    or plan. Otherwise the log is more useful, because it also includes the lender's notes.
     """
     return (
         events
@@ -552,7 +552,8 @@ def _deliver(task: Task, delivery: _Delivery, bar: Bar, sent_from: str | None, *
 def _on_screen(result: object, last_words: str) -> bool:
     """Return True if printing the result would duplicate output that the user has just seen.
 
-    This is the case if the result was shown as the agent's last message, and stdout and stderr go to the same place.
+    This happens when the result was already streamed to stderr as the agent's last message, and stdout goes to the
+    same terminal or file.
     """
     return (
         streams.share_a_file()

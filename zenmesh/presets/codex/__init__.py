@@ -45,7 +45,7 @@ def _command(command: str) -> Json:
 def _command_in_javascript(command: str) -> Json:
     """Return the arguments for a tool call that runs the shell `command` through a JavaScript snippet.
 
-    Codex's default model runs commands in this form.
+    This mimics the way in which Codex's default model runs commands.
     """
     return {"input": f"text(await tools.exec_command({json.dumps(_command(command))}))"}
 
