@@ -1,10 +1,12 @@
-"""A snapshot of a whole owner log, for the disk and as the result of a full sync.
+"""A snapshot of an entire owner log, which is stored on disk or sent during a full sync.
 
     blob = CBOR [version, swarm, term, head envelope or null, fork proof or null, [entry…]]
 
 The owner signs the head, which names the state root. So a snapshot is self-verifying: the trie of its entries must
-have that root. A log that was cut (forked or closed) has an earlier head, which verifies it in the same way. The
-entries of a stranded log cannot be verified and are left out, so after a restart only its fork proof is known.
+have that root. If the log was cut (forked or closed), the snapshot is verified against the last head before the cut.
+
+A copy that includes batches beyond the cut is *stranded*. Its entries cannot be verified and are left out,
+so after a restart only its fork proof is known.
 """
 
 from __future__ import annotations

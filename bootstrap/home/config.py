@@ -724,7 +724,7 @@ def _conflicts(pool: Pool) -> Iterator[tuple[str, str]]:
             yield name, "requires works_on to be set to a repository"
     for name in ("project", "follow"):
         if getattr(pool, name) and not (pool.works_on or pool.knows):
-            yield name, "requires works_on or knows to be set to a repository"
+            yield name, "requires a repository in the `works_on` or `knows` setting"
     if pool.base and not (pool.works_on or pool.follow):
         yield "base", "requires either works_on, or both knows and follow"
     if pool.index_tokens and pool.engine is Engine.RAY:

@@ -1,4 +1,4 @@
-"""Property A13: the requester and the owner of a change request eventually agree on its state and its cost.
+"""Property A14: the requester and the owner of a change request eventually agree on its state and its cost.
 
 The requester is never charged for more tokens than the owner's agents have spent. Swarms that are Byzantine, have a
 lost or corrupted disk, or have had a takeover are exempt.

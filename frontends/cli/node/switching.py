@@ -210,7 +210,7 @@ def _restart(home: Home, leaving: Genesis) -> None:
     try:
         client_of(home).call("join", {})  # the node reads the pending join from its home
     except Rejected:
-        what = "the switch was saved, but this swarm's node is running an older zenmesh"
+        what = "the switch to the new federation was saved, but this swarm's node is running an older zenmesh"
         raise ZenmeshError(f"{what}: stop the node and run `zenmesh up`") from None
     deadline = time.monotonic() + RESTART_S
     while time.monotonic() < deadline:

@@ -29,8 +29,8 @@ def proposed_plan(call: schema.ToolCallUpdate, dialect: Dialect = PLAIN_ACP) -> 
 def may_change(call: schema.ToolCallUpdate, home: str) -> bool:
     """Return True if a tool call may change files, and so requires an approved plan.
 
-    Edits inside the agent's home do not count, because the agent writes its plans there. Every command counts,
-    because an agent does not request permission for commands that it knows to be harmless.
+    Edits inside the agent's home do not count, because the agent writes its plans there. Agents request permission
+    only for commands that may be harmful, so any command that reaches this check is assumed to change files.
     """
     paths = [Path(place.path).resolve() for place in call.locations or ()]
     edits_only_home = call.kind == "edit" and paths and all(path.is_relative_to(home) for path in paths)

@@ -159,7 +159,7 @@ class Workspace:
         self.repair()
 
     def set_aside(self, ignored: list[bytes], installed: list[bytes]) -> None:
-        """Move the `ignored` paths in `task` and the `installed` paths in `state` to `kept`."""
+        """Move the `ignored` paths from `task/` and the `installed` paths from `state/` into `kept/`."""
         self._trash.take(self.kept)
         move_out(self.task, ignored, self.kept / "task")
         move_out(self.state, installed, self.kept / "home")

@@ -132,9 +132,10 @@ class Handover(Service):
         self._hand_over(now, out)
 
     def _hand_over(self, now: Instant, out: Outbox) -> None:
-        """Order GOVERN if this node is the creator and has enough support.
+        """Propose a block with GOVERN, the transaction that transfers governance from the creator to the members.
 
-        All active members must support the transfer. After `govern_patience`, a quorum is enough.
+        Only the creator does this, once all active members support the transfer. After `govern_patience`, a
+        quorum is enough.
         """
         context = self._context
         chain = context.chain

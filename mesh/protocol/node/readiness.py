@@ -8,6 +8,8 @@ A node that has a vote, or was started with `--expect`, must also meet these con
 - The fleet has its expected number of voters, and could tolerate losing one more.
 - The node has synced the shared memory with every reachable voter.
 - No second machine is using the keys of this node or of any voter.
+
+One or two voters can never tolerate a loss, so it is then enough that all of them are reachable.
 """
 
 from __future__ import annotations
@@ -75,7 +77,7 @@ class Readiness(Service):
             if finding := self._clones.finding_about(member.peer, now):
                 return finding
         if seen.has_vote and not me.weight:
-            return "this node is waiting for its vote"
+            return "this node is waiting to become a voter"
         if electorate < expect:
             return f"the fleet has only {electorate} of {expect} voters"
         away = [m.name for m in context.chain.members() if m.certified_weight and m.swarm not in seen.able]
