@@ -157,7 +157,8 @@ def test_single_user_gets_to_an_applied_change_in_one_terminal(users, model):
     alice.give()
     line = f"cd shop && TERM=xterm ANTHROPIC_BASE_URL={model.url} zenmesh chat"
     with Terminal(None, ROOT, program=alice.command(line), columns=200) as chat:
-        for question, answer in ("background?", "y"), ("Which agent", ""), ("Paste your", KEY), ("your own use", "y"):
+        answers = {"background?": "y", "swarm's name": "", "Which agent": "", "Paste your": KEY, "your own use": "y"}
+        for question, answer in answers.items():
             chat.shows(question)
             chat.press(answer + ENTER)
         chat.shows("coder at alice")
