@@ -102,7 +102,7 @@ def relays_of(count: int) -> Callable[[dict[str, Any]], bool]:
 class Internet:
     """A simulated internet: the relay's host, a stranger's host, and two NAT routers with a home behind each."""
 
-    HOST, STRANGER, ROUTERS, HOMES = 0, 1, (2, 3), (4, 5)
+    HOST, NON_MEMBER, ROUTERS, HOMES = 0, 1, (2, 3), (4, 5)
 
     def __init__(self, lan: Lan) -> None:
         self.lan = lan
