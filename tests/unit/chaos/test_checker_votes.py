@@ -150,8 +150,8 @@ VOTE_FIRST = {
         good=(STARTS, Keeps("s1", committed(A, 0, "s2", "s3", "s4"))),
         bad=(STARTS, Keeps("s1", committed(A, 0, "s2", "s3"))),
         said=(
-            "the node's COMMIT at height 8 was persisted without a valid prepare certificate: the certificate's signers"
-            " have 2 of 4 voting weight, but a quorum requires 3",
+            "the node's COMMIT at height 8 was persisted without a valid prepare certificate: the certificate's"
+            " signers have 2 of 4 voting weight, but a quorum requires 3",
         ),
     ),
     "a ballot is durable before it leaves": Rule(
