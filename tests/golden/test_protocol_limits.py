@@ -36,11 +36,11 @@ SAID = {
     "messages": [
         f"is more than {FUTURE_TOLERANCE_MS // 1000} s in the future",
         f"waits {NODE.stranger_deadline // SECOND} s for a HELLO or a join request",
-        f"yourself included, but at most {NODE.startup_patience // SECOND} s",
+        f"counting yourself. Stop waiting after {NODE.startup_patience // SECOND} s",
     ],
     "chain": [
         f"an envelope of at most {size_text(genesis.MAX_GENESIS)}",
-        f"The envelope has at most {size_text(certificates.MAX_CERT)}",
+        f"It is an envelope of at most {size_text(certificates.MAX_CERT)}",
         f"Block at most {size_text(blocks.MAX_BLOCK)}",
         f"Certificate at most {size_text(blocks.MAX_CERTIFICATE)}",
         f"CBOR [kind, body] at most {size_text(blocks.MAX_TX)}",
@@ -50,13 +50,13 @@ SAID = {
     ],
     "sync": [
         f"about {size_text(sync.DATA_BYTES)}, or one batch",
-        f"two credits of {sync.CREDIT}.",
+        f"Both credits start at {sync.CREDIT}.",
         f"more than {server.MAX_WANTS} wants or {server.MAX_REQUESTS} requests waiting",
-        f"More than {session.MAX_RESTARTS} restarts",
+        f"Restarting more than {session.MAX_RESTARTS} times",
     ],
     "agents": [
-        f"The borrower stops using a lease {LEASE_LOST / SECOND:g} s after it sent",
-        f"The lender ends it {(LEASE_TTL + OWNER_GRACE) / SECOND:g} s after the last one arrived",
+        f"The borrower stops using the lease {LEASE_LOST / SECOND:g} s after sending",
+        f"The lender ends the lease {(LEASE_TTL + OWNER_GRACE) / SECOND:g} s after receiving the last",
     ],
     "transport": [f"it tries again after {NODE.dial_base // MILLISECOND} ms"],
     "consensus": [
@@ -66,7 +66,7 @@ SAID = {
         f"with each view that fails, up to {REPLICA.pace.cap // SECOND} s",
         f"is more than {REPLICA.clock_window_ms // 1000} s before your wall clock",
         f"With up to {REPLICA.all_to_all} validators",
-        f"Repeat it every {NODE.accuse_again // SECOND} s and in each epoch",
+        f"Repeat it every {NODE.accuse_again // SECOND} s, and whenever a new epoch begins",
     ],
 }
 
