@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 from pathlib import Path
 from unittest.mock import Mock
 
@@ -52,5 +53,7 @@ def test_a_fault_ends_when_asyncio_cancels_its_block() -> None:
     [(pytest.fail.Exception(), True), (pytest.skip.Exception(), False), (KeyboardInterrupt(), False)],
 )
 def test_pytest_failures_keep_the_logs(error: BaseException, is_kept: bool) -> None:
-    Federation("a").__exit__(type(error), error, None)
+    federation = Federation("a")
+    federation._owner = os.getpid()  # as if this process had started the nodes
+    federation.__exit__(type(error), error, None)
     assert hasattr(error, "__notes__") == is_kept
