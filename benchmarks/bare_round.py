@@ -40,7 +40,7 @@ SEED = 1  # of the first node's key
 class Who(Enum):
     """The senders or the receivers of a step."""
 
-    REQUESTER = "the asker"
+    REQUESTER = "the requester"
     LEADER = "the leader"
     EACH = "each"
 

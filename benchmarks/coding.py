@@ -138,7 +138,7 @@ def _turns(alice: Home, bob: Home, model: ScriptedModel, directory: Path) -> Ite
         lent.append(time.perf_counter() - start)
     assert (repo / "turns").read_text() == "turn\n" * 2 * (TURNS + 1)
     base = median(direct[1:])
-    yield Figure(name=f"a turn at home, {FILES:,} files", value=f"{base:.2f} s")
+    yield Figure(name=f"a local turn, {FILES:,} files", value=f"{base:.2f} s")
     for when, took, aim, limit in (
         ("sent before", median(lent[1:]), "0.5 s more", 2.1),
         ("sent for the first time", lent[0], "", 3.6),  # a single sample

@@ -49,7 +49,7 @@ def run() -> Iterator[Figure]:
         now = _lent(model, repo, top / "now", subprocess.Popen, ())
         with local_editor(model, repo, top / "home") as editor:
             home = editor.take(Turn(model, repo)).to_model_s
-    yield Figure(name="at home, the model gets the first prompt", value=f"{home:.2f} s")
+    yield Figure(name="locally, the model gets the first prompt", value=f"{home:.2f} s")
     yield Figure(name=f"lent, with {RELEASE}", value=f"{before.wall_s:.2f} s, and {before.cpu_s:.2f} s of CPU")
     for what, took, base in zip(("time", "CPU time"), now, before, strict=True):
         yield Figure(

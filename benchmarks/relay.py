@@ -107,7 +107,7 @@ async def _idle(relay: RelayProcess) -> Figure:
         for seed in range(IDLE):
             stations.append(endpoint := await nursery.start(_station, seed))
             endpoint.network.relays.use(UseRelays(relays=(relay.address,)))
-            while not endpoint.network.relays.connected():  # noqa: ASYNC110  # it is a benchmark's set-up
+            while not endpoint.network.relays.connected():  # noqa: ASYNC110  # it is a benchmark's setup
                 await trio.sleep(0.01)
         for one, other in zip(stations, [*stations[1:], stations[0]], strict=True):
             one.network.dial(other.peer, (relayed,))

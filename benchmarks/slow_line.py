@@ -57,27 +57,28 @@ class SlowLine(ExitStack):
             _start(self._connect, self.enter_context(listener.accept()[0]), port, direction)
 
     def _connect(self, near: socket.socket, port: int, direction: int) -> None:
-        time.sleep(sum(way.delay_ms for way in self._conditions) / 1000)  # TCP's handshake
+        time.sleep(sum(link.delay_ms for link in self._conditions) / 1000)  # TCP's handshake
         self._chain[direction] += 2
         far = self.enter_context(socket.create_connection(("127.0.0.1", port)))
-        for source, sink, way in ((near, far, direction), (far, near, 1 - direction)):
+        for source, sink, flow in ((near, far, direction), (far, near, 1 - direction)):
             sink.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            _start(self._read, source, queue := SimpleQueue(), way)
-            _start(self._write, sink, queue, way)
+            _start(self._read, source, queue := SimpleQueue(), flow)
+            _start(self._write, sink, queue, flow)
 
-    def _read(self, source: socket.socket, queue: SimpleQueue, way: int) -> None:
+    def _read(self, source: socket.socket, queue: SimpleQueue, direction: int) -> None:
         line = Line(Random(0))
         try:
             while data := source.recv(1 << 14):
-                self._bytes[way] += len(data)
-                queue.put((data, line.due(len(data), time.monotonic(), self._conditions[way]), self._chain[way] + 1))
+                self._bytes[direction] += len(data)
+                due = line.due(len(data), time.monotonic(), self._conditions[direction])
+                queue.put((data, due, self._chain[direction] + 1))
         finally:
             queue.put(None)
 
-    def _write(self, sink: socket.socket, queue: SimpleQueue, way: int) -> None:
+    def _write(self, sink: socket.socket, queue: SimpleQueue, direction: int) -> None:
         for data, due, chain in iter(queue.get, None):
             time.sleep(max(0, due - time.monotonic()))
-            self._chain[1 - way] = max(self._chain[1 - way], chain)
+            self._chain[1 - direction] = max(self._chain[1 - direction], chain)
             sink.sendall(data)
         sink.shutdown(socket.SHUT_WR)
 

@@ -148,7 +148,7 @@ def _compare(model: ScriptedModel, repo: Path, node: zenmesh.Client, editor: Edi
     first = lent(applies=True).delays[0]
     rounds = [(editor.take(Turn(model, repo)), lent(applies=False), lent(applies=True)) for _ in range(TURNS)]
     home, after_apply, unapplied = map(medians, zip(*rounds, strict=True))
-    yield Figure(name="at home, the model gets the next prompt", value=f"{home[0]:.2f} s")
+    yield Figure(name="locally, the model gets the next prompt", value=f"{home[0]:.2f} s")
     yield Figure(name=f"lent, the first prompt, {FILES:,} files", value=f"{first:.2f} s")
     for when, took in (("last turn applied", after_apply[0]), ("last turn not applied", unapplied[0])):
         yield Figure(
@@ -160,7 +160,7 @@ def _compare(model: ScriptedModel, repo: Path, node: zenmesh.Client, editor: Edi
         )
     for what, base, took in zip(("a tool call", "an answer"), home[1:], after_apply[1:], strict=True):
         yield Figure(
-            name=f"{what} is shown later than at home",
+            name=f"{what} is shown later than in a local run",
             value=milliseconds(took - base),
             ratio=took / base,
             aim=milliseconds(MAX_EVENT_S),

@@ -77,7 +77,7 @@ class _Person:
 
     def next_turn_after_commit(self) -> _Times:
         git(self._repo, "add", "-A")
-        git(self._repo, "-c", "gc.auto=0", "commit", "-qm", "Go on")
+        git(self._repo, "-c", "gc.auto=0", "commit", "-qm", "Continue")
         return self.turn(continues=True)
 
     def git_s(self, *arguments: str) -> float:

@@ -65,7 +65,7 @@ class _Project:
         started = float(str(task.result()))
         if self.last is not None:
             ran_again = any(event.get("what") == "setup" for event in task.typed_events(follow=False))
-            assert not ran_again, "the set-up was not reused"
+            assert not ran_again, "the setup was not reused"
         self.last = task.id
         return started - began
 
@@ -111,9 +111,9 @@ def _compare(bare: _Project, full: _Project, rest: Callable[[], None]) -> Iterat
         limit=1.5,
     )
     base, took = medians(TASKS, continued=False)
-    yield Figure(name="a new task starts, empty set-up", value=f"{base:.2f} s")
+    yield Figure(name="a new task starts, empty setup", value=f"{base:.2f} s")
     yield Figure(
-        name=f"a new task starts, set-up of {IGNORED:,} files",
+        name=f"a new task starts, setup of {IGNORED:,} files",
         value=f"{took - base:+.2f} s",
         aim=f"{MAX_MORE_S:.0f} s more",
         broken=over(took - base, MAX_MORE_S, "s more"),

@@ -35,7 +35,7 @@ mkdir $shims 2>/dev/null && for name in curl wget corepack; do
     command -v $name > $shims/$name.real && printf %s "$1" > $shims/$name && chmod +x $shims/$name
 done
 shift
-PATH=${PATH%%:*}:$shims:${PATH#*:} "$@"  # what the set-up installs stays first
+PATH=${PATH%%:*}:$shims:${PATH#*:} "$@"  # programs that the setup installs stay first
 status=$?
 [ ! -s $shims/failed ] || printf '\n[zenmesh] failed-download: %.300s\n' "$(cat $shims/failed)"
 exit $status
