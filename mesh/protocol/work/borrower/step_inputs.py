@@ -33,7 +33,7 @@ def changed_inputs(old: Task, new: Task) -> list[str]:
     differs = {
         "files": new.repo and old.files != new.files,
         "history": old.history != new.history,
-        "set-up": (was.setup, was.setup_files) != (now.setup, now.setup_files),
+        "setup": (was.setup, was.setup_files) != (now.setup, now.setup_files),
         "check": was.check != now.check,
         "services": was.services != now.services,
         "env": was.env != now.env,

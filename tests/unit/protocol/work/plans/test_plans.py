@@ -160,9 +160,9 @@ def coders():
     ("change", "named"),
     [
         ({"files": "bb" * 32}, "files"),
-        ({"setup": "make"}, "set-up"),
+        ({"setup": "make"}, "setup"),
         ({"memory_prefix": "notes/"}, "memory_prefix"),
-        ({"setup_files": ("uv.lock",)}, "set-up"),
+        ({"setup_files": ("uv.lock",)}, "setup"),
         ({"check": "false", "history": True}, "history, check"),
     ],
 )
