@@ -183,7 +183,7 @@ REVISED: tuple[AnyAction, ...] = (  # a change is sent back twice, and then a ca
     Judge(at_ms=8_000, host="s2", verdict=Verdict.SEND_BACK),
     Judge(at_ms=14_000, host="s2", cancel_ms=0),
 )
-ASKER_EXPELLED: tuple[AnyAction, ...] = (  # s4 is expelled while its change waits, and the owner's node is down
+REQUESTER_EXPELLED: tuple[AnyAction, ...] = (  # s4 is expelled while its change waits and the owner is down
     Step(at_ms=4_000, host="s4", name="api", other="s2"),
     Crash(at_ms=7_000, host="s2"),
     Propose(at_ms=8_000, host="s1", action="expel", other="s4", details={"reason": "planted"}),
@@ -536,7 +536,7 @@ CANARIES: dict[str, Canary] = {
             govern=True,
             agents=False,
             owners=("s2",),
-            plot=ASKER_EXPELLED,
+            plot=REQUESTER_EXPELLED,
             plain=True,
         ),
         Canary(

@@ -87,4 +87,4 @@ class OldEpochAccepted(Rules):
     def booted(self, process: Running) -> None:
         arrivals: Any = process.node.services.find(Arrivals)
         for arrival in arrivals._arrivals.values():
-            arrivals._context.timers.set(("go on", arrival.request.move), 1, partial(arrivals._resume, arrival))
+            arrivals._context.timers.set(("resume", arrival.request.move), 1, partial(arrivals._resume, arrival))

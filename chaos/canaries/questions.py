@@ -18,8 +18,8 @@ class RetryAsksAgain(Rules):
     """Injected bug: a retried turn does not find the questions that earlier attempts asked, so it asks them again."""
 
     def booted(self, process: Running) -> None:
-        def find(repeats: Repeats, earlier: Sequence[Task], words: ResolvedProjectCall, now: Instant) -> Task | None:
-            began_ms = words.asker.attempts[-1].started_ms if words.asker else 0
-            return Repeats.find(repeats, [one for one in earlier if one.submitted_ms >= began_ms], words, now)
+        def find(repeats: Repeats, earlier: Sequence[Task], call: ResolvedProjectCall, now: Instant) -> Task | None:
+            began_ms = call.requester.attempts[-1].started_ms if call.requester else 0
+            return Repeats.find(repeats, [one for one in earlier if one.submitted_ms >= began_ms], call, now)
 
         plant(process.node.services.find(Asking)._repeats.find, find)

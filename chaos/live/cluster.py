@@ -37,7 +37,7 @@ class LinkFault(NamedTuple):
     """Links that are cut or degraded together."""
 
     pairs: list[tuple[str, str]]  # the source and the target of each link
-    way: LinkConditions
+    conditions: LinkConditions
     text: str  # the description of the step that injects the fault
 
 
@@ -179,7 +179,7 @@ class LiveCluster:
         names, number = self.evidence.swarms, self.evidence.swarms.index
         isolated = {name for name in names if all(links.get((name, one)) == CUT for one in names if one != name)}
         self._end_isolation(self._isolated.keys() - isolated)
-        self._network.set_links({(number(one), number(other)): way for (one, other), way in links.items()})
+        self._network.set_links({(number(one), number(other)): link for (one, other), link in links.items()})
         self._isolated = dict.fromkeys(isolated, time.time_ns() // 1_000_000) | self._isolated
 
     def _end_isolation(self, names: set[str]) -> None:
@@ -207,7 +207,7 @@ class LiveCluster:
         links: dict[tuple[str, str], LinkConditions] = {}
         for fault in self.link_faults:
             for pair in fault.pairs:
-                links[pair] = fault.way.combine(links.get(pair, fault.way))
+                links[pair] = fault.conditions.combine(links.get(pair, fault.conditions))
         self.set_links(links)
 
     def heal(self) -> None:
@@ -223,7 +223,7 @@ class LiveCluster:
 
     def leave_out(self, deeds: Mapping[str, str]) -> None:
         """Report the actions that are skipped, and why."""
-        self.evidence.left_out = [f"{deed}: {why}" for deed, why in deeds.items()]
+        self.evidence.left_out = [f"{action}: {why}" for action, why in deeds.items()]
         for text in self.evidence.left_out:
             self.say(f"skipped on {self._network.name}: {text}")
 
@@ -292,13 +292,13 @@ class LiveCluster:
 
     # observing
 
-    def say(self, text: str, **deed: Any) -> None:
+    def say(self, text: str, **fields: Any) -> None:
         """Record and print one step of the run. Keyword arguments are stored as additional `StoryStep` fields."""
-        self._did(text, **deed)
+        self._did(text, **fields)
         self._tell(text)
 
-    def _did(self, text: str, **deed: Any) -> None:
-        self.deeds.append(StoryStep(wall_ms=time.time_ns() // 1_000_000, text=text, **deed))
+    def _did(self, text: str, **fields: Any) -> None:
+        self.deeds.append(StoryStep(wall_ms=time.time_ns() // 1_000_000, text=text, **fields))
 
     def _start(self, swarm: Swarm) -> None:
         self._did(f"{swarm.name} starts", started=(swarm.name,))

@@ -70,20 +70,20 @@ class Controller:
 
     def slow(self, swarm: str, conditions: Mapping[str, Any]) -> int:
         try:
-            way = msgspec.convert(conditions, LinkConditions)
+            link = msgspec.convert(conditions, LinkConditions)
         except msgspec.ValidationError as error:
             raise UsageError(f"invalid link conditions: {error}") from None
-        if min(way.delay_ms, way.jitter_ms) < 0 or not 0 <= way.loss < 1:
+        if min(link.delay_ms, link.jitter_ms) < 0 or not 0 <= link.loss < 1:
             raise UsageError("delay_ms and jitter_ms must not be negative, and loss must be at least 0 and below 1")
-        if way.bytes_per_s is not None and way.bytes_per_s <= 0:
+        if link.bytes_per_s is not None and link.bytes_per_s <= 0:
             raise UsageError("bytes_per_s must be positive")
-        if way == CLEAR:
+        if link == CLEAR:
             raise UsageError("specify at least one of delay_ms, jitter_ms, bytes_per_s and loss")
         pairs = [pair for pair in permutations(self._cluster.evidence.swarms, 2) if swarm in pair]
         if not pairs:
             raise UsageError(f"{swarm} has no links, because it is the only node")
-        fault = LinkFault(pairs, way, f"bad links: {swarm}, {way}")
-        return self._add_link_fault(fault, swarm, worse=(swarm,), way=way)
+        fault = LinkFault(pairs, link, f"bad links: {swarm}, {link}")
+        return self._add_link_fault(fault, swarm, worse=(swarm,), way=link)
 
     def undo(self, number: int) -> None:
         """End a fault, unless it has already ended."""

@@ -97,8 +97,10 @@ class Lans:
     def set_links(self, links: Links) -> None:
         """Set the conditions of each link in `links`, replacing any earlier degradation."""
         for site, lan in enumerate(self._lans):
-            here = {ends: way for ends, way in links.items() if all(self._at(node, site) for node in ends)}
-            lan.set_links({(self._places[one][1], self._places[other][1]): way for (one, other), way in here.items()})
+            here = {ends: link for ends, link in links.items() if all(self._at(node, site) for node in ends)}
+            lan.set_links(
+                {(self._places[one][1], self._places[other][1]): link for (one, other), link in here.items()}
+            )
         self._route(rules.table("inet", "worse", rules.links(links, self._hops)))
 
     def heal(self) -> None:

@@ -79,15 +79,15 @@ class Link:
         """Forward bytes in both directions until either socket closes or the link resets, then shut down both."""
         threads = []
         for (one, source), (other, sink) in self._directions:
-            under_way: Queue = queue.Queue(MOST_CHUNKS)
+            in_transit: Queue = queue.Queue(MOST_CHUNKS)
             for task in (functools.partial(self._read, source), self._send):
-                threads.append(threading.Thread(target=task, args=(under_way, sink, one, other), daemon=True))
+                threads.append(threading.Thread(target=task, args=(in_transit, sink, one, other), daemon=True))
         for thread in threads:
             thread.start()
         for thread in threads:
             thread.join()
 
-    def _read(self, source: socket.socket, under_way: Queue, sink: socket.socket, one: int, other: int) -> None:
+    def _read(self, source: socket.socket, in_transit: Queue, sink: socket.socket, one: int, other: int) -> None:
         """Read data from `source` until EOF, and forward it to `sink` either directly or through the queue.
 
         EOF (b"") is always queued, so that the thread that drains the queue knows when to stop.
@@ -98,32 +98,32 @@ class Link:
                 data = source.recv(CHUNK)
             except OSError:
                 data = b""
-            if data and not under_way.unfinished_tasks and self._board.network.between(one, other) == CLEAR:
+            if data and not in_transit.unfinished_tasks and self._board.network.between(one, other) == CLEAR:
                 self._let_out(data, sink)
             else:
-                under_way.put((data, time.monotonic()))
+                in_transit.put((data, time.monotonic()))
 
-    def _send(self, under_way: Queue, sink: socket.socket, one: int, other: int) -> None:
+    def _send(self, in_transit: Queue, sink: socket.socket, one: int, other: int) -> None:
         """Send the queued data when it is due, and then EOF."""
         random = Random()
-        line, way = Line(random), CLEAR
+        line, conditions = Line(random), CLEAR
         data = b"begin"
         while data:
-            data, arrived = under_way.get()
+            data, arrived = in_transit.get()
             for segment in segments(data, self._board.network.between(one, other)):
                 if self._was_reset:
                     break
-                before, way = way, self._board.wait_open(one, other)
-                if way != before:
+                before, conditions = conditions, self._board.wait_open(one, other)
+                if conditions != before:
                     line = Line(random)
-                due = line.due(len(segment), arrived, way)
+                due = line.due(len(segment), arrived, conditions)
                 if due is None:
                     self._reset()
                     break
-                self._board.hold(one, other, way, due - time.monotonic())
+                self._board.hold(one, other, conditions, due - time.monotonic())
                 self._board.wait_open(one, other)
                 self._let_out(segment, sink)
-            under_way.task_done()
+            in_transit.task_done()
         self._hang_up()
 
     def _let_out(self, segment: bytes, sink: socket.socket) -> None:

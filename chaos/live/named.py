@@ -121,16 +121,16 @@ def _action(kind: FaultKind, hosts: tuple[str, ...], plan: Plan, at_ms: int, for
         return Crash(at_ms=at_ms, host=hosts[0], for_ms=for_ms)
     if kind is FaultKind.CUT:
         return Cut(at_ms=at_ms, sources=hosts, targets=(OTHERS,), for_ms=for_ms)
-    way = WORSE[kind]
+    conditions = WORSE[kind]
     return Link(
         at_ms=at_ms,
         sources=hosts,
         targets=plan.names,
         for_ms=for_ms,
-        delay_ms=way.delay_ms,
-        jitter_ms=way.jitter_ms,
-        bytes_per_s=way.bytes_per_s,
-        loss=way.loss,
+        delay_ms=conditions.delay_ms,
+        jitter_ms=conditions.jitter_ms,
+        bytes_per_s=conditions.bytes_per_s,
+        loss=conditions.loss,
     )
 
 

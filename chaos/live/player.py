@@ -239,9 +239,14 @@ class Player:
         self._cut(Clog(at_ms=action.at_ms, sources=(action.host,), targets=action.towards, for_ms=action.for_ms))
 
     def _link(self, action: Link) -> None:
-        way = _conditions(action)
+        conditions = _conditions(action)
         self._spoil(
-            action, True, f"bad links: {sides(action)}, {way}", worse=action.sources, towards=action.targets, way=way
+            action,
+            True,
+            f"bad links: {sides(action)}, {conditions}",
+            worse=action.sources,
+            towards=action.targets,
+            way=conditions,
         )
 
     def _spoil(self, action: Cut | Clog | Link, both: bool, text: str, **step: Any) -> None:

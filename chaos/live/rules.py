@@ -50,11 +50,11 @@ def worse(pairs: Iterable[tuple[int, int]], way: LinkConditions, match: Match) -
 
 def links(conditions: Links, match: Match) -> Iterator[str]:
     """Yield the nftables rules that apply each link's conditions."""
-    for ends, way in conditions.items():
+    for ends, link in conditions.items():
         for frames in match(*ends):
-            if not way.is_open:
+            if not link.is_open:
                 yield f"{frames} drop"
-            if way.loss:
-                yield f"{frames} numgen random mod {_MILLION} <= {round(way.loss * _MILLION) - 1} drop"
-            if way.bytes_per_s:
-                yield f"{frames} limit rate over {way.bytes_per_s} bytes/second burst {BURST} bytes drop"
+            if link.loss:
+                yield f"{frames} numgen random mod {_MILLION} <= {round(link.loss * _MILLION) - 1} drop"
+            if link.bytes_per_s:
+                yield f"{frames} limit rate over {link.bytes_per_s} bytes/second burst {BURST} bytes drop"

@@ -69,10 +69,10 @@ def live_page(
     `began_ms` is the wall clock time at which the scenario began. Earlier setup steps are shown with negative times.
     `task_labels` and `inconclusive` are passed to `chaos.timeline.page`.
     """
-    begin = min([deed.wall_ms for deed in deeds] + [line["wall_ms"] for lines in traced.values() for line in lines])
+    begin = min([step.wall_ms for step in deeds] + [line["wall_ms"] for lines in traced.values() for line in lines])
     trace = Trace(keep=True)
     for record in sorted(
-        [*_deeds(deeds, begin), *node_traces.records(traced, begin, peers)], key=lambda record: record.at
+        [*_step_records(deeds, begin), *node_traces.records(traced, begin, peers)], key=lambda record: record.at
     ):
         trace.note(record.at, record.host, record.kind, *record.values)
     end = trace.records[-1].at if trace.records else 0
@@ -96,36 +96,36 @@ def live_page(
 
 
 def disturbed_tasks(
-    deeds: Sequence[StoryStep], traced: Mapping[str, Sequence[Line]]
+    steps: Sequence[StoryStep], traced: Mapping[str, Sequence[Line]]
 ) -> list[tuple[StoryStep, dict[str, bool]]]:
-    """Return each fault among the steps in `deeds`, paired with the tasks that the fault disturbed.
+    """Return each fault in `steps`, paired with the tasks that the fault disturbed.
 
     The tasks are given as a mapping from task ID to a flag that is True if the task was retried after the fault.
     """
-    faults = [deed for deed in deeds if deed.is_fault]
+    faults = [step for step in steps if step.is_fault]
     end_ms = max(
-        [0, *(deed.wall_ms for deed in deeds), *(lines[-1]["wall_ms"] for lines in traced.values() if lines)]
+        [0, *(step.wall_ms for step in steps), *(lines[-1]["wall_ms"] for lines in traced.values() if lines)]
     )
     outages = [
         Outage(
-            deed.wall_ms * MILLISECOND,
-            _end_ms(deed, deeds, end_ms) * MILLISECOND,
-            deed.text,
-            sum(deed.cut[:-1], ()) or deed.worse or deed.killed or deed.paused,
-            sum(deed.cut[1:], ()) or deed.towards or (tuple(traced) if deed.worse else ()),
+            step.wall_ms * MILLISECOND,
+            _end_ms(step, steps, end_ms) * MILLISECOND,
+            step.text,
+            sum(step.cut[:-1], ()) or step.worse or step.killed or step.paused,
+            sum(step.cut[1:], ()) or step.towards or (tuple(traced) if step.worse else ()),
         )
-        for deed in faults
+        for step in faults
     ]
     lines = {swarm: [line for line in lines if line["kind"] == TraceKind.TASK] for swarm, lines in traced.items()}
     events = node_events(list(node_traces.records(lines, 0, {})), (TraceKind.TASK,))
     tasks = task_histories(events, outages, end_ms * MILLISECOND)
     return [
-        (deed, {task.id: task.is_retried_after(outage) for task in tasks if task.is_disturbed_by(outage)})
-        for deed, outage in zip(faults, outages, strict=True)
+        (step, {task.id: task.is_retried_after(outage) for task in tasks if task.is_disturbed_by(outage)})
+        for step, outage in zip(faults, outages, strict=True)
     ]
 
 
-def _end_ms(fault: StoryStep, deeds: Sequence[StoryStep], never: int) -> int:
+def _end_ms(fault: StoryStep, steps: Sequence[StoryStep], never: int) -> int:
     """Return the wall time of the step that ended `fault`. Return `never` if the fault lasted until the end."""
 
     def ends_it(step: StoryStep) -> bool:
@@ -133,39 +133,39 @@ def _end_ms(fault: StoryStep, deeds: Sequence[StoryStep], never: int) -> int:
             return step.healed or step.repairs == fault.text
         return not fault.lies and bool({*fault.killed, *fault.paused} & {*step.started, *step.resumed})
 
-    return next((step.wall_ms for step in deeds[deeds.index(fault) + 1 :] if ends_it(step)), never)
+    return next((step.wall_ms for step in steps[steps.index(fault) + 1 :] if ends_it(step)), never)
 
 
-def _deeds(deeds: Sequence[StoryStep], begin: int) -> Iterator[TraceRecord]:
-    for deed in deeds:
-        at = (deed.wall_ms - begin) * MILLISECOND
-        if not deed.started:  # a start already shows as a mark on the swarm's lane
-            kind = "cut" if deed.cut else "link" if deed.worse else "lie" if deed.lies else "step"
-            kind = "fault" if kind == "step" and deed.is_fault else kind
-            yield TraceRecord(at, "", Kind.FAULT, (kind, deed.text.removeprefix(f"{kind}: ")))
-        yield from (TraceRecord(at, swarm, Kind.STATE, ("down", deed.text)) for swarm in deed.killed)
-        yield from (TraceRecord(at, swarm, Kind.STATE, ("started", None)) for swarm in deed.started)
-        yield from (TraceRecord(at, swarm, Kind.STATE, ("paused", deed.text)) for swarm in deed.paused)
-        yield from (TraceRecord(at, swarm, Kind.STATE, ("resumed", None)) for swarm in deed.resumed)
+def _step_records(steps: Sequence[StoryStep], begin: int) -> Iterator[TraceRecord]:
+    for step in steps:
+        at = (step.wall_ms - begin) * MILLISECOND
+        if not step.started:  # a start already shows as a mark on the swarm's lane
+            kind = "cut" if step.cut else "link" if step.worse else "lie" if step.lies else "step"
+            kind = "fault" if kind == "step" and step.is_fault else kind
+            yield TraceRecord(at, "", Kind.FAULT, (kind, step.text.removeprefix(f"{kind}: ")))
+        yield from (TraceRecord(at, swarm, Kind.STATE, ("down", step.text)) for swarm in step.killed)
+        yield from (TraceRecord(at, swarm, Kind.STATE, ("started", None)) for swarm in step.started)
+        yield from (TraceRecord(at, swarm, Kind.STATE, ("paused", step.text)) for swarm in step.paused)
+        yield from (TraceRecord(at, swarm, Kind.STATE, ("resumed", None)) for swarm in step.resumed)
 
 
-def _faults(deeds: Sequence[StoryStep], swarms: tuple[str, ...], begin: int, end: int) -> Iterator[Cut | Link | Lie]:
+def _faults(steps: Sequence[StoryStep], swarms: tuple[str, ...], begin: int, end: int) -> Iterator[Cut | Link | Lie]:
     """Yield a scenario action for each partition, degraded link and Byzantine swarm, so that the page draws it."""
-    for deed in deeds:
-        at = deed.wall_ms - begin
-        for_ms = max(0, _end_ms(deed, deeds, begin + end // MILLISECOND) - deed.wall_ms)
-        if len(deed.cut) > 1:
-            yield Cut(at_ms=at, sources=sum(deed.cut[:-1], ()), targets=sum(deed.cut[1:], ()), for_ms=for_ms)
-        elif deed.worse:
+    for step in steps:
+        at = step.wall_ms - begin
+        for_ms = max(0, _end_ms(step, steps, begin + end // MILLISECOND) - step.wall_ms)
+        if len(step.cut) > 1:
+            yield Cut(at_ms=at, sources=sum(step.cut[:-1], ()), targets=sum(step.cut[1:], ()), for_ms=for_ms)
+        elif step.worse:
             yield Link(
                 at_ms=at,
-                sources=deed.worse,
-                targets=tuple(swarm for swarm in deed.towards or swarms if swarm not in deed.worse),
+                sources=step.worse,
+                targets=tuple(swarm for swarm in step.towards or swarms if swarm not in step.worse),
                 for_ms=for_ms,
-                delay_ms=deed.way.delay_ms,
-                jitter_ms=deed.way.jitter_ms,
-                bytes_per_s=deed.way.bytes_per_s,
-                loss=deed.way.loss,
+                delay_ms=step.way.delay_ms,
+                jitter_ms=step.way.jitter_ms,
+                bytes_per_s=step.way.bytes_per_s,
+                loss=step.way.loss,
             )
-        elif deed.lies:
-            yield Lie(at_ms=at, host=deed.lies, rate=RATE, for_ms=for_ms)
+        elif step.lies:
+            yield Lie(at_ms=at, host=step.lies, rate=RATE, for_ms=for_ms)

@@ -19,18 +19,18 @@ from wire import cbor
 from wire.errors import RemoteError
 
 GUESTS = ("beta", "gamma", "delta", "epsilon", "zeta")
-Deed = tuple[str, str]
+Step = tuple[str, str]
 
-deeds = st.lists(
+stories = st.lists(
     st.tuples(st.sampled_from(["join", "promote", "bump", "leave"]), st.sampled_from((CREATOR, *GUESTS))),
     min_size=1,
     max_size=12,
 )
-chains = deeds.map(lambda story: live(story))
+chains = stories.map(lambda story: live(story))
 
 
-def transaction(builder: ChainBuilder, deed: Deed) -> bytes | None:
-    what, name = deed
+def transaction(builder: ChainBuilder, step: Step) -> bytes | None:
+    what, name = step
     past = builder.chain.state.membership.everyone.get(swarm(name))
     member = builder.chain.member(swarm(name))
     match what:
@@ -45,15 +45,15 @@ def transaction(builder: ChainBuilder, deed: Deed) -> bytes | None:
     return None
 
 
-def live(story: list[Deed]) -> ChainBuilder:
+def live(story: list[Step]) -> ChainBuilder:
     """Return a chain builder with one block for each valid step of `story`."""
     builder = ChainBuilder()
-    for deed in story:
-        tx = transaction(builder, deed)
+    for step in story:
+        tx = transaction(builder, step)
         if tx is None:
             continue
         creator = builder.chain.creator
-        builder.governor = queen(CREATOR, creator.term + (1 + len(CREATOR) % 3) * (deed == ("bump", CREATOR)))
+        builder.governor = queen(CREATOR, creator.term + (1 + len(CREATOR) % 3) * (step == ("bump", CREATOR)))
         builder.order(tx)
     return builder
 

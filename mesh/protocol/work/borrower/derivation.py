@@ -55,8 +55,8 @@ def derive_replacement(task: Task, last: Task) -> None:
     task.budget.count_replaced(last)
 
 
-def charge_to(task: Task, asker: Task, limits: Limits) -> None:
-    """Charge a task that is sent to another project to the requesting turn, `asker`. Raises Refused.
+def charge_to(task: Task, requester: Task, limits: Limits) -> None:
+    """Charge a task that is sent to another project to the requesting turn, `requester`. Raises Refused.
 
     The task does not inherit that turn's permissions.
     """
@@ -65,8 +65,8 @@ def charge_to(task: Task, asker: Task, limits: Limits) -> None:
             FailureKind.REJECTED,
             "cannot send a task to another project: this turn has reached its token or spending limit",
         )
-    task.charged_to, task.max_tokens, task.max_micro_usd = asker.id, limits.tokens, limits.micro_usd
-    task.priority, task.budget_milli = asker.priority, asker.budget_milli
+    task.charged_to, task.max_tokens, task.max_micro_usd = requester.id, limits.tokens, limits.micro_usd
+    task.priority, task.budget_milli = requester.priority, requester.budget_milli
 
 
 def _inherit(kind: Derived, task: Task, parent: Task, among: int = 1) -> None:

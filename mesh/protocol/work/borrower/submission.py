@@ -147,7 +147,7 @@ class Submission(Service):
         options: TaskSubmit,
         project: str,
         conversation: str,
-        asker: Task | None,
+        requester: Task | None,
         now: Instant,
         out: Outbox,
         request_key: str = "",
@@ -160,9 +160,9 @@ class Submission(Service):
         task = self._task(self._draft(options, None, now), TaskItem(data=options.data), None)
         task.asked, task.conversation = project, conversation
         task.builds_on = self.followed_by(request_key, out) if request_key else ()
-        if asker is not None:
-            charge_to(task, asker, Limits(asker.budget.free.tokens, asker.budget.free.micro_usd))
-            task.parent = asker.id
+        if requester is not None:
+            charge_to(task, requester, Limits(requester.budget.free.tokens, requester.budget.free.micro_usd))
+            task.parent = requester.id
         self._tasks.count_turns(task)  # a question that follows a failed one continues no turn, but shares its limit
         self._admit(options, [task], now)
         self._count_subtasks(task, 1, now)
@@ -171,20 +171,20 @@ class Submission(Service):
         self._tasks.may_begin(now, out)
         return task
 
-    def request(self, options: TaskSubmit, project: str, asker: Task | None, now: Instant, out: Outbox) -> Task:
+    def request(self, options: TaskSubmit, project: str, requester: Task | None, now: Instant, out: Outbox) -> Task:
         """Queue a change request to a project. It stays queued while the owner is offline. Raises Refused."""
         task = self._task(self._draft(options, None, now), TaskItem(data=options.data, key=options.key), None)
         task.requested, task.works_on, task.conversation = project, True, task.id
         task.reuses_key = self._store.with_key(task.key) is not None
         task.builds_on = self.followed_by(task.key, out)
-        if asker is not None:
-            charge_to(task, asker, self._tasks.part_for_request(asker))
+        if requester is not None:
+            charge_to(task, requester, self._tasks.part_for_request(requester))
         self._admit(options, [task], now)
         self._tasks.add(task, now, out)
-        if asker is not None:
-            asker.requests = (*asker.requests, task.id)
-            self._store.save(asker, now)
-            self._tasks.changed(asker, now, out)
+        if requester is not None:
+            requester.requests = (*requester.requests, task.id)
+            self._store.save(requester, now)
+            self._tasks.changed(requester, now, out)
         self._tasks.may_begin(now, out)
         return task
 

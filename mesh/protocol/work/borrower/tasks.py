@@ -331,13 +331,13 @@ class Tasks(Service):
         shared = [self._left_for(task.run, parent) for parent in parents if parent.budget.free != Allowance()]
         task.budget.reserve(in_parts=in_parts, shared=shared)
 
-    def part_for_request(self, asker: Task) -> Limits:
+    def part_for_request(self, requester: Task) -> Limits:
         """Return the budget for a new change request: half of the requesting turn's unreserved budget.
 
         The turn keeps the other half so that it can continue, because budget that has been granted to a lender cannot
         be taken back.
         """
-        left = self._left_for("", asker)
+        left = self._left_for("", requester)
         return Limits(left.tokens and left.tokens // 2, left.micro_usd and left.micro_usd // 2)
 
     def _left_for(self, run: str, parent: Task) -> Limits:

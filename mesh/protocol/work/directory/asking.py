@@ -152,28 +152,28 @@ class Asking(Service):
     # permission to ask
 
     def list_projects(
-        self, request_id: int, operation: ListAskable, now: Instant, out: Outbox, asker: Task | None = None
+        self, request_id: int, operation: ListAskable, now: Instant, out: Outbox, requester: Task | None = None
     ) -> None:
         def is_askable(project: OfferedProject) -> bool:
             if not project.answers or self._offers.why_distrusted(project.swarm):
                 return False
-            if self._projects.is_named(project, operation.only if asker is None else asker.askable):
+            if self._projects.is_named(project, operation.only if requester is None else requester.askable):
                 return True
-            if asker is None:
+            if requester is None:
                 return False
-            given = self._consents.given(asker, _subject(project))
-            return self._consents.can_ask(asker, now) if given is None else given
+            given = self._consents.given(requester, _subject(project))
+            return self._consents.can_ask(requester, now) if given is None else given
 
         rows = [one.row() for one in self._projects.all() if is_askable(one)]
         self._answers.reply(request_id, results.AskableProjects(projects=rows), now, out)
 
-    def _may_ask(self, words: ResolvedProjectCall, only: Sequence[str] | None, now: Instant, out: Outbox) -> bool:
+    def _may_ask(self, resolved: ResolvedProjectCall, only: Sequence[str] | None, now: Instant, out: Outbox) -> bool:
         """Return True if the caller may send a question to the project, or False while the user's approval is
         pending.
 
         Raises Refused if the question is not allowed.
         """
-        requester, project = words.asker, words.project
+        requester, project = resolved.requester, resolved.project
         if self._projects.is_named(project, only if requester is None else requester.askable):
             return True
         text = (
@@ -181,7 +181,7 @@ class Asking(Service):
             " sent. Its first question:"
         )
         allowed = requester is not None and self._consents.ask(
-            requester, text + words.quoted, now, out, _subject(project)
+            requester, text + resolved.quoted, now, out, _subject(project)
         )
         if allowed is False:
             raise Refused(FailureKind.REJECTED, f"the user does not allow questions to {project.name}")
@@ -190,9 +190,9 @@ class Asking(Service):
     # one call
 
     def ask(
-        self, request_id: int, operation: AskProject, now: Instant, out: Outbox, asker: Task | None = None
+        self, request_id: int, operation: AskProject, now: Instant, out: Outbox, requester: Task | None = None
     ) -> None:
-        self._proceed(asker, now + operation.wait_s * SECOND, request_id, operation, now, out)
+        self._proceed(requester, now + operation.wait_s * SECOND, request_id, operation, now, out)
 
     def _proceed(
         self, requester: Task | None, until: Instant, request_id: int, call: AskProject, now: Instant, out: Outbox
@@ -203,19 +203,19 @@ class Asking(Service):
         case, this method is called again when the wait is over.
         """
         project = self._projects.find(call.project, for_task=requester is not None)
-        words = ResolvedProjectCall(call, requester, project)
-        words.check(self._offers)
+        resolved = ResolvedProjectCall(call, requester, project)
+        resolved.check(self._offers)
         again = partial(refusable(partial(self._proceed, requester, until)), request_id, call)
-        if not self._may_ask(words, call.only, now, out):
+        if not self._may_ask(resolved, call.only, now, out):
             if requester is not None and now < until:
                 self._consents.wait(request_id, requester, until, again, now, out)
             else:
                 self._answers.reply(request_id, _waiting(project, "waiting for the user's permission"), now, out)
             return
-        earlier = self._store.search(Search(conversation=words.key), RECENT)
-        question = self._repeats.find(earlier, words, now)
+        earlier = self._store.search(Search(conversation=resolved.key), RECENT)
+        question = self._repeats.find(earlier, resolved, now)
         if question is None and (not earlier or earlier[0].ended):
-            question = self._submit(words, next(iter(earlier), None), now, out)
+            question = self._submit(resolved, next(iter(earlier), None), now, out)
         if question is not None:
             self._repeats.remember(question, requester)
             self._reply_when_ended(request_id, question, requester, until, now, out)
@@ -232,15 +232,15 @@ class Asking(Service):
                 self._deadlocks.watch(request_id, requester, now)
 
     def wait(
-        self, request_id: int, operation: WaitForAnswer, now: Instant, out: Outbox, asker: Task | None = None
+        self, request_id: int, operation: WaitForAnswer, now: Instant, out: Outbox, requester: Task | None = None
     ) -> None:
-        question = self._find(operation.question, asker)
-        self._reply_when_ended(request_id, question, asker, now + operation.wait_s * SECOND, now, out)
+        question = self._find(operation.question, requester)
+        self._reply_when_ended(request_id, question, requester, now + operation.wait_s * SECOND, now, out)
 
     def cancel(
-        self, request_id: int, operation: CancelQuestion, now: Instant, out: Outbox, asker: Task | None = None
+        self, request_id: int, operation: CancelQuestion, now: Instant, out: Outbox, requester: Task | None = None
     ) -> None:
-        question = self._find(operation.question, asker)
+        question = self._find(operation.question, requester)
         withdraw = partial(self._tasks.terminate, question, TaskState.CANCELLED, WITHDRAWN)
         if not operation.after_s:
             withdraw(now, out)
@@ -270,8 +270,8 @@ class Asking(Service):
         if requester is not None:
             self._deadlocks.watch(request_id, requester, now)
 
-    def _submit(self, words: ResolvedProjectCall, last: Task | None, now: Instant, out: Outbox) -> Task:
-        requester, project = words.asker, words.project
+    def _submit(self, resolved: ResolvedProjectCall, last: Task | None, now: Instant, out: Outbox) -> Task:
+        requester, project = resolved.requester, resolved.project
         if (
             why := project.unavailable
             if project.answers
@@ -282,12 +282,14 @@ class Asking(Service):
             )
         if requester is not None and self._count(requester) >= MAX_QUESTIONS:
             raise Refused(FailureKind.REJECTED, f"a turn can ask at most {MAX_QUESTIONS} questions")
-        options = replace(words.options(), read_only=True, deadline_s=ANSWER_WITHIN_S)
+        options = replace(resolved.options(), read_only=True, deadline_s=ANSWER_WITHIN_S)
         is_kept = last is not None and self._context.wall_ms(now) - last.ended_ms < CONVERSATION_S * 1000
         if last is not None and is_kept and last.type == project.type and last.state is not TaskState.FAILED:
             options = replace(options, continues=last.id)
-        question = self._submission.question(options, project.name, words.key, requester, now, out, words.request_key)
-        self._show(question, Asked(id=question.id, project=project.name, text=words.text), now, out)
+        question = self._submission.question(
+            options, project.name, resolved.key, requester, now, out, resolved.request_key
+        )
+        self._show(question, Asked(id=question.id, project=project.name, text=resolved.text), now, out)
         self._watch(question, now, now, out)
         return question
 

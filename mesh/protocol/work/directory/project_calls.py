@@ -54,7 +54,7 @@ class ResolvedProjectCall:
     """A call to a project, together with its caller and the resolved project."""
 
     call: ProjectCall
-    asker: Task | None  # None: the user's own client
+    requester: Task | None  # None: the user's own client
     project: OfferedProject
 
     @property
@@ -76,7 +76,7 @@ class ResolvedProjectCall:
         return f"request-{self._key_for(self.call.conversation.partition('#session:')[0])}"
 
     def _key_for(self, conversation: str) -> str:
-        requester = self.asker
+        requester = self.requester
         caller = f"client/{conversation}" if requester is None else requester.conversation or requester.id
         return sha256(f"{caller}\0{self.project.identity}".encode())[:16].hex()
 
@@ -84,7 +84,7 @@ class ResolvedProjectCall:
         """Raise Refused if this text cannot be sent to the project now, regardless of permissions."""
         if not self.text:
             raise Refused(FailureKind.USAGE, "the text must not be empty")
-        if self.asker is not None and self.asker.state is not TaskState.RUNNING:
+        if self.requester is not None and self.requester.state is not TaskState.RUNNING:
             raise Refused(FailureKind.REJECTED, "this attempt of the task has ended")
         if blocked := offers.why_distrusted(self.project.swarm):
             raise Refused(FailureKind.REJECTED, f"{blocked}, so no questions or requests are sent to its projects")
@@ -101,5 +101,5 @@ class ResolvedProjectCall:
             data=self.text.encode(),
             max_tokens=self.call.max_tokens,
             max_usd=self.call.max_usd,
-            conversation_usd=None if self.asker else self.call.conversation_usd,
+            conversation_usd=None if self.requester else self.call.conversation_usd,
         )

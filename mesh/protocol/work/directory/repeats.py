@@ -47,8 +47,8 @@ class Repeats:
         same = [one for one in earlier if one.turn.whole_prompt == call.text and one.error != WITHDRAWN]
         if not same:
             return None
-        if call.asker is not None:
-            return self._find_for_turn(call.asker, same, earlier[0], call)
+        if call.requester is not None:
+            return self._find_for_turn(call.requester, same, earlier[0], call)
         question = same[0]
         if not question.ended or (not question.read and question.state is not TaskState.DONE):
             return question
@@ -79,9 +79,9 @@ class Repeats:
     def _can_reuse(self, question: Task, turn: Task, call: ResolvedProjectCall) -> bool:
         if question.parent == turn.id:  # a failure that cost nothing is reported once, and can then be retried
             return bool(question.attempts) or not question.read
-        asker, previous = self._store.get(question.parent), self._store.get(turn.continues)
+        requester, previous = self._store.get(question.parent), self._store.get(turn.continues)
         was_rewound = (
-            asker is not None and previous is not None and asker.number > self._tasks.origin(previous).number
+            requester is not None and previous is not None and requester.number > self._tasks.origin(previous).number
         )
         is_exact = question.commit.isalnum()  # it is neither unknown nor "-dirty"
         return was_rewound and is_exact and self._is_current(question, call)

@@ -89,40 +89,40 @@ class Requesting(Service):
         return {Consented: self._on_consent, TaskEnded: self._on_ended}
 
     def request(
-        self, request_id: int, operation: RequestChange, now: Instant, out: Outbox, asker: Task | None = None
+        self, request_id: int, operation: RequestChange, now: Instant, out: Outbox, requester: Task | None = None
     ) -> None:
-        self._proceed(asker, now + operation.wait_s * SECOND, request_id, operation, now, out)
+        self._proceed(requester, now + operation.wait_s * SECOND, request_id, operation, now, out)
 
     def _proceed(
         self, requester: Task | None, until: Instant, request_id: int, call: RequestChange, now: Instant, out: Outbox
     ) -> None:
         """Answer a call, or wait for the user's approval and try again. Raises Refused."""
-        words = ResolvedProjectCall(
+        resolved = ResolvedProjectCall(
             call, requester, self._projects.find(call.project, for_task=requester is not None)
         )
-        self._check(words)
-        task = self._known(words)
-        if task is None and self._is_allowed(words, call, now, out):
-            task = self._submit(words, now, out)
+        self._check(resolved)
+        task = self._known(resolved)
+        if task is None and self._is_allowed(resolved, call, now, out):
+            task = self._submit(resolved, now, out)
         if task is not None:
             turn = self._answers.whole(last_turn(self._store, task))
             reason = None if turn.ended else self._answers.reason(turn)
             row = outcome_of(task, turn) | {"task": task.id, "reason": reason and str(reason)}
-            if task.turn.whole_prompt != words.text:
-                self._tell_user(words, _not_sent(words, task), now, out)
+            if task.turn.whole_prompt != resolved.text:
+                self._tell_user(resolved, _not_sent(resolved, task), now, out)
             self._answers.reply(request_id, row, now, out)
         elif requester is not None and now < until:
             again = partial(refusable(partial(self._proceed, requester, until)), request_id, call)
             self._consents.wait(request_id, requester, until, again, now, out)
         else:
-            row = {"project": words.project.name, "request": words.text, "state": "unapproved"}
-            self._answers.reply(request_id, row | {"question": _question(words)}, now, out)
+            row = {"project": resolved.project.name, "request": resolved.text, "state": "unapproved"}
+            self._answers.reply(request_id, row | {"question": _question(resolved)}, now, out)
 
-    def _check(self, words: ResolvedProjectCall) -> None:
-        words.check(self._offers)
-        requester, project = words.asker, words.project
+    def _check(self, resolved: ResolvedProjectCall) -> None:
+        resolved.check(self._offers)
+        requester, project = resolved.requester, resolved.project
         rules = {
-            "it is too long to show to the user": len(msgspec.json.encode(_question(words)).decode()) > MAX_SHOWN,
+            "it is too long to show to the user": len(msgspec.json.encode(_question(resolved)).decode()) > MAX_SHOWN,
             f"{project.name} accepts only questions": not project.takes_changes,
             "subtasks and best-of attempts cannot request changes": requester and requester.parent,
             "the plan has not been approved yet": requester and requester.plan,
@@ -130,27 +130,33 @@ class Requesting(Service):
         if why := next((rule for rule, broken in rules.items() if broken), ""):
             raise Refused(FailureKind.REJECTED, f"the request was not sent: {why}")
 
-    def _known(self, words: ResolvedProjectCall) -> Task | None:
+    def _known(self, resolved: ResolvedProjectCall) -> Task | None:
         """Return the existing request that this call should report on, or None if a new request is needed."""
-        if (known := self._store.with_key(words.request_key)) is None:
+        if (known := self._store.with_key(resolved.request_key)) is None:
             return None
         turn = last_turn(self._store, known)
         is_judged = turn.state is TaskState.DONE and not (turn.review and turn.review.state is ReviewState.EXPIRED)
-        is_same = is_judged and known.turn.whole_prompt == words.text
-        return known if turn.is_open or is_same or (words.asker and known.id in words.asker.requests) else None
+        is_same = is_judged and known.turn.whole_prompt == resolved.text
+        return (
+            known
+            if turn.is_open or is_same or (resolved.requester and known.id in resolved.requester.requests)
+            else None
+        )
 
-    def _is_allowed(self, words: ResolvedProjectCall, call: RequestChange, now: Instant, out: Outbox) -> bool:
+    def _is_allowed(self, resolved: ResolvedProjectCall, call: RequestChange, now: Instant, out: Outbox) -> bool:
         """Return True if the change request may be sent, or False while the user's approval is pending.
 
         Raises Refused if the user declines, or if no client is attached to ask the user for approval.
         """
-        if (requester := words.asker) is None:
-            return call.approved or self._projects.is_named(words.project, call.allowed)
-        if self._projects.is_named(words.project, requester.request_changes):
+        if (requester := resolved.requester) is None:
+            return call.approved or self._projects.is_named(resolved.project, call.allowed)
+        if self._projects.is_named(resolved.project, requester.request_changes):
             return True
         if self._store.question(requester) is None:
-            self._shown[requester.id] = words
-        allowed = self._consents.ask(requester, _question(words), now, out, f"{requester.id} {_question(words)}")
+            self._shown[requester.id] = resolved
+        allowed = self._consents.ask(
+            requester, _question(resolved), now, out, f"{requester.id} {_question(resolved)}"
+        )
         if allowed is False:
             raise Refused(FailureKind.REJECTED, "the request was not sent: the user declined it")
         return bool(allowed)
@@ -160,38 +166,38 @@ class Requesting(Service):
 
         This does not wait for the agent to call again, because the agent may have stopped waiting for the approval.
         """
-        words = self._shown.pop(notice.task.id, None)
-        if words is None or not notice.yes or notice.text != _question(words):
+        resolved = self._shown.pop(notice.task.id, None)
+        if resolved is None or not notice.yes or notice.text != _question(resolved):
             return
         try:
-            self._check(words)
-            if self._known(words) is None:
-                self._submit(words, now, out)
+            self._check(resolved)
+            if self._known(resolved) is None:
+                self._submit(resolved, now, out)
         except (Refused, StoreError) as error:
-            self._tell_user(words, str(error), now, out)
+            self._tell_user(resolved, str(error), now, out)
 
     def _on_ended(self, notice: TaskEnded, now: Instant, out: Outbox) -> None:
         self._shown.pop(notice.task.id, None)
 
-    def _submit(self, words: ResolvedProjectCall, now: Instant, out: Outbox) -> Task:
-        options = replace(words.options(), key=words.request_key)
-        return self._submission.request(options, words.project.name, words.asker, now, out)
+    def _submit(self, resolved: ResolvedProjectCall, now: Instant, out: Outbox) -> Task:
+        options = replace(resolved.options(), key=resolved.request_key)
+        return self._submission.request(options, resolved.project.name, resolved.requester, now, out)
 
-    def _tell_user(self, words: ResolvedProjectCall, text: str, now: Instant, out: Outbox) -> None:
-        if words.asker is not None:
-            self._tasks.show(words.asker, text, now, out)
+    def _tell_user(self, resolved: ResolvedProjectCall, text: str, now: Instant, out: Outbox) -> None:
+        if resolved.requester is not None:
+            self._tasks.show(resolved.requester, text, now, out)
 
 
-def _question(words: ResolvedProjectCall) -> str:
+def _question(resolved: ResolvedProjectCall) -> str:
     return (
-        f"Allow the agent to request this change from {words.project.name}? It will be submitted as your"
-        f" task:{words.quoted}"
+        f"Allow the agent to request this change from {resolved.project.name}? It will be submitted as your"
+        f" task:{resolved.quoted}"
     )
 
 
-def _not_sent(words: ResolvedProjectCall, earlier: Task) -> str:
+def _not_sent(resolved: ResolvedProjectCall, earlier: Task) -> str:
     return (
-        f"The agent's additional request to {words.project.name} was not sent, because it has already made one. Use"
-        f" `zenmesh task say {earlier.id[:8]} TEXT` to add to the existing request. The unsent text"
-        f" was:{words.quoted}"
+        f"The agent's additional request to {resolved.project.name} was not sent, because it has already made one."
+        f" Use `zenmesh task say {earlier.id[:8]} TEXT` to add to the existing request. The unsent text"
+        f" was:{resolved.quoted}"
     )

@@ -522,7 +522,7 @@ class Arrivals(Service):
                 self._forget(arrival, why, now, out)
                 return
             if isinstance(found := self._agent_for(request, now), str):
-                self._context.timers.set(("go on", request.move), now + AGAIN, partial(self._resume, arrival))
+                self._context.timers.set(("resume", request.move), now + AGAIN, partial(self._resume, arrival))
                 return
             lent = self._lending.reserve(found, request.lease, arrival.borrower, now, out)
         self._cancel_timers(arrival)
@@ -587,7 +587,7 @@ class Arrivals(Service):
         self._cancel_timers(arrival)
 
     def _cancel_timers(self, arrival: Arrival) -> None:
-        for timer in ("arrival", "expected", "go on"):
+        for timer in ("arrival", "expected", "resume"):
             self._context.timers.cancel((timer, arrival.request.move))
 
     def _needed(self, now: Instant) -> list[bytes]:
