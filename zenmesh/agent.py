@@ -171,7 +171,7 @@ class Task:
         import hashlib
 
         if not self._idempotency_key:
-            raise Failed("the lender's node is too old to provide idempotency keys: upgrade it")
+            raise Failed("the lender's node is too old to provide idempotency keys: the lender must upgrade zenmesh")
         return hashlib.sha256(f"{self._idempotency_key}:{key}".encode()).hexdigest()[:32]
 
     def once(

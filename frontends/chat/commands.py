@@ -120,7 +120,7 @@ async def _help(talk: ChatController, _: str) -> None:
     table.add_row(EXITS[0], "exit the chat")
     table.add_row("/…", "send any other command, such as /compact, to the agent")
     table.add_row("!COMMAND", "run a command in your shell")
-    table.add_row("!!COMMAND", "run a command and offer its output to the agent; !! repeats the last one")
+    table.add_row("!!COMMAND", "run a command and offer its output to the agent; !! alone repeats the last command")
     for row in [("", ""), *KEYS.items()]:
         table.add_row(*row)
     talk.view.print(BLANK, Marked("  ", table))

@@ -84,7 +84,9 @@ def play(story: Story, swarms: list[Swarm]) -> None:
         story.type(bob, f'zenmesh task submit --text "now add a test for the empty list" {options}')
     with story.step(f"{second.name} restarts her node"):
         second.start()
-    with story.step(f"bob has a checked {variant.result} with the agent's work. His own files are unchanged"):
+    with story.step(
+        f"bob has a {variant.result} with the agent's work, which passed the check. His own files are unchanged"
+    ):
         for line in (*variant.unpack, "python3 -B ../fix/test_cart.py"):
             story.type(bob, line)
 
@@ -123,7 +125,7 @@ def _fix_and_move(story: Story, variant: _Variant, bob: Swarm, first: Swarm, sec
     """
     submit = f'zenmesh task submit --text "make the failing test pass" --type coder {variant.first}'
     with contextlib.closing(story.start(bob, submit)) as output:
-        with story.step("bob sends it to the agent"):
+        with story.step("bob sends his project to the agent"):
             for text in output:
                 story.say(text)
                 if coder.WAITING in text:

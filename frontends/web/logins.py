@@ -69,7 +69,8 @@ class Logins:
                 self._on_link_used()
             elif not self._has_cookie(request):
                 raise _unauthorized(
-                    "this login link is no longer valid: use the latest one that `zenmesh web` printed, or restart it"
+                    "this login link is no longer valid: use the latest one that `zenmesh web` printed, or restart"
+                    " `zenmesh web`"
                 )
         response = RedirectResponse(target, 303)
         secure = request.scope["scheme"] == "https"

@@ -311,8 +311,8 @@ def test_only_edits_of_the_user_count_as_uncommitted_and_a_rebase_is_named(cli, 
     task = cli.json("task", "submit", "--type", "shell", "--repo", str(repo), "--text", "echo 1 >> a", "--apply")
     sh(repo, "git commit -q --amend -m Reworded")
     refused = cli("task", "apply", task["id"], "--pr").error(1)
-    assert "1 earlier commit that origin/main lacks" in refused
-    assert "You have rebased or switched since" in refused
+    assert "1 earlier commit missing from origin/main" in refused
+    assert "You have rebased or switched" in refused
     sh(repo, "git push -q origin topic")
     assert cli.json(*next_turn(task, "touch c"))["pull_request"]["base"] == "topic"
     sh(repo, "echo private > notes")

@@ -141,7 +141,7 @@ class Series:
             told = self._cli("task", "apply", self._chat.task.id, "--pr").error(1)
         if self._by_chat and "DECOY" not in sh(self._shop, "git log -p"):
             return
-        assert re.search(r"efore the push: it has your own changes[^:]*: \.env", told)
+        assert re.search(r"efore the push: it contains your own changes[^:]*: \.env", told)
 
     def _turn(self, script: str) -> None:
         self._chat.send(script + self._draw.choice(["", f"; {COMMIT}"])).result(120)

@@ -45,7 +45,7 @@ def test_up_creates_joins_and_restarts(tmp_path: Path) -> None:
         again = bob.cli("up", "--join", ticket).json
         conforms(again, "up")
         assert again["pid"] == bob.status()["pid"]
-        assert "is already 'bob'" in bob.cli("up", "--swarm", "other", check=False).json["error"]["message"]
+        assert "is already set to 'bob'" in bob.cli("up", "--swarm", "other", check=False).json["error"]["message"]
 
         bob.stop()
         assert len(up(bob).status()["members"]) == 2

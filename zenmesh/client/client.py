@@ -526,7 +526,7 @@ class Client:
         """
         fields = without_none(type=type, count=count, duration_s=duration_s, budget=budget, swarm=to, context=context)
         fields |= {} if priority == "normal" else {"priority": priority}  # older nodes reject these two fields
-        deadline = Deadline(wait_s, "no agent became free")
+        deadline = Deadline(wait_s, "no agent became available")
         while True:
             poll_s = math.ceil(min(_LEASE_POLL_S, deadline.left_s))
             try:

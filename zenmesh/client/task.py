@@ -595,7 +595,7 @@ class Task:
         with suppress(ZenmeshError):
             sent = self.info.get("sent_files")
             if sent and (names := newly_excluded_files(bytes.fromhex(sent), self._session.chunks())):
-                went = f"task {self.id[:8]} continued on {', '.join(lenders)} with {names}"
+                went = f"task {self.id[:8]} was forwarded to {', '.join(lenders)} with {names}"
                 advice = (
                     f"once it has finished, run `zenmesh conversation rm {self.id[:8]}` to delete the lenders' copies"
                     " of its files"

@@ -46,6 +46,6 @@ def payer_text(type_: str, lenders: Sequence[str] = ()) -> str:
     """
     lender = lenders[0] if lenders else "TEAMMATE"
     return (
-        f"your own {type_} agent runs your turns whenever it is free, and those turns are billed to your API key."
+        f"your own {type_} agent runs your turns whenever it is idle, and those turns are billed to your API key."
         f" With `--to {lender}`, a turn runs on that lender and is billed to the lender's key"
     )

@@ -27,7 +27,9 @@ def full_name(name: str, offered: Collection[str]) -> str:
     if not found:
         there = ", ".join(sorted(offered)[:_LISTED]) + " and more" * (len(offered) > _LISTED)
         advice = (
-            f"available projects: {there}" if offered else "an owner can offer one with `zenmesh lend --works-on`"
+            f"available projects: {there}"
+            if offered
+            else "an owner can offer a project with `zenmesh lend --works-on`"
         )
         raise Rejected(Coded(Code.UNKNOWN_PROJECT, f"no project {name!r} is available to this swarm; {advice}"))
     return found[0]

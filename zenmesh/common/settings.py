@@ -288,7 +288,7 @@ _ROWS = (
         _COMMAND, "submit map chat plan", stored="project", of_directory=True,
     ),
     Setting(
-        "check", str, "--check COMMAND", "Require this command to pass afterwards, e.g. 'npm test'.",
+        "check", str, "--check COMMAND", "Require this command to pass after the agent finishes, e.g. 'npm test'.",
         _COMMAND, "submit map chat mcp hive plan", stored="project", of_directory=True,
     ),
     Setting(
@@ -357,11 +357,11 @@ _ROWS = (
         _all("The setting is in effect only while a client is following the task."),
     ),
     Setting(
-        "despite_block", list, "", "The blocked swarms that `to` may select despite the block. Default: all.",
+        "despite_block", list, "", "The swarms in `to` that may be used although they are blocked. Default: all.",
         _all("Only the command that explicitly names a blocked swarm bypasses the block; derived tasks do not."),
     ),
     Setting(
-        "read_only", bool, "--read-only", "Ask a question only, with no changes and no review.",
+        "read_only", bool, "--read-only", "Only ask a question: no changes are made, and no review is created.",
         _CHOICE, "submit chat plan", stored="read_only",
     ),
 )

@@ -63,7 +63,11 @@ async def _rewind(user: User, conversation: Conversation, line: str) -> None:
     if not (turns := (await waiting(user, "Contacting your node", conversation.lineage))[::-1]):
         raise UsageError("the conversation has no turns yet")
     prompts = [shortened(" ".join(turn["prompt"].split()), PROMPT) for turn in turns]
-    if (chosen := int(words[0]) - 1 if words else await user.choose("Rewind to before which turn?", prompts)) is None:
+    if (
+        chosen := int(words[0]) - 1
+        if words
+        else await user.choose("Which turn should be discarded, along with all later turns?", prompts)
+    ) is None:
         return
     count = chosen + 1
     with _advising(f"/rewind {count}"):

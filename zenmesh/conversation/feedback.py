@@ -213,7 +213,7 @@ def postponed(feedback: Feedback, fix: Fix) -> str:
         return (
             f"The conflict is resolved first, in a commit of its own. Afterwards, run the fix again to address {rest}"
         )
-    return f"Run the fix again for {counted(fix.postponed, 'more comment')}" if fix.postponed else ""
+    return f"Run the fix again to address {counted(fix.postponed, 'more comment')}" if fix.postponed else ""
 
 
 async def show(user: User, conversation: Conversation) -> None:
@@ -245,7 +245,7 @@ async def request_fix(user: User, conversation: Conversation, again: bool) -> Fi
     try:
         await waiting(user, "Querying the forge", lambda: check_push(status.to))
     except OperationFailed as error:
-        warnings.append(f"The fix could not be pushed and would stay local, because {error}")
+        warnings.append(f"The fix will stay local and will not be pushed, because {error}")
     is_known = not status.checkout.moves  # if the checkout changes files, the reason is known only afterwards
     if is_known and (why := await waiting(user, "Comparing", lambda: _why_not_continued(conversation, status))):
         warnings.append(f"The fix will start a new conversation, because {why}")

@@ -70,7 +70,8 @@ def rule_of(text: str) -> str:
         return named.exact
     if named.tag:  # tasks specify a digest, and there is no way to verify that a tag once pointed to it
         raise ValueError(
-            f"{text}: tags cannot be allowed because they can change: allow {named.repository} or a specific digest"
+            f"{text}: an image cannot be allowed by tag, because tags can change. Allow {named.repository} or a"
+            " specific digest"
         )
     return text if text.startswith(f"{_HUB}/") else named.repository
 

@@ -144,7 +144,9 @@ class Personal:
         if dropped:
             self._remark(source, f"is sent without these front matter keys: {', '.join(dropped)}")
         for imported in _IMPORT.findall(data) if place.parts[0] == "instructions" else ():
-            self._remark(source, f"imports {imported.decode()}, which is sent only if you list it too")
+            self._remark(
+                source, f"imports {imported.decode()}, which is sent only if you also list it as a personal file"
+            )
         return True
 
     def _has_instructions(self, data: bytes) -> bool:

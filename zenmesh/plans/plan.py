@@ -192,7 +192,7 @@ def _check_branches(file: PlanFile, steps: list[Step]) -> None:
         try:
             git.top_of(repo)
             if (other := of_repository.setdefault(git.directory_of(repo), step)) is not step:
-                why = "both paths are in the same git repository, which gets a single branch"
+                why = "both paths are in the same git repository, and a plan creates only one branch per repository"
                 file.fault(("steps", step.name, "repo"), f"`repo` must be the same as in step {other.name}: {why}")
             advice = (
                 'choose a different name with branch = "NAME" at the top of the file. This does not rerun any steps'

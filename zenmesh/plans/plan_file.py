@@ -159,7 +159,9 @@ class PlanFile:
             if key in table:
                 self.fault((*place, key), f"{key} cannot be used with project")
         if (types := len(as_list(fields.get("type")))) > fields.get("best_of", 1):
-            self.fault((*place, "type"), f"{types} types require at least {types} attempts: add best_of = {types}")
+            self.fault(
+                (*place, "type"), f"{types} agent types require at least {types} attempts: add best_of = {types}"
+            )
         repo = _real(self.path.parent, fields["repo"]) if "repo" in fields else None
         if repo is not None and not os.path.isdir(repo):
             self.fault((*place, "repo"), f"directory not found: {repo}")

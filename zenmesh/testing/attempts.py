@@ -196,7 +196,7 @@ class _SimulatedNode:
         message = {"id": task_id, "key": submission.key, "idempotency_key": task_id}
         message |= {name: str(directory / name) for name in ("dir", "out", "state")}
         if len(text := encode(submission.input)) > MAX_JSON:
-            raise UsageError(f"a worker accepts at most {MAX_JSON >> 20} MiB of input: send it as a file")
+            raise UsageError(f"a worker accepts at most {MAX_JSON >> 20} MiB of input: send larger input as a file")
         self.task = _ObservedTask(self, {**message, "input": json.loads(text)}, resumed=resumed)
 
     def send(self, op: str, **members: object) -> None:

@@ -192,7 +192,7 @@ class Federation(LocalFederation):
 
     def leader(self, timeout: float = TIMEOUT_S) -> str:
         """Wait until most nodes agree on a running consensus leader, and return its swarm name."""
-        return str(_poll(lambda: self._call("leader"), timeout, "no majority of the nodes agreed on a leader"))
+        return str(_poll(lambda: self._call("leader"), timeout, "a majority of the nodes did not agree on a leader"))
 
     def lender_of(self, task: Task | AsyncTask, timeout: float = TIMEOUT_S) -> str:
         """Wait until a task is running, and return the name of the swarm that is running it.

@@ -190,7 +190,9 @@ def _compare(run: WorkerRun, expected: WorkerRun) -> None:
         raise AssertionError(f"the action {key!r} ran {times} time(s), but runs {normally} time(s) without a crash")
     for name in ("result", "files") if run.error is None else ():
         if (actual := getattr(run, name)) != (wanted := getattr(expected, name)):
-            raise AssertionError(f"{name}: got {reprlib.repr(actual)}, but {reprlib.repr(wanted)} without a crash")
+            raise AssertionError(
+                f"{name}: got {reprlib.repr(actual)}, but a run without a crash produces {reprlib.repr(wanted)}"
+            )
 
 
 def _describe(failures: Mapping[Crash, BaseException], total: int) -> str:

@@ -54,7 +54,7 @@ def _ask_swarm_name(path: Path) -> str | None:
     if Home(path).given_settings().get("swarm"):
         return None
     default = default_swarm_name()
-    say("Teammates will admit you and lend agents to you by name. The name cannot be changed later.")
+    say("Teammates use your swarm's name to admit you and to lend you agents. It cannot be changed later.")
     while True:
         answer = _answer(f"Your swarm's name [{default}]: ")
         if answer in ("n", "no"):

@@ -376,7 +376,8 @@ def _ask(home: Home, join: Join) -> None:
 def _check_same(home: Home, option: str, named: str | None, actual: str) -> None:
     if named not in (None, actual):
         raise UsageError(
-            f"the {option} of {home.path} is already {actual!r}: omit --{option}, or specify a different --home"
+            f"the {option} name in {home.path} is already set to {actual!r}: omit --{option}, or specify a different"
+            " --home"
         )
 
 

@@ -21,7 +21,11 @@ def web(
     ] = "127.0.0.1:7433",
     names: Annotated[
         list[str] | None,
-        typer.Option("--name", metavar="HOST", help="Also accept this name or address for this host. Repeatable."),
+        typer.Option(
+            "--name",
+            metavar="HOST",
+            help="Also accept requests addressed to this host name or IP address. Repeatable.",
+        ),
     ] = None,
     token_lifetime: Annotated[
         str, typer.Option("--token-lifetime", metavar="DURATION", help="How long a token is valid, up to 1h.")

@@ -44,8 +44,8 @@ YesOption = Annotated[
         "--yes",
         "-y",
         help=(
-            "If you are the only voter, approve immediately without a prompt. In a script, omitting this option"
-            " submits the proposal without approving it."
+            "If you are the only voter, approve immediately without a prompt. In a script, the proposal is"
+            " submitted but not approved unless you pass this option."
         ),
     ),
 ]

@@ -97,12 +97,12 @@ def _show_blocked(result: Result) -> None:
         + (f". It can no longer borrow {types}, and its tasks on this node will stop" if types else "")
     )
     say(
-        "Any swarm that the blocked swarm invites from now on can use only pools that list it by name. Check"
-        " `zenmesh members` for swarms that were invited earlier"
+        "If the blocked swarm invites new members, they can use only the pools that list them by name. Check"
+        " `zenmesh members` for members that it invited earlier"
     )
     say(
-        "Your new tasks are sent to the blocked swarm, or to swarms that it invites from now on, only if you specify"
-        " them with --to"
+        "Your new tasks will not be sent to the blocked swarm, or to swarms that it invites from now on, unless you"
+        " select them with --to"
     )
     say(f"To undo this, run `zenmesh lent unblock {swarm}`")
     for task in result["tasks"]:

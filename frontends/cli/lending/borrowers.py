@@ -54,11 +54,11 @@ def edited(listed: Sequence[str], add: Sequence[str], remove: Sequence[str], mem
     kept = list(listed)
     for swarm in remove:
         if ANY_SWARM in listed and ANY_SWARM not in remove:
-            remedy = f"list the borrowers with --to, or run `zenmesh lent block {swarm}`"
-            raise UsageError(f"--remove {swarm}: this type is lent to every member; {remedy}")
+            remedy = f"use --to to specify the allowed borrowers, or run `zenmesh lent block {swarm}`"
+            raise UsageError(f"--remove {swarm}: this agent type is lent to every member; {remedy}")
         if members.without(listed, swarm) == list(listed):
             hint = near_miss(swarm, listed) or f"; it is lent to {', '.join(listed) or 'nobody'}"
-            raise UsageError(f"--remove {swarm}: not a borrower of this type{hint}")
+            raise UsageError(f"--remove {swarm}: not a borrower of this agent type{hint}")
         kept = members.without(kept, swarm)
     return list(dict.fromkeys([*kept, *add]))
 

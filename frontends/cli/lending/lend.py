@@ -95,10 +95,10 @@ def lend(
     ] = None,
     max_duration: Annotated[Text, _option("--max-duration DURATION", "The time limit per task. Default: 2h.")] = None,
     memory_mib: Annotated[
-        Number, _option("--memory-mib N", "The memory limit per agent. Default for a closed sandbox: 4096.")
+        Number, _option("--memory-mib N", "The memory limit per agent, in MiB. Default for a closed sandbox: 4096.")
     ] = None,
     disk_mib: Annotated[
-        Number, _option("--disk-mib N", "The disk limit per agent. Default for a closed sandbox: 10240.")
+        Number, _option("--disk-mib N", "The disk limit per agent, in MiB. Default for a closed sandbox: 10240.")
     ] = None,
     max_processes: Annotated[
         Number, _option("--max-processes N", "The process limit per agent. Default for a closed sandbox: 512.")
@@ -145,7 +145,7 @@ def lend(
         ),
     ] = None,
     keep_mib: Annotated[
-        Number, _option("--keep-mib N", "The disk limit for each borrower's workspaces. Default: 20480.")
+        Number, _option("--keep-mib N", "The disk limit for each borrower's workspaces, in MiB. Default: 20480.")
     ] = None,
     try_: Annotated[
         Switch, _option("--try/--no-try", "Test the model first with one short turn. Default: ask if interactive.")
@@ -187,7 +187,7 @@ def lend(
         Texts, _option("--allow-image NAME", "Allow projects to use this container image or registry. Repeatable.")
     ] = None,
     images_mib: Annotated[
-        Number, _option("--images-mib N", "The disk limit for all container images. Default: 20480.")
+        Number, _option("--images-mib N", "The disk limit for all container images, in MiB. Default: 20480.")
     ] = None,
     add: Annotated[Texts, _option("--add SWARM", "Add a borrower. Repeatable.")] = None,
     remove: Annotated[Texts, _option("--remove SWARM", "Remove a borrower. Repeatable.")] = None,

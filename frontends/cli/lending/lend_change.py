@@ -290,7 +290,10 @@ def _sandbox_warnings(pool: Pool, sandbox: Sandbox, given: Mapping[str, Any]) ->
     if wants_closed(pool) and "command" in given and (directories := function_of(pool.command)[1]):
         yield f"the agent can read the Python modules and packages in {', '.join(directories)}"
     if not wants_closed(pool):
-        yield "an open agent can use the network, and can read and write all your files outside the node's home"
+        yield (
+            "an agent lent with --open can use the network, and can read and write all your files outside the"
+            " node's home"
+        )
     if sandbox.problem:
         yield f"without a sandbox, the agent can also read the node's keys ({sandbox.problem}): {sandbox.remedy}"
 

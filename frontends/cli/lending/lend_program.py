@@ -87,7 +87,9 @@ def find_command(given: Sequence[str], *, scripts: Path | None = None) -> Found:
         kept = scripts / command[place]
         command[place] = os.path.abspath(kept if kept.exists() and not os.path.exists(given[place]) else given[place])
         if not os.path.exists(command[place]):
-            raise UsageError(f"file not found: {given[place]}. If the borrower sends this file, add --runs-code")
+            raise UsageError(
+                f"file not found: {given[place]}. If this file will be provided by the borrower, add --runs-code"
+            )
     if problem := obstacle(*command):
         raise UsageError(problem)
     command[0] = os.path.abspath(shutil.which(command[0]) or command[0])

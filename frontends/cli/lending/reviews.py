@@ -130,8 +130,8 @@ def accept(
     print_result({**row, "pull_request": publisher.review(row, base)}, as_json, _show_accepted)
     if pool and not (pool.follow or as_json):
         say(
-            f"{pool.type} will see this change once you pull the merge. To fetch merged changes automatically, run"
-            f" `zenmesh lend {pool.type} --follow`"
+            f"{pool.type} will see this change once it is merged and you have pulled it. To fetch merged changes"
+            f" automatically, run `zenmesh lend {pool.type} --follow`"
         )
 
 

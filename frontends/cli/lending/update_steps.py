@@ -124,7 +124,7 @@ def _update_agent(home: Home, pool: Pool, wanted: str) -> Update:
                 f"run `zenmesh lend {pool.type} --preset {pool.preset} --install` to switch to a copy managed by"
                 " zenmesh"
             )
-            raise UsageError(f"its command was not installed from that package: {remedy}")
+            raise UsageError(f"the agent's command was not installed from the preset's npm package: {remedy}")
         version = agents.latest_version(preset, warn) if wanted == LATEST else wanted
         if version == old.version or (wanted == LATEST and agents.is_newer(old.version, version)):
             row["notes"].append(
@@ -147,7 +147,7 @@ def _switch(home: Home, pool: Pool, preset: Preset, old: agents.Installation) ->
     )
     with editing(home.config_file) as file:
         if (table := file.pool(pool.type)).get("preset") != pool.preset:
-            raise ZenmeshError("its pool was modified during the update")
+            raise ZenmeshError("the agent's pool was modified during the update")
         readable = dict.fromkeys([*found.readable, *_without_agent(table.get("readable", ()), old)])
         file.set_pool(pool.type, table | {"command": found.command, "readable": list(readable)})
         warn(f"testing {preset.version} for {pool.type} with a scripted model")

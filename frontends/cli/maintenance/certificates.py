@@ -84,4 +84,7 @@ def _show(result: Result, until_ms: int) -> None:
     until = time.strftime("%Y-%m-%d", time.gmtime(result["expires_ms"] / 1000))
     say(f"The certificate of {result['swarm']} (term {result['term']}) is valid until {until}.")
     if result["expires_ms"] > until_ms:
-        say("This is later than --expires requested, because a certificate cannot expire before the one it replaces.")
+        say(
+            "This is later than the expiry requested with --expires, because a new certificate cannot expire before"
+            " the certificate that it replaces."
+        )

@@ -228,7 +228,10 @@ def _disk_speed(subject: _Subject) -> Iterator[Check]:
 
     Recent slow writes in the node's status are reported too.
     """
-    advice = f"the node cannot respond during a write, which looks like a network problem: {SLOW_DISK_ADVICE}"
+    advice = (
+        "the node cannot respond while it waits for the disk, so slow writes can look like a network problem:"
+        f" {SLOW_DISK_ADVICE}"
+    )
     if _sync_s(subject.home) >= SLOW_S and (again := _sync_s(subject.home)) >= SLOW_S:
         yield Check(name="disk", state=State.FAILED, found=f"a single write takes {again:.1f} s", advice=advice)
     elif lately := (subject.status or {}).get("slow_sync_s"):
@@ -292,7 +295,9 @@ def _quorum(subject: _Subject) -> Iterator[Check]:
     elif "decide" not in status["quorum"]["can"]:
         others = " and invite the others, who then run `zenmesh join --abandon -`"
         if "fleet" in status:
-            others = ". On each of the others, `zenmesh status` then prints the command to join it"
+            others = (
+                ". Then run `zenmesh status` on each other machine to get the command for joining the new federation"
+            )
         advice = (
             f"{quorum_remedy(status)}. If voters are permanently lost, have one member run"
             f" {_with_root_key(home, 'federation create --abandon --name NAME')}{others}. Pools, conversations, usage"

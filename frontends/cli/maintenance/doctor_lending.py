@@ -15,7 +15,7 @@ from zenmesh.codes import Code
 from zenmesh.common.coded_rows import warnings_in
 from zenmesh.presets import PRESETS
 
-_UPDATE = "run `zenmesh lent update` to get the latest"
+_UPDATE = "run `zenmesh lent update` to get the latest version"
 
 
 def lending_findings(config: Config, status: Result) -> Iterator[Finding]:
@@ -23,7 +23,9 @@ def lending_findings(config: Config, status: Result) -> Iterator[Finding]:
         yield Finding(f"blocked: {', '.join(config.blocked)}")
     for warning in warnings_in(status):
         if warning.code == Code.POOL_NAMES_NOBODY:
-            yield Finding(str(warning), "edit the borrowers with `zenmesh lend TYPE` and --add or --remove")
+            yield Finding(
+                str(warning), "update the list of borrowers by running `zenmesh lend TYPE` with --add or --remove"
+            )
     if any(pool.model_api for pool in config.agents):
         yield _table(config.price_table)
     for pool in config.agents:

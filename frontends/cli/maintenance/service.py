@@ -226,5 +226,8 @@ def _show_status(result: Result) -> None:
     ended = f" (last exit code {result['exit_code']})" if result["exit_code"] and not result["pid"] else ""
     facts({"service": result["name"], "state": result["state"] + process + ended, "file": result["file"]})
     if not result["pid"]:
-        say(f"Run {_command('logs', result)} to see why, and {_command('install', result)} to start it again.")
+        say(
+            f"Run {_command('logs', result)} to see why the service is not running, and"
+            f" {_command('install', result)} to start it again."
+        )
     say(_LINGERING[result["lingering"]])

@@ -41,7 +41,7 @@ VoteOption = Annotated[
     typer.Option(
         "--vote/--no-vote",
         help=(
-            "Give the swarm a vote. Use --vote for always-on machines and --no-vote for laptops. Default: ask if"
+            "Make the swarm a voter. Use --vote for always-on machines and --no-vote for laptops. Default: ask if"
             " interactive, otherwise --vote."
         ),
     ),
@@ -69,9 +69,9 @@ def create(
         typer.Option(
             "--rules",
             help=(
-                "The protocol rules version. Choose 2 if old nodes must be able to join. `invite --no-vote` requires"
-                " version 6, and autopilot version 8. Default: 2, or 8 if autopilot is configured or you abandon a"
-                " federation with version 8."
+                "The protocol rules version. Choose 2 if old nodes must be able to join. `invite --no-vote`"
+                " requires version 6, and autopilot requires version 8. Default: 2, or 8 if autopilot is configured"
+                " or you are abandoning a federation that uses version 8."
             ),
             show_default=False,
         ),
@@ -80,7 +80,13 @@ def create(
     as_json: JsonOption = False,
     switches: Annotated[
         bool,
-        typer.Option("--switch", help="Move this home from a federation that it has left or is the only member of."),
+        typer.Option(
+            "--switch",
+            help=(
+                "Switch this home to the new federation. The swarm must have left its current federation or be its"
+                " only member."
+            ),
+        ),
     ] = False,
     abandon: AbandonOption = False,
     root_key: RootOption = None,
@@ -202,7 +208,7 @@ def _always_runs(status: Result, machine: str) -> bool | None:
     own = (one for one in status.get("without_vote", ()) if one["swarm"] == status["swarm"])
     if not can_ask() or status["read_only"] or any(one.get("intended") for one in own):
         return None
-    say("Always-on machines get a vote on who joins and leaves. Laptops work fine without one.")
+    say("Always-on machines become voters, which decide who joins and leaves. Laptops do not need to be voters.")
     return yes_or_no(f"Is {machine} always on, like a server?")
 
 
@@ -231,9 +237,9 @@ _ADMITTED = {
     "approved": "you voted to approve; %s will be admitted once enough other voters approve: see `zenmesh proposals`",
 }
 _GIVEN_VOTE = {
-    "admitted": "%s will get its vote as soon as its node is running.",
+    "admitted": "%s will become a voter as soon as its node is running.",
     "approved": (
-        "you voted to approve; %s will get its vote once enough other voters approve: see `zenmesh proposals`"
+        "you voted to approve; %s will become a voter once enough other voters approve: see `zenmesh proposals`"
     ),
 }
 
@@ -294,7 +300,7 @@ def invite(
             print(f"(to revoke it, run `zenmesh ticket revoke {result['id'][:8]}`)", file=sys.stderr)
     # Standard output is a pipe but a user is present, and was not asked about the vote.
     if vote is None and not as_json and sys.stderr.isatty() and result["votes"]:
-        print("(the new swarm will get a vote: add --no-vote for a laptop)", file=sys.stderr)
+        print("(the new swarm will become a voter: add --no-vote for a laptop)", file=sys.stderr)
     for note in () if as_json else _notes(result):
         print(f"({note})", file=sys.stderr)
     if not as_json and result.get("reach_note"):
@@ -341,8 +347,8 @@ def join(
         typer.Option(
             "--switch",
             help=(
-                "Switch to the federation in TICKET. This swarm must have left its current federation or be its only"
-                " member."
+                "Switch to the federation in TICKET. This swarm must have left its current federation or be its"
+                " only member."
             ),
         ),
     ] = False,

@@ -117,4 +117,4 @@ def _show(result: Result) -> None:
     if result["command"]:
         say(f"This node notifies you with: {shlex.join(result['command'])}")
     else:
-        say(f"This node has no notify command. To set one, run for example: {_EXAMPLE}")
+        say(f"This node has no notify command. To set one, run a command such as: {_EXAMPLE}")

@@ -207,7 +207,8 @@ def _show_drop(result: Result) -> None:
         say(f"All nodes will stop using it once {more} `zenmesh federation drop-relay {result['name']}`.")
     else:
         say(
-            "That is a majority, so all nodes will stop using it, except those that list it in their own config.toml."
+            "A majority has dropped the relay, so all nodes will stop using it, except those that list it in their"
+            " own config.toml."
         )
 
 

@@ -213,7 +213,9 @@ def _agents(activity: Activity) -> list[str]:
     lines += [f"from {row['swarm']}: {row['type']}, {_free(row)}" for row in activity.offers[:MAX_NAMED]]
     if len(activity.offers) > MAX_NAMED:
         lines.append(f"and {counted(len(activity.offers) - MAX_NAMED, 'more offer')}: see `zenmesh agents`")
-    return lines or ["none of your own, and no online member lends you any; run `zenmesh lend` to add your own"]
+    return lines or [
+        "you have no agents, and no online member is lending you any; run `zenmesh lend` to add your own"
+    ]
 
 
 def _terms(status: Result, activity: Activity) -> Iterator[str]:

@@ -121,7 +121,7 @@ def announce_switch(home: Home, leaving: MembershipStatus) -> None:
     else:
         warn(
             f"the shared entries, decisions and policies of {name} are not carried over; members of the new"
-            " federation can read your own entries"
+            " federation can read your swarm's own memory entries"
         )
     if leaving.is_member and leaving.others:
         warn(f"the remaining members of {name} will see this swarm as offline")

@@ -24,7 +24,7 @@ def allow(home: str | None, top: Path, settings: Result) -> None:
         return
     if not is_home(home):
         command = f"zenmesh lend {CHECKER} {lend_options(hosts, tools)}"
-        raise UsageError(f"this can be allowed only on the node's machine: run `{command}` there")
+        raise UsageError(f"hosts and tools can be allowed only on the node's machine: run `{command}` there")
     file, wanted = _file(home, top, settings), consent.proposed(tools)
     opened = f"your local checks of {top.resolve()} may use {', '.join([*hosts, *tools])}"
     if wanted.places:
@@ -45,7 +45,7 @@ def warn_of_exposed_paths(home: str | None, top: Path, settings: Result) -> None
     if is_home(home) and consent.given(_file(home, top, settings)) is None:
         places = consent.proposed(_tools(settings)).places
         if places:
-            warn(f"with --allow, its checks could read {_described(places)}")
+            warn(f"with --allow, the project's checks could read {_described(places)}")
 
 
 def _tools(settings: Result) -> list[str]:

@@ -53,7 +53,7 @@ def leases(home: NodeOption = None, as_json: JsonOption = False, credentials: Cr
 def request(
     type_: Annotated[str, typer.Argument(metavar="TYPE", help="The agent type, as listed by `zenmesh agents`.")],
     count: Annotated[int, typer.Option("--count", min=1, max=1000, metavar="N", help="The number of agents.")] = 1,
-    duration: Annotated[str, typer.Option("--for", metavar="DURATION", help="How long to lease them.")] = "2h",
+    duration: Annotated[str, typer.Option("--for", metavar="DURATION", help="The duration of the lease.")] = "2h",
     budget: Annotated[
         float | None, typer.Option("--budget", metavar="N", help="The maximum price per agent per hour.")
     ] = None,

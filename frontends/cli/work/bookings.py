@@ -31,7 +31,7 @@ def show_negotiation(result: Result, count: int, duration_s: int) -> None:
         say(f"only {booked} of {count} agents could be booked for that time")
     if any(_length_s(row) < 0.9 * duration_s for row in bookings):
         say(f"the policy limits bookings to less than {duration_text(duration_s)}")
-    say(f"during that window, your {bookings[0]['type']} tasks have priority on these agents")
+    say(f"during the booked period, your {bookings[0]['type']} tasks have priority on these agents")
     say(
         f"a booking expires if it is not used in its first {UNUSED_MS // 60_000} minutes; run `zenmesh release ID`"
         " to release it"

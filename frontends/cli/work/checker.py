@@ -68,8 +68,8 @@ def _warn_of_programs() -> None:
 
     if missing := missing_programs():
         warn(
-            f"the check also runs in your local sandbox using the container image, but {missing}. Install what is"
-            f" missing now ({INSTALL})"
+            f"the check also runs in your local sandbox using the container image, but {missing}. Install the"
+            f" missing programs now ({INSTALL})"
         )
 
 

@@ -35,7 +35,9 @@ PIPED = "`jq -Rs .` converts text to JSON"
 def put(
     key: Key,
     value: Annotated[str, typer.Argument(metavar="JSON", help="The value, as JSON. Use - to read standard input.")],
-    shared: Annotated[bool, typer.Option("--shared", help="Write the shared value. The last write wins.")] = False,
+    shared: Annotated[
+        bool, typer.Option("--shared", help="Write to a key that all swarms share. The last write wins.")
+    ] = False,
     replicated: ReplicatedOption = False,
     home: NodeOption = None,
     as_json: JsonOption = False,
@@ -117,7 +119,9 @@ def get(
 def ls(
     prefix: Annotated[str, typer.Argument(metavar="PREFIX", help="List only keys with this prefix.")] = "",
     swarm: SwarmOption = None,
-    shared: Annotated[bool, typer.Option("--shared", help="List the shared keys, by kind.")] = False,
+    shared: Annotated[
+        bool, typer.Option("--shared", help="List the shared keys, grouped into values, sets and counters.")
+    ] = False,
     home: NodeOption = None,
     as_json: JsonOption = False,
     credentials: CredentialsOption = None,

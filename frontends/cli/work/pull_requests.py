@@ -43,7 +43,7 @@ AllowOption = Annotated[
     typer.Option(
         "--pr-allow",
         metavar="KIND",
-        help="With --pr: push despite warnings of this kind, for example ci. Repeatable.",
+        help="With --pr: push despite warnings of the given kind (e.g., `ci`). Repeatable.",
     ),
 ]
 

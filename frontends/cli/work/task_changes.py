@@ -120,7 +120,7 @@ def apply(
     if pr and (undo or conflicts):
         raise UsageError("--undo and --conflicts cannot be used with --pr, which does not modify your working tree")
     if undo and include:
-        raise UsageError("--include cannot be used with --undo, which reverts the whole apply")
+        raise UsageError("--include cannot be used with --undo, which reverts all changes from the last apply")
     found = None if task is None else node_of(home, credentials).task(task)
     if found is not None:
         check_own_files(found)
@@ -171,7 +171,7 @@ def _show_proposed(task: Task, as_json: bool) -> None:
     if as_json:
         print_json({"id": task.id, "diff": task.diff().decode(), "review": task.info["review"]})
     elif task.info["state"] != "DONE":
-        warn(f"task {task.id[:8]} {UNFINISHED[task.info['state']]}, so it proposes no change")
+        warn(f"task {task.id[:8]} {UNFINISHED[task.info['state']]}, so there is no change to review")
     else:
         show_patch(task.diff())
 

@@ -137,8 +137,8 @@ def _delivery_text(node: Client, turn: Task, *, is_new: bool) -> str:
     info, short = turn.info, turn.id[:8]
     if info.get("comparison"):
         return (
-            f"task {short} is running several attempts, which cannot receive messages: your message will become the"
-            " winning attempt's next turn"
+            f"task {short} is running several attempts, which cannot receive messages: your message will be sent to"
+            " the winning attempt as its next turn"
         )
     if is_new or info["state"] != "RUNNING":
         what = "was submitted as the next turn" if is_new else "will include your message when it starts"

@@ -72,7 +72,7 @@ def show_failure(task: Result, with_output: bool) -> None:
     if task.get("repo") and task["files"] and (task.get("conversation") or task.get("check")):
         warn(f"its changes were kept but not applied: see `zenmesh task diff {short}`")
         more = " --conversation-usd N" if field_code(task, "error") == Code.CONVERSATION_LIMIT else ""
-        warn(f"to continue from them, run: zenmesh task submit --continue {short}{more} --text …")
+        warn(f"to continue from those changes, run: zenmesh task submit --continue {short}{more} --text …")
 
 
 def show_submitted(task: Result) -> None:

@@ -151,7 +151,7 @@ def submit(
     best_of = options["best_of"]
     types = [name.strip() for one in type_ for name in one.split(",")] if best_of else type_[-1:]
     if len(set(type_)) > 1 and not best_of:
-        warn(f"using only the last --type, {types[0]}: add --best-of N to try several")
+        warn(f"using only the last --type, {types[0]}: add --best-of N to try several agent types")
     if len(without_none(text=text, input=input_, input_file=input_file)) > 1:
         raise UsageError("specify only one of --text, --input or --input-file")
     if out is not None and not wait:
@@ -220,7 +220,7 @@ def wait(
         if apply or out is not None or branch is not None or pr:
             check_own_files(found)
         if (apply or out is not None) and not found.info.get("want_files", True):
-            raise UsageError("this task's files were not requested: submit it with --files or --repo")
+            raise UsageError("this task was not set up to return files: submit it with --files or --repo")
         if publisher:
             publisher.check_task(found, None)
         elif branch is not None:
@@ -408,7 +408,10 @@ def cancel(
         told = f"cancelled task {row['id'][:8]}"
     print_result(row, as_json, lambda row: say(told))
     if row.get("checkpoint_due") and not as_json:
-        warn(f"its work was kept. To continue from it, run: zenmesh task submit --continue {row['id'][:8]} --text …")
+        warn(
+            "the agent's work so far was saved. To continue from it, run: zenmesh task submit --continue"
+            f" {row['id'][:8]} --text …"
+        )
 
 
 def rm(
@@ -420,7 +423,7 @@ def rm(
         typer.Option(
             "--older-than",
             metavar="DURATION",
-            help="Delete only tasks that finished longer ago than this, such as 7d.",
+            help="Delete only tasks that finished more than this long ago (e.g., `7d`).",
         ),
     ] = None,
     fetched: Annotated[bool, typer.Option("--fetched", help="Delete only tasks whose result has been read.")] = False,

@@ -146,7 +146,7 @@ def test_retry_at_another_lender_warns_about_a_newly_excluded_file(alpha: Home, 
     for swarm in ("beta", "gamma"):
         assert not warnings
         task._update({**row, "attempts": [*row["attempts"], {"swarm": swarm}]})
-    assert "continued on gamma with app.py, which your ignore rules now exclude" in warnings[0]
+    assert "forwarded to gamma with app.py, which your ignore rules now exclude" in warnings[0]
 
 
 def test_removed_conversation_is_deleted_from_the_prompt_history(node: zenmesh.Client, repo: Path) -> None:

@@ -412,7 +412,7 @@ def test_the_root_key_renews_a_certificate(sim: SimFederation, alpha: Machine, t
     assert renewed["swarm"] == "alpha"
     assert renewed["expires_ms"] == ends + 1, "none ends before the one that it replaces"
     assert mentions(alpha("renew", "--root-key", file).out, "alpha (term 1)", "valid until")
-    assert "later than --expires requested" in alpha("renew", "--root-key", file, "--expires", "1d").out
+    assert "requested with --expires" in alpha("renew", "--root-key", file, "--expires", "1d").out
     (row,) = [row for row in alpha.json("members")["members"] if row["swarm"] == "alpha"]
     assert row["expires_ms"] > ends + 1
 

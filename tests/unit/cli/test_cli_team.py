@@ -123,7 +123,7 @@ def test_a_member_gets_a_vote_only_if_it_always_runs(tmp_path: Path, type_: Type
     with serving_sim(sim, tmp_path, "server") as (server,):
         type_("n\ny\n")
         assert mentions(server("federation", "admit", "ana").err, "ana remains", "non-voting")
-        assert mentions(server("federation", "admit", "ana").out, "ana will get", "vote")
+        assert mentions(server("federation", "admit", "ana").out, "ana will become", "voter")
     sim.world.run_until(lambda: status(sim, "server")["quorum"]["total"] == 2)
 
 

@@ -67,7 +67,7 @@ def test_edits_made_meanwhile_are_merged_and_follow_a_rename(loan):
         ("echo mine > new.py", "new.py", "added different files"),
         ("echo mine >> lib/util.py", "lib/util.py", "the agent deleted it"),
         ("touch lib/mine", "lib", "you have a directory at this path"),
-        ("ln -s ../decoy a", "a/b/logo.png", "a is in the way"),
+        ("ln -s ../decoy a", "a/b/logo.png", "file or symlink a"),
         ("ln -sf ../decoy/secret app.py", "app.py", "links cannot be merged"),
         ("rm -r lib; ln -s ../decoy lib", "lib", "added different files"),
         ("rm app.py; mkfifo app.py", "app.py", "not a regular file"),

@@ -147,7 +147,7 @@ def test_file_moved_by_the_user_is_not_committed_as_deleted(talk):
     talk.work("echo theirs >> a")
     talk.at_home("git mv a z")
     assert talk.commit() == []
-    assert talk.told == ["a was changed by the agent, and you have moved or deleted it: not committed"]
+    assert talk.told == ["a was changed by the agent, but you have moved or deleted it: not committed"]
 
 
 @pytest.mark.long

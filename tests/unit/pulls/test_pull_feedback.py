@@ -226,7 +226,7 @@ def push_as_teammate(repo, script):
             "touch b",
             "is unrelated to",
         ),
-        ("git switch -q --detach; touch c; git add c; git commit -qm Detached", "touch b", "on no branch"),
+        ("git switch -q --detach; touch c; git add c; git commit -qm Detached", "touch b", "not on any branch"),
         (
             "touch c; git add c; git commit -qm Oops; git rm -q c; git commit -qm Undo; "
             "echo c > .gitignore; echo mine > c",

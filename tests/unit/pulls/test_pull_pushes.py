@@ -124,9 +124,9 @@ def test_a_shallow_clone_of_one_branch_can_replace_its_push(repo, tmp_path):
 @pytest.mark.long
 def test_a_branch_of_others_is_never_taken_over(repo):
     sh(repo, "git push -q origin main:fix")
-    with pytest.raises(UsageError, match="other work"):
+    with pytest.raises(UsageError, match="unrelated work"):
         destination(repo)
-    with pytest.raises(UsageError, match="other work"):
+    with pytest.raises(UsageError, match="unrelated work"):
         prepared(repo, "echo 1 >> a")
     with pytest.raises(UsageError, match="a branch of its own"):
         destination(repo, branch="main")
@@ -334,7 +334,7 @@ def test_no_file_of_the_repository_chooses_a_program(repo, settings, monkeypatch
             destination(repo)
     settings.unlink()
     settings.symlink_to(program(repo / "dotfile", chosen))
-    with pytest.raises(UsageError, match="chooses the command"):
+    with pytest.raises(UsageError, match="configures the forge command"):
         destination(repo)
     sh(repo, "git config -f shared core.sshCommand planted; git config include.path ../shared")
     with pytest.raises(UsageError, match=r"sets git's core\.sshcommand"):

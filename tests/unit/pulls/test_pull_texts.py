@@ -118,7 +118,7 @@ def test_a_check_has_passed_only_on_the_files_that_are_pushed():
 
 def test_cost_summary_names_models_without_a_price():
     spent = facts(cost={"usd": 1.234, "unpriced_tokens": 1000}, usage={"input_tokens": 2000, "output_tokens": 3})
-    told = "About $1.23 at list prices, without 1,000 tokens that have no price. Tokens: 2,000 in, 3 out."
+    told = "About $1.23 at list prices, excluding 1,000 tokens with no known price. Tokens: 2,000 in, 3 out."
     assert told in text_of(spent, "c", (), ())
 
 

@@ -108,8 +108,8 @@ class Checkout:
             raise UsageError(f"{to.local_branch} is checked out in {clean(place)}: run the command there")
         if not self._current and self._count("HEAD", self._head, "--branches", "--tags", "--remotes"):
             raise UsageError(
-                "cannot check out the pull request: HEAD has commits that are on no branch. "
-                "Keep them with `git branch NAME` first"
+                "cannot check out the pull request: HEAD has commits that are not on any branch. Keep them with"
+                " `git branch NAME` first"
             )
         if not self.tip:
             self._check_rebase()

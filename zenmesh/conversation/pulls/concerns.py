@@ -76,7 +76,7 @@ def concerns_of(push: Push, base: str, work: Work) -> Iterator[Concern]:
         yield Concern("ci", f"it changes CI files, which a push may run with the project's secrets: {some(ci)}")
     if own := [clean(path) for path in paths if path in uncommitted]:
         yield Concern(
-            "uncommitted", f"it has your own changes, which were uncommitted when you sent them: {some(own)}"
+            "uncommitted", f"it contains your own changes, which were uncommitted when you sent them: {some(own)}"
         )
     messages = push.messages()
 
@@ -85,12 +85,12 @@ def concerns_of(push: Push, base: str, work: Work) -> Iterator[Concern]:
         return some([clean(f"{one[:8]} {shortened(subject, _SUBJECT)}") for one, subject in subjects])
 
     if others := [one for one in messages if one not in made and one != push.merge]:
-        text = f"it has {counted(len(others), 'earlier commit')} that {base} lacks: {named(others)}"
+        text = f"it contains {counted(len(others), 'earlier commit')} missing from {base}: {named(others)}"
         head = push.repository.commit_of("HEAD")
         if not (work.is_final or work.is_user_branch) and head and push.between(others[0], head):
             text += (
-                ". You have rebased or switched since then: send another turn to put the work on top of your current"
-                " commit"
+                ". You have rebased or switched branches since then: send another turn to put the work on top of"
+                " your current commit"
             )
         yield Concern("unpushed", text)
     if secret := [one[:8] for one, message in messages.items() if work.secrets.mask(message) != message]:

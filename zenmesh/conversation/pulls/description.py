@@ -178,7 +178,9 @@ def _check(facts: Facts, commit: str, remarks: Sequence[str]) -> Iterator[str]:
 def _cost(facts: Facts) -> str:
     cost, usage, parts = facts.cost, facts.usage, []
     if cost and cost["usd"] is not None:
-        unpriced = f", without {cost['unpriced_tokens']:,} tokens that have no price" * bool(cost["unpriced_tokens"])
+        unpriced = f", excluding {cost['unpriced_tokens']:,} tokens with no known price" * bool(
+            cost["unpriced_tokens"]
+        )
         parts.append(f"About ${cost['usd']:,.{2 if cost['usd'] >= 0.01 else 4}f} at list prices{unpriced}.")
     else:
         parts.append("The price is unknown.")

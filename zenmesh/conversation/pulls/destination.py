@@ -125,7 +125,8 @@ class Destination:
     def taken(self) -> UsageError:
         """Return the error to raise when the head branch exists on the remote but is unrelated to this work."""
         return BranchUnavailable(
-            f"{self.source.name} already has a branch {self.branch} with other work: specify another name"
+            f"{self.source.name} already has a branch {self.branch} that contains unrelated work: specify another"
+            " branch name"
         )
 
     def fetch(self) -> None:
@@ -159,7 +160,7 @@ class Destination:
         if host not in commands:
             return setting_for(self.programs, self.source)
         if commands[host] != KNOWN.get(host):
-            self.programs.check_outside(settings_file(), f"chooses the command for {host}")
+            self.programs.check_outside(settings_file(), f"configures the forge command for {host}")
         return commands[host]
 
     def _read_notes(self) -> dict[str, PushRecord]:
@@ -277,8 +278,8 @@ class Destination:
             return
         if self.branch == self.default or (self.branch in self._heads and self._is_shared(self.branch, self.base)):
             raise BranchUnavailable(
-                f"{self.branch} is shared with others, so it can only be a base: specify another branch for the pull"
-                " request"
+                f"{self.branch} is shared with others, so it can only be used as the base branch: specify another"
+                " branch for the pull request"
             )
 
     def _is_shared(self, branch: str, base: str) -> bool:

@@ -87,8 +87,10 @@ class OwnBranch:
         if to.base == self._current != to.default and not (options.branch or to.open):
             self.news.append(f"{to.base} is a shared branch, so the pull request will target it from a new branch")
         if not to.is_start:
-            back = f", and {to.base} is reset to {self._fork[:8]}" if to.base == self._current else ""
-            self.news.append(f"Your commits move to the new branch {to.branch}, which is checked out{back}")
+            back = f", and {to.base} will be reset to {self._fork[:8]}" if to.base == self._current else ""
+            self.news.append(
+                f"Your commits will be moved to the new branch {to.branch}, which will be checked out{back}"
+            )
 
     def publish(self) -> PullRequest:
         to = self.pull.to

@@ -288,8 +288,8 @@ class _Rebase:
         pairs = zip(rows[::2], rows[1::2], strict=True)
         if paths := [path for row, path in pairs if b"160000" in row.removeprefix(b":").split()[:2]]:
             raise OperationFailed(
-                f"nothing was pushed: the earlier pull request is merged, and the branch moves the submodule "
-                f"{names_of(paths)}. Rebase your new commits onto {self._to.base} with git"
+                "nothing was pushed: the earlier pull request is merged, and the branch updates the submodule"
+                f" {names_of(paths)}. Rebase your new commits onto {self._to.base} with git"
             )
 
     def _list(self, *revisions: str) -> list[str]:

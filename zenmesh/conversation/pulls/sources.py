@@ -145,7 +145,7 @@ def plan_works(
         if not ((origin := origins.recall(root)) and (branch := branches.get(origin.directory)) and branch.commits):
             continue
         infos = [task.info for task in tasks.values()]
-        notes = [f"This is the work of the plan {code(plan.name)} on this repository."]
+        notes = [f"These are the changes that the plan {code(plan.name)} made to this repository."]
         if not last.info.get("check") and any(info.get("check") for info in infos):
             notes.append("The checks of earlier steps did not run on the final files.")
         facts = Facts(

@@ -93,8 +93,8 @@ def apply(
                 tell(
                     Serious(
                         Code.WORK_AT_RISK,
-                        "applying another task's changes to this directory was interrupted. Apply that task again,"
-                        " or revert it with --undo",
+                        "another task's changes were only partly applied to this directory, because that apply was"
+                        " interrupted. Apply that task again, or revert it with --undo",
                     )
                 )
             before = dict(earlier.edits) if earlier else {}

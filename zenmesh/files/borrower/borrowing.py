@@ -33,7 +33,7 @@ from zenmesh.files.trees.unpacking import check_out, unpack
 
 _ADVICE = f"To avoid sending files, use --repo, --exclude or {IGNORE_FILE}"
 _STAYS = Coded(
-    Code.LEFT_OUT, "is not sent, because it was previously ignored or not sent. Use `--include PATTERN` to send it"
+    Code.LEFT_OUT, "is not sent, because it was ignored or left out earlier. Use `--include PATTERN` to send it"
 )
 _ENCRYPTED = Coded(
     Code.LEFT_OUT, "is not sent, because it is encrypted in git. Use `--include PATTERN` to send it in plain text"
@@ -200,8 +200,8 @@ class _Repository:
             names = some([f"{shown(path)} as {shown(other)}" for path, other in sorted(self._respelled)])
             yield Serious(
                 Code.OTHER_FILES,
-                f"sending {names}: the name on disk differs from git's in case or Unicode form, and a branch would"
-                " use the name on disk",
+                f"sending {names}: the name on disk differs in case or Unicode form from the name in git, and a"
+                " branch would use the name on disk",
             )
 
 

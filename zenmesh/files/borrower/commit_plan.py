@@ -144,7 +144,7 @@ class Plan:
             if blob and self._old[path] is None and looks_secret(path, blob.size, blob.read):
                 leave_out(path, "looks like a private key or an .env file")
             elif blob is None and self._agents[path]:
-                leave_out(path, "was changed by the agent, and you have moved or deleted it")
+                leave_out(path, "was changed by the agent, but you have moved or deleted it")
             elif why := why_git_refuses(path, blob):  # `rules` treat the work of earlier turns as the user's
                 leave_out(path, why)
         modes = self.writer.modes_in(self.start)
@@ -160,8 +160,8 @@ class Plan:
             del self.refused[path]
         for path in sorted(self.refused.keys() & self._merged_files()):  # one side's change would be lost
             raise DirectoryError(
-                f"nothing was committed: both branches have changed {shown(path)}, which {self.refused[path]}. "
-                "Rewind that turn, and merge with git yourself"
+                f"nothing was committed: both branches have changed {shown(path)}, which {self.refused[path]}."
+                " Rewind the turn in which the agent merged, and run the merge with git yourself"
             )
 
     def steps(self, message: str, strict: bool, tell: Tell) -> tuple[list[Step], Step]:
@@ -254,8 +254,8 @@ class Plan:
             self._follow(Work())
         elif has_moved:
             raise DirectoryError(
-                "nothing was committed: the agent has rebased your branch, and you have committed since. "
-                "Rewind that turn, and ask for the rebase again"
+                "nothing was committed: the agent has rebased your branch, and you have committed since. Rewind the"
+                " turn in which it rebased, and ask for the rebase again"
             )
         elif not self._work.head.startswith("refs/"):
             raise DirectoryError(

@@ -237,7 +237,7 @@ class Merge:
         for path in [path for path, blob in self.writes.items() if blob and self._ours.get(path) is None]:
             others = (*parents(path), *self._ours.below(path))
             if other := next((one for one in others if self.writes.get(one, self._ours.get(one))), None):
-                blocked[path] = f"{shown(other)} is in the way"
+                blocked[path] = f"its path conflicts with the file or symlink {shown(other)}"
         if blocked:
             self.conflicts |= blocked
             self._withhold(blocked)

@@ -36,7 +36,7 @@ from zenmesh.files.trees.store import Chunks
 
 _KEPT = (
     "conflicts with changes made by a git operation. The agent keeps its version, and the conflict will appear when"
-    " you apply"
+    " you apply the changes"
 )
 
 

@@ -240,7 +240,7 @@ def _tell_other_work(data: GitData, tell: Tell) -> None:
             tell(
                 Coded(
                     Code.LEFT_OUT,
-                    f"the agent left work outside its working tree, which is not included: {some(names)}",
+                    f"the change does not include work that the agent left outside its working tree: {some(names)}",
                 )
             )
 

@@ -102,8 +102,8 @@ class GitLogin:
     @property
     def _advice(self) -> str:
         return (
-            f"Create a token at {self._server}/user/settings/applications that can write repositories and read"
-            " issues, and store it as your password in git's credential helper"
+            f"Create a token at {self._server}/user/settings/applications with write access to repositories and read"
+            " access to issues, and store it as your password in git's credential helper"
         )
 
     @cached_property
