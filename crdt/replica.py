@@ -317,7 +317,7 @@ class Replica(Namespace):
             terms = sum(1 for known in self.logs if known.swarm == author.swarm)
             if terms >= self.limits.terms:
                 raise ProtocolViolation(
-                    "this node has reached its limit on logs, and this swarm has used up its share", Offence.QUOTA
+                    "this node cannot store more logs, and this swarm has used up its log quota", Offence.QUOTA
                 )
         return OwnerLog(author, self.limits)
 

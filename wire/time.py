@@ -26,7 +26,7 @@ def seconds(value: float) -> int:
 
 
 def hlc_of(wall_ms: int, counter: int = 0) -> Hlc:
-    assert 0 <= counter <= _COUNTER_MAX, "HLC counter is 16 bits"
+    assert 0 <= counter <= _COUNTER_MAX, "the HLC counter must fit in 16 bits"
     return Hlc(wall_ms << _COUNTER_BITS | counter)
 
 

@@ -74,7 +74,7 @@ class PairingWorker:
         self._notice(CodeKnown(member=newcomer.parties.member, code=newcomer.code))
         LOGGER.info("asking %s to admit this swarm; the pairing code is %s", newcomer.parties.member, newcomer.code)
         await visit.repeat_until(lambda one: one.ticket)
-        assert newcomer.ticket is not None, "repeat_until waited for the ticket"
+        assert newcomer.ticket is not None, "a ticket must have arrived when repeat_until returns"
         return newcomer.ticket.text
 
     def _fail(self, reason: str) -> None:

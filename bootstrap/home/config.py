@@ -800,8 +800,8 @@ FIELDS: dict[str, _Field] = {
     "expect": _Field(
         _number(0, MAX_EXPECT),
         0,
-        "The number of machines that create the federation and become its voters; 0 only joins an existing"
-        " federation. Requires secret_file.",
+        "The number of machines that create the federation and become its voters. With 0, the node only joins an"
+        " existing federation. Requires secret_file.",
     ),
     "autopilot": _Field(_switch, False, "With secret_file: replace lost voters, and remove dead workers."),
     "replace_voter_after_s": _Field(
@@ -925,7 +925,7 @@ def _where(error: str, text: str) -> str:
     if shown != line:
         hint = " (the \\u escape here marks an invisible character: remove it)"
     elif "twice" in error and line.startswith("["):
-        hint = " (this table is already defined: edit the fields there)"
+        hint = " (this table is already defined: edit the existing table instead)"
     elif "\\" in line:
         hint = " (in a string, write a backslash as \\\\)"
     elif "Invalid value" in error:

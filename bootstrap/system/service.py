@@ -42,7 +42,7 @@ class Service(ABC):
     def __init__(self, home: Path) -> None:
         if not f"{home}{sys.executable}".isprintable():
             raise UsageError(
-                f"{str(home)!r}: a service requires the paths of the home and of zenmesh to be printable UTF-8"
+                f"{str(home)!r}: to install a service, the home and zenmesh paths must be printable UTF-8"
             )
         self.home = home
         self.name = "zenmesh"

@@ -428,7 +428,7 @@ CANARIES: dict[str, Canary] = {
         Canary(name="granted-again", what="effect grants are lost on restart", rules=GrantedAgain, agents=True),
         Canary(
             name="retry-ignores-holder",
-            what="a retry repeats a once-only action that an earlier attempt is still running",
+            what="a retry repeats a once-only action while an earlier attempt is still running it",
             rules=RetryIgnoresHolder,
             agents=False,
             lenders=("s2", "s3"),

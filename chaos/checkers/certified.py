@@ -76,7 +76,11 @@ class Certified(Checker):
             return
         core = core_in(raw)
         voters = voters_of(world, process, core.epoch)
-        why = "no node has reached its epoch" if voters is None else certificate_error(world, raw, content, voters)
+        why = (
+            "no node has reached the certificate's epoch"
+            if voters is None
+            else certificate_error(world, raw, content, voters)
+        )
         if why:
             yield f"the node sent an invalid certificate for height {core.height}: {why}"
         self._good[raw] = None

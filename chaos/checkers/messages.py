@@ -78,7 +78,7 @@ class Delivered(Checker):
         received, sent = subscriber.received.get(name, []), sorted(self._sent.get(swarm, []))
         serials = [one for one in received if not isinstance(one, Gap)]
         if len(set(serials)) < len(serials):
-            yield f"received a message of {name} twice"
+            yield f"received a message from {name} twice"
         if not all(one in self._sizes[swarm] and self._topics[one].startswith(subscriber.prefix) for one in serials):
             yield f"received a message that {name} did not publish on a matching topic"
         places = {one.serial: place for place, one in enumerate(sent)}
@@ -88,7 +88,7 @@ class Delivered(Checker):
                 gaps.append(item)
             elif item in places:
                 if places[item] < start:
-                    yield f"received message {item} of {name} out of order"
+                    yield f"received message {item} from {name} out of order"
                 yield from self._explain(world, publisher, subscriber, sent[start : places[item]], gaps)
                 start, gaps = places[item] + 1, []
         if complete:
@@ -116,4 +116,4 @@ class Delivered(Checker):
         elif lost:
             later = sum(size + OVERHEAD for serial, size in self._sizes[swarm].items() if serial >= lost[-1].serial)
             if later < RETAINED - 16 * 1024:  # messages are dropped in chunks of up to this size
-                yield f"missed message {lost[-1].serial} of {name}, which should still be retained"
+                yield f"missed message {lost[-1].serial} from {name}, which should still be retained"

@@ -25,5 +25,5 @@ class Once(Checker):
         signed = parse(record.body).signed
         written = self._written.of(process)
         if signed.hash in written:
-            yield f"it persists batch {signed.header.seq} of {world.owner(signed.header.swarm).name} twice"
+            yield f"the node persisted batch {signed.header.seq} of {world.owner(signed.header.swarm).name} twice"
         written[signed.hash] = None

@@ -176,7 +176,7 @@ STORIES: dict[str, NamedRun] = {
     ),
     "degraded": NamedRun(
         swarms=4,
-        what="all links suffer high latency, packet loss and low bandwidth, one at a time",
+        what="high latency, packet loss and low bandwidth are applied to all links, one fault at a time",
         script=_drawn,
         faults=all_ways_worse,
         tasks_per_minute=0,

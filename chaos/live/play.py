@@ -77,7 +77,7 @@ def play_scenario(scenario: Scenario, folder: Path, *, root: bool | None, keep: 
                 summary.note(swarm, line["kind"], line)
         disturbed = disturbed_tasks(cluster.deeds, evidence.traced)
         for action in missed_faults(scenario, disturbed, summary.causes):
-            summary.miss(action, "it disturbed no task")
+            summary.miss(action, "the fault did not affect any task")
         broken = judge(evidence)
         kept[0] = keep or bool(broken)
         return Verdict(

@@ -288,7 +288,10 @@ class Task(Action, frozen=True, kw_only=True, tag="task"):
 
     def __post_init__(self) -> None:
         if self.type is UNSET and self.arguments:
-            raise ValueError(f"options such as {next(iter(self.arguments))} require a type from the scenario's pools")
+            raise ValueError(
+                f"options such as {next(iter(self.arguments))} require an agent type"
+                " that is defined in the scenario's `pools`"
+            )
 
 
 class Batch(Task, frozen=True, kw_only=True, tag="batch"):

@@ -255,7 +255,7 @@ NAMED: dict[str, Named] = {
         faults_s=month.MONTH_S,
     ),
     fleet.NAME: Named(
-        what="machines with a shared secret found a federation despite crashes, partitions and lost disks",
+        what="machines with a shared secret create a federation despite crashes, partitions and lost disks",
         swarms=5,
         faults_s=fleet.FAULTS_S,
     ),

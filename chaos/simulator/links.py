@@ -233,7 +233,7 @@ class Links:
                 self._broken(host, connection, "the connection broke")
                 return
             if delay is None:
-                world.trace.note(world.now, host.name, Kind.LOST, number, "its lane was full")
+                world.trace.note(world.now, host.name, Kind.LOST, number, "the channel's queue was full")
                 continue
             stream = (host.name, channel)
             at = max(world.now + delay, connection.arrivals.get(stream, 0) + 1)
@@ -375,7 +375,7 @@ class Links:
             connection.dead = True
             for carried in connection.above:
                 for end in carried.beyond.values():
-                    self._world.later(0, partial(self._end, end, carried, "its relay is gone"))
+                    self._world.later(0, partial(self._end, end, carried, "the connection to the relay was lost"))
 
     def hang_up(self, host: Host, other: Host) -> None:
         connection = self.of(host).get(other.peer)
@@ -406,7 +406,7 @@ class Links:
 
         def notice() -> None:
             for connection in lost:
-                self._end(host, connection, "its address is gone")
+                self._end(host, connection, "the host's address has changed")
             if host.process is not None:
                 host.process.feed(AddressesChanged(addresses=(host.address,)))
 
@@ -445,7 +445,7 @@ class Links:
         other = connection.other(host)
         self._world.later(0, lambda: self._end(host, connection, reason))
         if other is not None:
-            self._world.later(0, lambda: self._tell(host, other, connection, "the other side closed"))
+            self._world.later(0, lambda: self._tell(host, other, connection, "the peer closed the connection"))
 
     def _tell(self, source: Host, target: Host, connection: Connection, reason: str) -> None:
         conditions = self.conditions(source, target)
@@ -472,7 +472,7 @@ class Links:
         lost, links = connection.beyond[host.name], self.of(host)
         for carried in connection.above:
             if host.name in carried.beyond:
-                self._broken(host, carried, "its carrier is gone")
+                self._broken(host, carried, "the connection to the relaying member was lost")
             else:
                 self._close_relayed(host, carried, carried.beyond[lost.name])
         for peer in [peer for peer, link in links.items() if link is connection]:

@@ -258,7 +258,7 @@ class Workers:
                         else:
                             self._ready(load, agent)
             case RunTask(agent=agent, run=name, epoch=epoch) if epoch < self._epochs.get(agent, 0):
-                site.tell(RunEnded(run=name, error=f"agent {agent} has moved on", lost=True))
+                site.tell(RunEnded(run=name, error=f"agent {agent} has migrated to another node", lost=True))
             case RunTask(agent=agent, epoch=epoch, checkpoint=checkpoint):
                 self._epochs[agent] = epoch
                 run = self._runs[agent] = Run(site.host, order)

@@ -54,7 +54,7 @@ class TaskSocket:
 
     async def serve(self) -> None:
         """Serve calls until cancelled, then close all connections so that none carries over to the next borrower."""
-        assert self._listener is not None, "the socket is open"
+        assert self._listener is not None, "the socket must be open before calls are served"
         await self._server.serve(self._listener, self._call)
 
     def close(self) -> None:

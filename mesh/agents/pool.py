@@ -520,7 +520,7 @@ class Agents:
         elif not order.raw and order.input_files is None and not is_json(order.input):
             error = "the task's input is not valid JSON"
         elif not agent.ready:
-            error = f"agent {order.agent} is not free"
+            error = f"agent {order.agent} is not ready for a new task"
         elif order.epoch < self._epochs.get(order.agent, 0):
             error = f"agent {order.agent} has migrated, so this request from its previous owner is stale"
         else:

@@ -105,7 +105,7 @@ def operation(path: str) -> Callable[[ServiceOperationT], ServiceOperationT]:
     """Return a class decorator that serves an operation at `/v1/<path>`."""
 
     def register(kind: ServiceOperationT) -> ServiceOperationT:
-        assert path not in SERVICE_OPERATIONS, f"two operations are called {path}"
+        assert path not in SERVICE_OPERATIONS, f"two operations are registered with the path {path}"
         SERVICE_OPERATIONS[path] = kind
         return kind
 

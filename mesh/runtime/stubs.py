@@ -37,7 +37,7 @@ OFF_SWITCH = "ZENMESH_NO_STUBS"
 
 STUBBED: Mapping[str, str] = {
     "Crypto": "RSA keys, and the ciphers used by secio and private networks",
-    "aioquic": "QUIC and WebTransport; brings pyOpenSSL and service_identity",
+    "aioquic": "QUIC and WebTransport; also imports pyOpenSSL and service_identity",
     "anyio": "services on event loops other than trio",
     "coincurve": "secp256k1 keys",
     "cryptography.x509": "certificates from ACME servers",
@@ -58,7 +58,7 @@ STUBBED: Mapping[str, str] = {
     "psutil": "the resource manager's memory limits and health checks, and expanding wildcard listen addresses",
     "requests": "certificates from ACME servers, observability",
     "sqlite3": "persistent peer stores",
-    "trio_websocket": "the WebSocket transport; brings wsproto",
+    "trio_websocket": "the WebSocket transport; also imports wsproto",
 }
 
 # Stubs that may be instantiated: libp2p creates them on import or for every host, but never uses them.

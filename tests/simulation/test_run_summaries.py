@@ -124,7 +124,7 @@ def test_a_scenario_with_pools_is_saved_whole_and_needs_real_processes() -> None
         ({"do": "start", "host": "leader"}, {}, "for_ms"),
         ({"do": "stop", "host": "others"}, {}, "only be used in a list"),
         ({"do": "task", "host": "s1", "type": "a"}, {}, "no pool has the type 'a'"),
-        ({"do": "task", "host": "s1", "input": 1}, {}, "require a type"),
+        ({"do": "task", "host": "s1", "input": 1}, {}, "require an agent type"),
         ({"do": "stop", "host": "s1"}, {"pools": [{"hosts": ["s4"]}]}, "unknown host 's4'"),
         ({"do": "stop", "host": "s1"}, {"pools": [{"hosts": "s1"}]}, "hosts must be a list"),
         ({"do": "stop", "host": "s1"}, {"tasks_per_minute": 1}, "in the agents field"),

@@ -60,7 +60,7 @@ class Waits:
         if failure is None or failure.of_task:
             self._set(None)
         elif failure.rate_limit:
-            pause = f"; it asks to retry after {failure.retry_after_s} s" if failure.retry_after_s else ""
+            pause = f"; the server requested a retry after {failure.retry_after_s} s" if failure.retry_after_s else ""
             self._set(Wait(what="rate_limit", text=failure.reason + pause))
         else:
             self._set(Wait(what="model", text=failure.reason))

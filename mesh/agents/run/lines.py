@@ -104,7 +104,7 @@ class LinesAgent:
 
     def copy(self) -> None:
         """Start copying the run's files for a move, while the agent keeps working."""
-        assert self.run is not None, "it has a run"
+        assert self.run is not None, "the agent must have a run before its files are copied"
         self._nursery.start_soon(self._copy_early, self.run)
 
     def freeze(self) -> None:

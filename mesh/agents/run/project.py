@@ -204,7 +204,7 @@ class ProjectSteps:
         Call this after the agent's changes have been packed. This blocks.
         """
         if changed := self._local.changed_in_result():
-            tell(left_out(f"changes in {_some(changed)}, which the setup created"))
+            tell(left_out(f"changes to files that the setup created ({_some(changed)})"))
 
     def _tell(self, sentence: str) -> None:
         self.notes.append(sentence)
@@ -371,7 +371,7 @@ class ProjectSteps:
         await in_thread(lambda: space.set_aside(files.ignored, _names(space.state)))
         saved = await self._context.host.workspaces.keep_copy(key, space.kept, await in_thread(files.describe))
         await in_thread(files.add_kept)
-        return "" if saved else "the lender has no space to cache the result, or cannot read it"
+        return "" if saved else "the lender has no space to cache the setup result, or failed to read it"
 
     def _ignore_new_files(self, before: set[bytes]) -> None:
         """Make git ignore the files that the setup command created. `before` lists the paths that existed earlier.

@@ -230,7 +230,7 @@ class _Sandbox(_Tree):
         _wait([self.wake])
         while _stat(f"/proc/{self._init}"):
             time.sleep(0.001)
-        assert self._status is not None, "`exited` has woken this thread"
+        assert self._status is not None, "the exit status must be set before this thread is woken"
         return self._status
 
     def _fork(self) -> int:
@@ -488,7 +488,7 @@ def _pause(tree: _Tree, control: socket.socket) -> str:
     deadline, before = time.monotonic() + _PAUSE_S, None
     while (still := _stand_still(tree)) is None or still != before:  # one scan may miss a process being forked
         if time.monotonic() > deadline:
-            return "it could not be paused"
+            return "the process could not be paused"
         _kill(tree.processes(), signal.SIGSTOP)
         before = still
         time.sleep(0.001)
@@ -499,7 +499,7 @@ def _pause(tree: _Tree, control: socket.socket) -> str:
         if control.fileno() in _wait([tree.wake, control.fileno()], _PAUSED_LOOK_S):
             word = _word(control)
         elif tree.status() is not None or (activity.may_have_run() and _stand_still(tree) != still):
-            return "it ran or exited while paused"
+            return "the process ran or exited while it was supposed to be paused"
     if word != RESUME:
         return "it was terminated"
     _kill(list(still), signal.SIGCONT)

@@ -217,7 +217,7 @@ def _why_no_vote(context: Context, swarm: SwarmId) -> str:
         return "its clock differs from this node's"
     term = context.me.term if mine else link.hello.term if link is not None and link.hello is not None else 0
     if term > member.term:
-        return f"its term {term} is not confirmed"
+        return f"its new term {term} has not been confirmed by the federation"
     return MUTE if mine and context.abstains else ""
 
 
@@ -265,7 +265,11 @@ def await_creator(context: Context) -> str:
     """Return advice for the operator when the creator governs alone and is unreachable."""
     members = roots(context.chain)
     needed = members.rule.needed(members.total)
-    keys = f"{needed} of {members.total} root keys" if needed < members.total else "all root keys, including its own"
+    keys = (
+        f"{needed} of {members.total} root keys"
+        if needed < members.total
+        else "all root keys, including the creator's"
+    )
     return f"start its node; if it is permanently lost, run `zenmesh takeover request` (requires {keys})"
 
 

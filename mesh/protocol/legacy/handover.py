@@ -61,7 +61,7 @@ _HELD_BACK = Wait(
 )
 _SOON = Wait("this node is about to transfer governance", "if `zenmesh status` shows `read-only`, fix that first")
 _BEHIND = Wait("according to this node's copy of the chain", "other members have newer blocks")
-_READY = "upgrade and start their nodes, without `govern = false`"
+_READY = "upgrade and start their nodes, and make sure that none sets `govern = false`"
 
 
 class Handover(Service):

@@ -61,7 +61,7 @@ class Takeover(Service):
             )
         supports = self._handover.supports()
         if not supports:
-            remedy = "upgrade and start the members' nodes, without `govern = false`"
+            remedy = "upgrade and start the members' nodes, and make sure that none sets `govern = false`"
             return _rejected(f"{what}: no queen is ready to govern; {remedy}")
         try:
             block = draft_takeover(chain, supports)

@@ -88,8 +88,7 @@ class Admission(Service):
         if context.own_backups() and context.chain.against_vote(context.me.swarm):
             yield Coded(
                 Code.BACKUP_NOT_READY,
-                "a backup can only take over for a voting swarm: get a vote for this swarm, or run `zenmesh backup"
-                " rm`",
+                "a backup can only take over for a voting swarm: make this swarm a voter, or run `zenmesh backup rm`",
             )
 
     def _admit(self, command: Admit, now: Instant, out: Outbox) -> Outcome:

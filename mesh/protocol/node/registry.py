@@ -72,6 +72,6 @@ class Services:
 def _joined(tables: Iterable[Mapping[Key, Row]]) -> dict[Key, Row]:
     joined: dict[Key, Row] = {}
     for table in tables:
-        assert joined.keys().isdisjoint(table), "two services handle the same input"
+        assert joined.keys().isdisjoint(table), "two services are registered for the same input"
         joined |= table
     return joined

@@ -150,7 +150,7 @@ class Signing(Service):
         me = self._context.me
         member = self._context.chain.member(me.swarm)
         if self._context.has_expired():
-            return "read-only: this swarm expired while it was unreachable, and is waiting to be readmitted"
+            return "read-only: this swarm's membership expired while it was unreachable; waiting to be readmitted"
         if member is None:
             return "read-only: this node's copy of the chain does not include this swarm yet"
         if not self._context.chain.anchored:
@@ -185,6 +185,6 @@ class Signing(Service):
             return ""
         names = ", ".join(map(context.name_of, in_newer_term))
         return (
-            f"the new term cannot be confirmed, because {names} also lost its term and the remaining voters have no"
-            " quorum: create a new federation"
+            f"the new term cannot be confirmed, because {names} must also confirm a new term and the other voters"
+            " have no quorum: create a new federation"
         )

@@ -106,8 +106,8 @@ async def test_busy_agent_or_missing_program_rejects_a_task(tmp_path: Path) -> N
         assert await driver.heard(AgentGone) == gone
         driver.begin("test-1")
         for agent, error in {
-            "test-1": "agent test-1 is not free",
-            "missing-1": "agent missing-1 is not free",
+            "test-1": "agent test-1 is not ready for a new task",
+            "missing-1": "agent missing-1 is not ready for a new task",
             "other-1": "agent other-1 not found",
         }.items():
             ended = await driver.ended(driver.begin(agent))

@@ -130,7 +130,7 @@ async def test_file_in_a_setup_directory_is_returned_or_reported(driver, work):
     for conversation in "112":
         ended = await work("touch db/migrations/1.sql env/mine", conversation, setup=setup)
         assert "db/migrations/1.sql" in changed(driver, ended)
-        assert "changes in env, which the setup created: left out" in ended.log
+        assert "the setup created (env): left out" in ended.log
     assert "left out" not in (await work("true", "3", setup=setup)).log
 
 
@@ -204,7 +204,7 @@ async def test_caches_and_ignored_setup_files_are_not_attributed_to_the_agent(wo
         assert "left out" not in (await work(tests, conversation, check=tests, **commands)).log
     log = (await work(f"{tests}; echo 22 > deps/lib; touch a.o", **commands)).log
     assert "new files that git ignores (a.o): left out" in log
-    assert "changes in deps, which the setup created: left out" in log
+    assert "the setup created (deps): left out" in log
 
 
 @pytest.mark.long

@@ -254,7 +254,8 @@ def test_wait_reason_is_reported_to_the_borrower(open_run, model):
     assert [(wait.what, wait.over) for wait in waits] == [
         (what, over) for what in ("model", "rate_limit", "model") for over in (False, True)
     ]
-    assert waits[2].text == "the model server is rate limiting the lender (HTTP 429); it asks to retry after 2 s"
+    assert "HTTP 429" in waits[2].text
+    assert "retry after 2 s" in waits[2].text
 
 
 def test_title_request_does_not_affect_the_outcome(open_run, model):

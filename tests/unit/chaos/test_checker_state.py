@@ -233,12 +233,12 @@ ONCE = {
     "a batch counts once": Rule(
         good=(Persists("s1", OWN), Persists("s1", NEXT), Persists("s2", OWN)),
         bad=(Persists("s1", OWN), Persists("s1", NEXT), Persists("s1", OWN)),
-        said=("it persists batch 4 of s1 twice",),
+        said=("the node persisted batch 4 of s1 twice",),
     ),
     "in a process": Rule(
         good=(Persists("s1", OWN), Restarts("s1"), Persists("s1", OWN)),
         bad=(Persists("s1", OWN), Restarts("s2"), Persists("s1", OWN)),
-        said=("it persists batch 4 of s1 twice",),
+        said=("the node persisted batch 4 of s1 twice",),
     ),
 }
 PUNCTUAL = {

@@ -113,7 +113,10 @@ def test_loss_or_corruption_on_a_reliable_channel_breaks_the_connection(
     say(world, "s1", "s2", b"x", channel=channel)
     world.run(world.now + SECOND)
     assert heard(world, "s2") == []
-    assert (losses(world, "s1"), losses(world, "s2")) == (["the connection broke"], ["the other side closed"])
+    assert (losses(world, "s1"), losses(world, "s2")) == (
+        ["the connection broke"],
+        ["the peer closed the connection"],
+    )
     assert [record.values[1] for record in world.trace.records if record.kind is Kind.LOST] == [
         "the connection broke"
     ]
@@ -258,7 +261,10 @@ def test_a_healed_link_cannot_be_cut_or_degraded_again(world: World) -> None:
 def test_hangup_breaks_the_connection_and_leaves_the_path_open(world: World) -> None:
     perform(world, Hangup(at_ms=0, host="s1", other="s2"))
     world.run(world.now + SECOND)
-    assert (losses(world, "s1"), losses(world, "s2")) == (["the connection broke"], ["the other side closed"])
+    assert (losses(world, "s1"), losses(world, "s2")) == (
+        ["the connection broke"],
+        ["the peer closed the connection"],
+    )
     meet(world, "s1", "s2")
     say(world, "s1", "s2", b"again")
     world.run(world.now + SECOND)
@@ -336,7 +342,7 @@ def test_a_message_to_an_old_address_is_lost_without_notice_to_the_sender(world:
     say(world, "s1", "s2", b"lost")
     world.run(world.now + 60 * SECOND)
     assert heard(world, "s2") == []
-    assert (losses(world, "s1"), losses(world, "s2")) == ([], ["its address is gone"])
+    assert (losses(world, "s1"), losses(world, "s2")) == ([], ["the host's address has changed"])
     new = world.hosts["s2"].address
     assert [event for _, event in recorder(world, "s2").told if isinstance(event, AddressesChanged)] == [
         AddressesChanged(addresses=(new,))
@@ -373,7 +379,10 @@ def test_a_relayed_connection_ends_when_the_relay_loses_the_other_end() -> None:
     assert heard(world, "s2") == [b"hello"]
     world.links.disconnect(world.hosts["s3"], world.hosts["s1"].peer, "no answer")
     world.run(world.now + SECOND)
-    assert sorted(losses(world, "s1")) == ["its carrier is gone", "the other side closed"]
+    assert sorted(losses(world, "s1")) == [
+        "the connection to the relaying member was lost",
+        "the peer closed the connection",
+    ]
     assert losses(world, "s2") == ["the relaying member lost its connection to the peer"]
 
 
@@ -385,4 +394,4 @@ def test_a_member_that_silently_changes_address_stops_relaying() -> None:
     assert (heard(world, "s2"), losses(world, "s1"), losses(world, "s2")) == ([], [], [])
     world.links.disconnect(world.hosts["s1"], world.hosts["s3"].peer, "no answer")
     world.run(world.now + SECOND)
-    assert losses(world, "s1") == ["no answer", "its carrier is gone"]
+    assert losses(world, "s1") == ["no answer", "the connection to the relaying member was lost"]

@@ -193,7 +193,7 @@ def test_a_write_changes_the_root_immediately_and_marks_the_log_dirty() -> None:
 
 def test_a_writer_is_told_when_there_are_too_many_authors() -> None:
     replica, _, other = authors_beyond_the_limit()
-    with pytest.raises(ProposalTooLarge, match="limit on logs"):
+    with pytest.raises(ProposalTooLarge, match="log quota"):
         replica.compose(other.author, [put("k")], 1, other.key)
 
 

@@ -118,7 +118,7 @@ def test_one_swarm_with_many_terms_leaves_room_for_the_others() -> None:
     pair = Pair(left=Limits(owners=8, terms=2))
     for term in range(1, 9):
         pair.left.receive_fork(proof(pair, pair.ring.author("mallory", term), 1))
-    with pytest.raises(ProtocolViolation, match="used up its share"):
+    with pytest.raises(ProtocolViolation, match="log quota"):
         pair.left.receive_fork(proof(pair, pair.ring.author("mallory", 9), 1))
     for name in ("alpha", "beta"):
         pair.write(pair.left, name, {"k": b"v"})

@@ -107,7 +107,7 @@ class FleetAdmission(Service):
         answer = replace(self._holder.answer_to(link.peer), contacts=self._holder.voter_contacts())
         if answer.votes and (swarm := self._expired_swarm(link)) is not None:
             out.notify(WorkerReturned(swarm))
-            answer = replace(answer, reason="this machine expired while joining, and is being readmitted")
+            answer = replace(answer, reason="this machine's membership has expired, and it is being readmitted")
         elif request.wants_ticket and answer.votes:
             answer = self._with_ticket(answer, link.peer, request.name, now, out)
         out.send(link.peer, Channel.PRIORITY, MessageType.FLEET_ANSWER, answer)

@@ -124,7 +124,7 @@ class Autopilot(Service):
             for swarm in self._lost_voters():
                 yield Coded(
                     Code.VOTERS_MISSING,
-                    f"the voter {context.name_of(swarm)} is unavailable, and no machine can take its vote: start one"
+                    f"the voter {context.name_of(swarm)} is unavailable, and no machine can replace it: start one"
                     f" with --expect {config.expect} --autopilot",
                 )
 

@@ -85,7 +85,9 @@ class FleetMeetings(Service):
         """
         context = self._context
         if context.has_expired():
-            yield Coded(Code.WORKER_EXPIRED, f"this swarm expired while it was unreachable: {self._way_back()}")
+            yield Coded(
+                Code.WORKER_EXPIRED, f"this swarm's membership expired while it was unreachable: {self._way_back()}"
+            )
         recent = sorted((met for met in self._met.values() if now < met.at + REMEMBERED), key=_usefulness)
         for met in {met.said.federation: met for met in recent}.values():
             said = met.said

@@ -88,9 +88,9 @@ class FleetVotes(Service):
             remedy = f"Start another machine with `--expect {expect}`, then run `zenmesh status` here again"
             if names:  # sorted, so that every voter names the same member
                 command = f"zenmesh federation admit {names[0]}{self._context.config.home_option}"
-                remedy = f"To grant {names[0]} a vote, run this on the voters: `{command}`"
+                remedy = f"To make {names[0]} a voter, run this on the voters' nodes: `{command}`"
             if self._holder.has_autopilot:
-                remedy = f"A machine that runs with --expect {expect} --autopilot will receive the next vote"
+                remedy = f"A machine that runs with --expect {expect} --autopilot will become the next voter"
             yield Coded(
                 Code.VOTERS_MISSING, f"--expect specifies {expect} voters, but only {voters} remain. {remedy}"
             )

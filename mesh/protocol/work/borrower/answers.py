@@ -196,11 +196,11 @@ class Answers:
         if task.state is TaskState.QUEUED and task.budget.is_all_reserved:
             return Coded(
                 Code.LIMIT_RESERVED,
-                f"the rest of the task's limit is reserved until {task.at} reports the usage of the last attempt",
+                f"the task's remaining budget is reserved until {task.at} reports the usage of the last attempt",
             )
         group, running = self._tasks.queue.group_of(task), task.state is TaskState.RUNNING
         pause = (
-            "it is backing off before the next attempt"
+            "the task is backing off before its next attempt"
             if task.attempts
             else "the previous turn is still saving its work"
         )

@@ -134,7 +134,7 @@ def _check_send_back(last: Task) -> None:
     rules = {
         "the task is a subtask": last.parent,
         f"the task has reached its limit of {last.budget.used_up}": last.budget.used_up,
-        "the rest of the task's limit is reserved for an attempt that has not"
+        "the task's remaining budget is reserved for an attempt that has not"
         " reported its usage": last.budget.is_all_reserved,
         f"the change was sent back {MAX_SENT_BACK} times in a row": last.sent_back >= MAX_SENT_BACK,
         "the borrower has cancelled the conversation's last turn": last.state is TaskState.CANCELLED,
@@ -150,7 +150,7 @@ def _check_subtask(task: Task, parent: Task) -> None:
         "this task is not allowed to submit subtasks": parent.subtask_depth > 0,
         f"its subtask_depth must be less than {parent.subtask_depth}": task.subtask_depth < parent.subtask_depth,
         "it specifies a swarm that its parent is not allowed to use": all(map(parent.admits, task.swarms)),
-        "its memory_prefix is outside its parent's": prefix is None or parent.may_use_key(prefix),
+        "its memory_prefix must start with its parent's memory_prefix": prefix is None or parent.may_use_key(prefix),
         "a subtask can only use the files that were sent to its parent": task.files in (None, parent.files),
         "it cannot ask other projects": not (task.askable or task.options.project_tools),
         "it cannot have attachments": not task.attachments,

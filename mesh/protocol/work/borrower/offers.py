@@ -391,7 +391,7 @@ class ReceivedOffers:
         if not matching:
             return self._why_none(want)
         if want.lease is not None:
-            return "its lease is busy"
+            return "the specified lease is in use by another task"
         stated = [
             f"{self._context.name_of_peer(peer)}: {said}"
             for peer, offer in matching.items()
@@ -442,7 +442,7 @@ class ReceivedOffers:
         if forbidden := self._why_forbidden(want) or self._why_blocked(want):
             return forbidden
         if want.pinned_lender and not self._direct.reaches(PeerId(want.pinned_lender)):
-            return f"its conversation is stored at {self._names([PeerId(want.pinned_lender)])}, which is unreachable"
+            return f"this conversation is stored at {self._names([PeerId(want.pinned_lender)])}, which is unreachable"
         if (lent := self._offers.get(PeerId(want.pinned_lender))) is not None and want.type not in lent:
             return withdrawn_text(self._names([PeerId(want.pinned_lender)]), want.type)
         if away := self._away_with(want):

@@ -195,7 +195,7 @@ class Reports(Service):
                     budget.limit_code, f"the task and its {others} have reached the limit of {budget.used_up}"
                 )
             elif budget.is_all_reserved and any(part.is_for_request for part in one.reserved):
-                why = Coded(Code.LIMIT_RESERVED, f"the rest of the task's limit is reserved for its {others}")
+                why = Coded(Code.LIMIT_RESERVED, f"the task's remaining budget is reserved for its {others}")
             else:
                 continue
             self._tasks.terminate(one, TaskState.FAILED, why, now, out)

@@ -100,7 +100,7 @@ class RequestReports(Service):
     def _apply(self, task: Task, version: int, reported: ReportedReview, now: Instant, out: Outbox) -> None:
         if task.review is None:  # this node gave up on the task while its result was in transit
             task.change.propose(task.lender, reported.proposal)
-        assert task.review is not None, "the task has a change"
+        assert task.review is not None, "the task must have a change under review"
         if version < task.review.version:
             return
         more, is_new = reported.usage - task.review.revisions_usage, False
@@ -126,7 +126,7 @@ class RequestReports(Service):
     def _revise(self, task: Task, reported: ReportedReview, now: Instant) -> bool:
         """Update a task's open review from a report. Return True if the review has changed."""
         before = task.review
-        assert before is not None, "the task has a change"
+        assert before is not None, "the task must have a change under review"
         comments = tuple(map(escaped, reported.comments))
         # Each revision begins once and ends once. This also limits the events that an owner's node can add.
         if (len(comments), not reported.revising) <= (len(before.comments), not before.revising):
@@ -140,7 +140,7 @@ class RequestReports(Service):
             task.check = reported.check
             if reported.answer is not None and is_json(reported.answer):
                 task.value, task.output, task.output_files, task.exact = reported.answer, None, None, True
-        assert task.review is not None, "the task has a change"
+        assert task.review is not None, "the task must have a change under review"
         task.review = replace(
             task.review,
             version=before.version,

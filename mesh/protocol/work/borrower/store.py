@@ -464,7 +464,7 @@ class TaskStore(Service):
     ) -> None:
         """Remove the ended tasks that match any search, and call `done` when that is durable. See `WriteArchive`."""
         if self._archive is None:
-            done(ArchiveWritten(error="this node has no archive"), now, out)
+            done(ArchiveWritten(error="this node has no task archive"), now, out)
         else:
             self._removals.append((searches, erase, done))
             self._write(now, out)
@@ -506,7 +506,7 @@ class TaskStore(Service):
 
     def _on_written(self, written: ArchiveWritten, now: Instant, out: Outbox) -> None:
         order, self._writing, self._error = self._writing, None, written.error
-        assert order is not None, "each write has one answer"
+        assert order is not None, "an archive write must be in progress when its result arrives"
         if written.error:
             self._unarchived |= {one.id: self._tasks[one.id] for one in order.tasks if self.active(one.id) is None}
             self._fetched |= dict.fromkeys(order.fetched)

@@ -409,7 +409,7 @@ class Task(Struct, array_like=True, kw_only=True):
         If `wall_ms` is earlier than the submission time because the clock was set back, the submission time is used
         instead. This limits how far a clock change can extend the deadline.
         """
-        assert self.deadline_ms is not None, "it has a deadline"
+        assert self.deadline_ms is not None, "the task must have a deadline"
         return self.deadline_ms + self._waited_ms(wall_ms) - max(wall_ms, self.submitted_ms)
 
     def _waited_ms(self, wall_ms: int) -> int:

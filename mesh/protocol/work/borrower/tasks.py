@@ -317,7 +317,7 @@ class Tasks(Service):
         """
 
         def give_up(then: Instant, out: Outbox) -> None:
-            why = "the rest of the task's limit is reserved for an attempt that has not reported its usage"
+            why = "the task's remaining budget is reserved for an attempt that has not reported its usage"
             self.terminate(task, TaskState.FAILED, Coded(Code.LIMIT_RESERVED, why), then, out)
 
         self.queue.discard(task)
@@ -790,7 +790,7 @@ class Tasks(Service):
             self._files.offer(root, PeerId(task.lender))
 
     def _adopt(self, task: Task, now: Instant, out: Outbox) -> None:
-        assert task.on is not None, "a task runs on a lease"
+        assert task.on is not None, "a running task must have a lease"
         self.borrowing.adopt(task.on, PeerId(task.lender), task.type, task.run, now, out)
         self._offer_files(task)
 
@@ -835,7 +835,7 @@ class Tasks(Service):
         if (borrowed := self._lease_of(task)) is not None:
             self.borrowing.release(borrowed, now, out)
             self.give_up(task, why, now, out)
-            self.lost(borrowed, "the lease has moved", now, out)
+            self.lost(borrowed, "the leased agent has moved to another node", now, out)
 
     def _lease_of(self, task: Task) -> BorrowedLease | None:
         borrowed = self.borrowing.find(task.on)
@@ -1020,7 +1020,7 @@ class Tasks(Service):
 
         The run does not count as an attempt.
         """
-        self._step(task, TaskState.QUEUED, out, why="returned without being started")
+        self._step(task, TaskState.QUEUED, out, why="returned to the queue without being started")
         task.attempt = 0
         task.attempts = ()
         task.on = None

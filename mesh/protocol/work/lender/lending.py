@@ -478,9 +478,9 @@ class Lending(Service):
         for lent in list(self._roster.leases.values()):
             distrusted = self._entitlement.blocks.why_distrusted(self._entitlement.swarm_of(lent.borrower))
             if distrusted and not self._entitlement.may_borrow(lent.borrower, lent.agent.pool):
-                self.end(lent, "the lender no longer lends to you", now, out)
+                self.end(lent, "the lender no longer allows your swarm to borrow its agents", now, out)
             elif not self._entitlement.may_keep(lent) and (lent.run is None or not lent.run.started):
-                self.end(lent, "the agent is no longer lent", now, out)
+                self.end(lent, "the lender no longer offers this agent", now, out)
         self._publish(now, out)
 
     def _project_seen(self, notice: ProjectSeen, now: Instant, out: Outbox) -> None:

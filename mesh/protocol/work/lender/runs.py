@@ -97,8 +97,8 @@ MAX_STOPPED = 1000  # tasks that the lender stopped, and whose next attempts are
 OFFERED_CHECKPOINTS = 3  # per run: the borrower may still be fetching an older one
 LEASE_ENDED = "the lease for this task has ended"
 NOT_ALLOWED = (
-    "the task used up the part of its budget that was granted so far, and the lender could not reach your node to"
-    " request more"
+    "the task has spent the budget granted so far, and the lender could not reach your node to request the next"
+    " increment"
 )
 
 _TASK_ID = re.compile(r"\w[\w.-]*", re.ASCII)  # the lender must be able to type it, to stop the task
@@ -557,7 +557,7 @@ class Runs(Service):
         if stopped := self._why_stopped(peer, order.task):
             return TaskResult(order.run, None, stopped)
         if not self._lender.entitlement.may_keep(lent):
-            return _for_later(order, "this agent is no longer lent to you")
+            return _for_later(order, "the lender no longer offers this agent to your swarm")
         if (instead := self._lender.reviews.refusal_or_stored_result(peer, order, pool)) is not None:
             return _fitting(instead)
         if refusal := self._turn_refusal(peer, order, pool) or _unfit_refusal(order, pool):

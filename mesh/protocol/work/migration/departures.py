@@ -72,7 +72,7 @@ class Departures:
         """Return why the work cannot move anywhere, or an empty string if it can."""
         pool = work.pool if isinstance(work, Run) else self._roster.pools.get(work.type)
         if pool is not None and pool.works_on:
-            return "it works on one of this swarm's projects"
+            return "the agent works on one of this swarm's own projects"
         if not isinstance(work, Run):
             return ""
         if work.pool.mode is Mode.ONCE:
@@ -98,7 +98,11 @@ class Departures:
         swarm, trusted = self._context.swarm_of(peer), self._destinations.trusted_by(borrower)
         if self._entitlement.blocks.why_distrusted(swarm):
             return f"the lender has blocked {'it' if self._entitlement.is_blocked(swarm) else 'its inviter'}"
-        return "" if trusted is None or swarm in trusted else "the borrower does not allow its work to move there"
+        return (
+            ""
+            if trusted is None or swarm in trusted
+            else "the borrower does not allow its tasks to migrate to that swarm"
+        )
 
     def choose(
         self, request: MoveRequest, offers: Iterable[tuple[PeerId, Offer]], tried: Mapping[PeerId, str], now: Instant

@@ -373,7 +373,7 @@ class Moves(Service):
     def _give_up(self, move: Move, why: str, now: Instant, out: Outbox) -> None:
         """Handle an unresponsive destination: try another node if no files have been sent yet, otherwise abort."""
         if move.step is Step.VALIDATE:
-            assert move.destination is not None, "a destination has been chosen"
+            assert move.destination is not None, "the migration must have a destination"
             abort = MoveAbort(move=move.id, reason="the source node is trying a different destination")
             self._direct.send(move.destination, MessageType.MOVE_ABORT, abort, now, out)
             move.tried[move.destination] = why
@@ -409,7 +409,7 @@ class Moves(Service):
             out.add(Instruct(order=CopyRun(run=move.run)))
             self._wait(move, now, OWN_COPY)
         else:
-            assert work.state is not None, "the conversation is here"
+            assert work.state is not None, "the conversation's state must be stored on this node"
             move.stopped_at = now
             self._send_copy(move, work.state, now, out, final=True)
 
@@ -438,7 +438,7 @@ class Moves(Service):
         self._send(move, MessageType.MOVE_COPY, MoveCopy(move=move.id, root=root, final=final), now, out)
 
     def _offer(self, move: Move, root: bytes) -> None:
-        assert move.destination is not None, "a destination has been chosen"
+        assert move.destination is not None, "the migration must have a destination"
         if root not in move.offered:
             self._files.offer(root, move.destination)
             move.offered.append(root)
@@ -556,7 +556,7 @@ class Moves(Service):
                 self._stop_forwarding(handoff)
 
     def _send(self, move: Move, kind: MessageType, body: msgspec.Struct, now: Instant, out: Outbox) -> None:
-        assert move.destination is not None, "a destination has been chosen"
+        assert move.destination is not None, "the migration must have a destination"
         if self._direct.send(move.destination, kind, body, now, out):
             self._wait(move, now, ANSWER if move.step is Step.VALIDATE else PATIENCE)
         else:

@@ -297,13 +297,13 @@ class Arrivals(Service):
         if leaving or lease in self._roster.arriving or lease in self._roster.leases:
             return "an earlier migration of this agent has not finished on the destination"
         if request.state is not None and self._lender.conversations.held(borrower, request.order.conversation):
-            return "it already has this conversation"
+            return "the destination already has this conversation"
         if sum(one.source == peer and not one.ours for one in self._arrivals.values()) >= MAX_CONVERSATIONS:
             return "too many migrations are in progress"
         if not (
             self._direct.reaches(self._context.successor_of(borrower)) or (request.asleep and request.order.permit)
         ):
-            return "it cannot reach the borrower"
+            return "the destination cannot reach the borrower"
         return ""
 
     def _agent_for(self, request: MoveRequest, now: Instant) -> Agent | str:
@@ -472,7 +472,7 @@ class Arrivals(Service):
         self._enter(arrival, Stage.TAKEN, out)
         self._context.counters["moves_taken"] += 1
         if request.idle_s:
-            self._forget(arrival, "the conversation has arrived", now, out)
+            self._forget(arrival, "the conversation was migrated to this node", now, out)
             return
         self._save(arrival, staged, out)
         self._moves.back(request, out)

@@ -238,7 +238,7 @@ class BestOf(Service):
         An attempt that did not finish is disqualified instead, because its incomplete change could win by being the
         smallest.
         """
-        assert task.project is not None, "it has a check"
+        assert task.project is not None, "a best-of task must have a check"
         one.swarm, one.usage, one.verdict = attempt.at, attempt.usage, Verdict.CHECKING
         if attempt.check is not None and attempt.project == task.project:
             one.claimed = not attempt.check.exit_status

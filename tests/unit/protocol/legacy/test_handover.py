@@ -78,7 +78,7 @@ def test_members_wait_for_an_absent_creator_and_name_the_remedy(sim: SimFederati
             "reason": "waiting for alpha to transfer governance, but it is unreachable",
             "remedy": (
                 "start its node; if it is permanently lost, run `zenmesh takeover request` (requires all root keys,"
-                " including its own)"
+                " including the creator's)"
             ),
         }
 

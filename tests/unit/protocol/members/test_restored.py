@@ -99,8 +99,8 @@ def test_restore_reports_when_too_many_members_are_lost_for_a_quorum(size: int, 
     sim.world.run(60 * SECOND)
     told = result(sim.world.ask(sim[lost[0]], GetStatus()))["read_only"]
     assert told.endswith(
-        f": the new term cannot be confirmed, because {lost[1]} also lost its term and the remaining voters have no"
-        " quorum: create a new federation"
+        f": the new term cannot be confirmed, because {lost[1]} must also confirm a new term and the other voters"
+        " have no quorum: create a new federation"
     )
 
 

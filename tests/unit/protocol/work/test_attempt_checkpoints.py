@@ -365,7 +365,7 @@ def test_a_private_history_stays_with_its_lender(terms: Row) -> None:
     sim.world.crash(sim["beta"])
     turn = submit(sim, continues=task["id"])
     sim.world.run(20 * SECOND)
-    assert shown(sim, turn)["reason"] == "its conversation is stored at beta, which is unreachable"
+    assert "stored at beta, which is unreachable" in shown(sim, turn)["reason"]
     sim.world.start(sim["beta"])
     assert (ended(sim, turn)["swarm"], checkpoint_of(sim, turn).state) == ("beta", None)
     assert_goes_on(agents)

@@ -272,7 +272,7 @@ def test_lender_ends_bookings_manually_or_by_shrinking_the_pool() -> None:
     assert reasons == [
         "the lender cancelled the booking",
         None,
-        "the booked agents are no longer lent on these terms",
+        "the lender no longer offers the booked agents on the agreed terms",
     ]
     assert [row["booking"] for row in promised(sim)] == [second["booking"]]
 

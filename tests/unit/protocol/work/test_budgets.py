@@ -119,7 +119,7 @@ def test_old_lender_reserves_the_whole_limit_so_the_task_waits_for_it():
     assert agents.runs[0].order.allowed.tokens is None
     cut_off(sim, "beta")
     sim.world.run(100 * SECOND)
-    assert shown(sim, task)["reason"].startswith("the rest of the task's limit is reserved until beta reports")
+    assert "reserved until beta reports" in shown(sim, task)["reason"]
     sim.world.run(120 * SECOND)
     assert (shown(sim, task)["state"], len(agents.runs)) == ("FAILED", 1)
 

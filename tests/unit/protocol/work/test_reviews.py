@@ -188,7 +188,7 @@ def test_two_projects_of_one_type_need_a_name_and_the_work_stays_there():
     assert "choose one swarm with --to" in refused(sim, "alpha", TaskSubmit(type=MAINTAINER.type)).message
     agents.takes = 3 * SECOND
     task = request(sim, swarm="beta", wait_s=1)
-    assert "one of this swarm's projects" in refused(sim, "beta", MoveAgent(agent=agents.runs[0].order.agent)).message
+    assert "swarm's own projects" in refused(sim, "beta", MoveAgent(agent=agents.runs[0].order.agent)).message
     wait(sim, task)
     assert (
         "cannot move to another swarm"

@@ -67,7 +67,7 @@ class Rewinding(Service):
         lacks_history = last.keeper and not target.turn.has_history
         rules = {
             f"task {last.id[:8]} has not ended": not last.ended,
-            "it works on the lender's project": last.works_on,
+            "its agent works on the lender's project": last.works_on,
             "it is a step of a plan": last.in_plan,
             f"the files of task {target.id[:8]} are older than 7 days": not self._store.has_files(target, now),
             f"task {target.id[:8]} has no saved history: choose another turn": lacks_history

@@ -49,7 +49,7 @@ from zenmesh import results
 from zenmesh.codes import Code, Coded
 
 UNUSED = f"the booking expired because no task used it in its first {UNUSED_MS // 60_000} minutes"
-NOT_LENT = "the booked agents are no longer lent on these terms"
+NOT_LENT = "the lender no longer offers the booked agents on the agreed terms"
 CANCELLED = "the lender cancelled the booking"
 
 

@@ -419,7 +419,7 @@ class Reviews(Service):
 
     def _based(self, review: Review) -> Based:
         draft, pool = review.draft, self._roster.pools.get(review.draft.type)
-        assert draft.base is not None, "a review has a base"
+        assert draft.base is not None, "a review must have a base commit"
         branch = pool.start_ref(draft.start.branch or pool.base) if pool else draft.start.branch
         return Based(draft.repo, branch, draft.base)
 
@@ -460,7 +460,7 @@ class Reviews(Service):
 
     def _make_branch(self, review: Review, out: Outbox) -> None:
         draft, based = review.draft, self._based(review)
-        assert draft.changes is not None, "a review has a change"
+        assert draft.changes is not None, "a review must have a change"
         order = MakeBranch(
             review=review.id.hex(),
             repo=draft.repo,
@@ -520,7 +520,8 @@ class Reviews(Service):
             return Failure(kind=FailureKind.REJECTED, message=f"{why}: accept or reject the change instead")
         if request is not None and self._roster.has_turn(*request.key):
             why = (
-                f"{review.swarm} has added to the request, and the agent is working on that: wait for the new review"
+                f"{review.swarm} has amended the request, and the agent is updating the change:"
+                " wait for the new review"
             )
             return Failure(kind=FailureKind.REJECTED, message=why)
         if request is not None:

@@ -11,7 +11,7 @@ from wire.types import MessageType
 
 BLOCK, REFUSAL = (
     PoolsChanged(pools=(), blocked=("gamma",)),
-    "gamma: the borrower does not allow its work to move there",
+    "gamma: the borrower does not allow its tasks to migrate to that swarm",
 )
 
 

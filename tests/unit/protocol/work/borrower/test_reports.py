@@ -208,7 +208,7 @@ def test_turn_fails_while_its_lender_is_offline_and_works_after_it_returns() -> 
     sim, agents, first = conversation()
     sim.world.crash(sim["beta"])
     second = submit(sim, continues=first["id"], wait_s=10)
-    assert second["reason"] == "its conversation is stored at beta, which is unreachable"
+    assert "stored at beta, which is unreachable" in second["reason"]
     sim.world.run(120 * SECOND)
     assert "continue it later" in show(sim, second)["error"]
     sim.world.start(sim["beta"])

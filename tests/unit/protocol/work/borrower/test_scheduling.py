@@ -52,8 +52,8 @@ def test_retry_after_survives_a_restart_and_delays_no_other_task() -> None:
     agents.ends = lambda run: {"error": "later", "retry_after_s": 20} if len(agents.runs) == 1 else {}
     task = submit(sim, retries=1, priority="critical", wait_s=1)
     assert (
-        task["reason"]
-        == "it is backing off before the next attempt; retrying after the attempt by indexer-1 of beta ended: later"
+        task["reason"] == "the task is backing off before its next attempt;"
+        " retrying after the attempt by indexer-1 of beta ended: later"
     )
     restart(sim)
     assert submit(sim, wait_s=5)["state"] == "DONE"
