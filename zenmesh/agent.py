@@ -23,6 +23,7 @@ library, and the node makes it importable for every agent.
 
 from __future__ import annotations
 
+import errno
 import inspect
 import json
 import os
@@ -43,6 +44,11 @@ _MAX_KEY = 256  # characters in the key of a once-only action
 _MAX_TIMEOUT_S = 24 * 3600
 _POLL_S = 1.0  # the interval between requests while an earlier attempt may still be running an action
 _NEEDS_AWAIT = "task.once cannot await its action or happened: use `await task.once_async(...)`"
+_CLOSED_STATE = Path("/home/agent")  # the task's state directory in a closed sandbox
+_NO_NETWORK = (
+    ". The agent runs in a closed sandbox, which can reach only its pool's allow_hosts, through $HTTPS_PROXY."
+    " The lender can use `zenmesh lend` with --add-host HOST:PORT, or with --open"
+)
 _WATCHDOG_S = 1.0  # the process exits this long after an action's timeout, if the node has not killed it by then
 
 
@@ -707,6 +713,19 @@ def _leaves(error: BaseException) -> list[BaseException]:
     return [leaf for inner in error.exceptions for leaf in _leaves(inner)]  # type: ignore[attr-defined]
 
 
+def _is_network_unreachable(error: BaseException) -> bool:
+    """Return True if `error`, or an exception that led to it, is a failed host name lookup or a missing route."""
+    import socket
+
+    chain = [error]
+    for link in chain:
+        if isinstance(link, socket.gaierror) or (isinstance(link, OSError) and link.errno == errno.ENETUNREACH):
+            return True
+        if (cause := link.__cause__ or link.__context__) is not None:
+            chain.extend(leaf for leaf in _leaves(cause) if leaf not in chain)
+    return False
+
+
 @contextmanager
 def _reporting_errors(node: _Node, task: Task) -> Iterator[None]:
     """Catch exceptions from the block, and report them to the node as the task's error.
@@ -726,7 +745,8 @@ def _reporting_errors(node: _Node, task: Task) -> Iterator[None]:
             node.send("error", task=task.id, message=str(first), retry_after_s=first.retry_after_s)
         else:
             traceback.print_exc()
-            node.send("error", task=task.id, message=f"{type(first).__name__}: {first}")
+            hint = _NO_NETWORK if task.state == _CLOSED_STATE and _is_network_unreachable(first) else ""
+            node.send("error", task=task.id, message=f"{type(first).__name__}: {first}{hint}")
 
 
 def agent(

@@ -46,6 +46,20 @@ async def test_values_errors_and_output_reach_the_node(tmp_path: Path, closed: b
 
 
 @pytest.mark.long
+@pytest.mark.parametrize("closed", [True, False])
+async def test_network_error_in_a_closed_sandbox_says_how_to_allow_a_host(tmp_path: Path, closed: bool) -> None:
+    pool = helped(
+        'raise RuntimeError("no bank") from eval(task.input)', prelude="import errno, socket", closed=closed
+    )
+    async with working(tmp_path, pool, sandbox=bubblewrap(tmp_path)) as driver:
+        for cause in ("OSError(errno.ENETUNREACH, '')", "socket.gaierror(socket.EAI_AGAIN, '')"):
+            error = (await driver.work("test-1", cause)).error
+            assert error.startswith("RuntimeError: no bank")
+            assert ("--add-host" in error) == closed
+        assert (await driver.work("test-1", "OSError(errno.ENOENT, '')")).error == "RuntimeError: no bank"
+
+
+@pytest.mark.long
 async def test_task_can_be_cancelled_or_moved_with_its_saved_state(tmp_path: Path) -> None:
     body = """if task.resumed: return task.saved
     task.save({"step": task.input}); task.progress(0.5); task.sleep(600)"""
