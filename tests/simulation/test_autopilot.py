@@ -211,6 +211,15 @@ def test_without_autopilot_readiness_stops_a_rollout_and_an_upgraded_fleet_compl
     assert "s3" in members(fleet)  # it joined under older rules, so the chain cannot tell it from a laptop
 
 
+@pytest.mark.parametrize("autopilot", [True, False])
+def test_a_waiting_replacement_reports_whether_autopilot_will_act(autopilot: bool) -> None:
+    fleet = fleet_of(4, expect=3, founders=4, autopilot=autopilot)
+    fleet.settle("s4")
+    stop(fleet, "s3")
+    fleet.until(lambda: "unavailable: s3" in (fleet.status("s4")["readiness"]["reason"] or ""))
+    assert ("Autopilot replaces" in fleet.status("s4")["readiness"]["reason"]) == autopilot
+
+
 def test_a_single_voter_is_ready_but_a_machine_that_cannot_replace_it_is_not() -> None:
     fleet = fleet_of(2, expect=1, founders=2)
     fleet.settle("s2")

@@ -16,6 +16,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
+from consensus.governance.state import AUTOPILOT
 from consensus.membership import Member
 from consensus.quorum import SMALL_FEDERATION
 from mesh.protocol.core.context import Context
@@ -27,7 +28,7 @@ from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
 from mesh.protocol.replication.anti_entropy import AntiEntropy
 from mesh.protocol.replication.signing import Signing
-from wire.time import Instant
+from wire.time import SECOND, Instant
 from zenmesh import results
 
 
@@ -82,7 +83,11 @@ class Readiness(Service):
             return f"the fleet has only {electorate} of {expect} voters"
         away = [m.name for m in context.chain.members() if m.certified_weight and m.swarm not in seen.able]
         if away and not me.weight:
-            return f"this node has no vote, and these voters are unavailable: {', '.join(away)}"
+            reason = f"this node has no vote, and these voters are unavailable: {', '.join(away)}"
+            if context.config.autopilot and expect and context.chain.standing.protocol_version >= AUTOPILOT:
+                delay_s = context.config.replace_voter_after / SECOND
+                reason += f". Autopilot replaces a voter that has been unreachable for {delay_s:g} s"
+            return reason
         # One or two voters never tolerate a failure, so waiting would not help.
         if seen.refusal or not (failure_tolerance(context, now) or (me.weight and electorate < SMALL_FEDERATION)):
             cause = f", and these voters are unavailable: {', '.join(away)}" if away else ""
