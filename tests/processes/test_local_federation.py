@@ -124,7 +124,7 @@ def test_cli_exposes_only_code_to_a_closed_function(mesh: zenmesh.LocalFederatio
     (project / "clean/__init__.py").touch()
     output = run_cli("lend", "visible", "workers:visible", "--home", mesh.directory / "shop")
     (project / "clean/.env").write_text("KEY=added after the package was checked")
-    assert f"modules and packages in {project}" in output
+    assert f"type visible can read the Python modules and packages in {project}" in output
     visible = mesh["shop"].submit("visible").result(60)
     assert visible == ["__init__.py", "__init__.py", "prompt.txt", "release.py", "workers.py"]
 

@@ -288,7 +288,7 @@ def _trial(home: Home, config: Config, pool: Pool) -> str:
 
 def _sandbox_warnings(pool: Pool, sandbox: Sandbox, given: Mapping[str, Any]) -> Iterator[str]:
     if wants_closed(pool) and "command" in given and (directories := function_of(pool.command)[1]):
-        yield f"the agent can read the Python modules and packages in {', '.join(directories)}"
+        yield f"agents of type {pool.type} can read the Python modules and packages in {', '.join(directories)}"
     if not wants_closed(pool):
         yield (
             "an agent lent with --open can use the network, and can read and write all your files outside the"

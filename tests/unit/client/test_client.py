@@ -170,7 +170,7 @@ def test_an_agent_never_falls_back_to_its_lenders_home(tmp_path: Path, monkeypat
     monkeypatch.setenv("ZENMESH_SOCKET", str(tmp_path / "task.sock"))
     with (
         serving_in_thread(FakeControl(), tmp_path / "control.sock"),
-        pytest.raises(zenmesh.UsageError, match="--memory"),
+        pytest.raises(zenmesh.UsageError, match=r"--memory-prefix.*memory_prefix="),
     ):
         zenmesh.connect().status()
 
