@@ -459,7 +459,7 @@ class Client:
         `worker` is "module:function", a top-level function of a module, or a command as a list. A function receives a
         `zenmesh.agent.Task`, and runs in a separate process with this program's interpreter and `sys.path`. If the
         type already exists, only the arguments that you specify are changed. Workers whose code has changed are
-        restarted after their current task, and the result lists their types under "code_changed".
+        restarted after their current task, and the result lists their types under "code_changed", if there are any.
 
         - `count`: the number of agents that run concurrently.
         - `to`: the swarms that may borrow the agents. Defaults to all members.
