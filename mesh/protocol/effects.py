@@ -156,7 +156,7 @@ class Reply(msgspec.Struct, frozen=True, kw_only=True):
     until: Instant | None = None
 
     def at(self, now: Instant) -> Outcome:
-        """Return the outcome to deliver at `now`."""
+        """Return the outcome to deliver at `now`: the stored outcome, or a failure if `until` has passed."""
         if self.until is None or now <= self.until:
             return self.outcome
         message = (
@@ -196,7 +196,10 @@ class Trace(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Joined(msgspec.Struct, frozen=True, kw_only=True):
-    """The joiner was admitted. The interpreter must replace it with a full node for this federation."""
+    """Reports that the join has succeeded.
+
+    The interpreter must replace the joiner state machine with a full node for this federation.
+    """
 
     genesis: bytes
     certificate: bytes

@@ -301,7 +301,7 @@ def is_large(context: Context) -> bool:
 
 
 def is_large_mesh(context: Context) -> bool:
-    """Return True if the federation is large, but every member still keeps a link to every other."""
+    """Return True if the federation is large, but still forms a full mesh in which all members are connected."""
     return is_large(context) and context.population() <= context.config.full_mesh
 
 

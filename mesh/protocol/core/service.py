@@ -110,7 +110,7 @@ class Service:
         """Called when the link to a member is lost, or its peer is no longer a member."""
 
     def chain_grew(self, now: Instant, out: Outbox) -> None:
-        """Called after new blocks, which may have changed members, terms or policies."""
+        """Called after new blocks are appended to the chain. They may have changed members, terms or policies."""
 
     def end_step(self, now: Instant, out: Outbox) -> None:
         """Called after each event or timer.

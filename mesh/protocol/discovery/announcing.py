@@ -192,7 +192,7 @@ class Announcing(Service):
         self._publish(MessageType.DISCOVERY, self._own, out, urgent=small)
 
     def _beat(self, now: Instant, out: Outbox) -> None:
-        """Publish a HEARTBEAT if the state has changed, or if the repeat period is over."""
+        """Publish a HEARTBEAT if the state has changed, or if it is time to repeat an unchanged one."""
         context, body = self._context, self._heartbeat()
         self._next_heartbeat = self._after(context.config.profile.heartbeat, now)
         self._set_timers()
@@ -294,7 +294,7 @@ class Announcing(Service):
         self._set_timers()
 
     def on_heartbeat(self, raw: bytes, now: Instant, out: Outbox) -> None:
-        """Record a HEARTBEAT, if it is newer than the known one. Raises RemoteError when forged."""
+        """Record a HEARTBEAT if it is newer than the swarm's stored one. Raises RemoteError if it is forged."""
         envelope = self._open(raw, ContentType.HEARTBEAT, MessageType.HEARTBEAT)
         body = _heartbeat_of(envelope.payload)
         if body.federation != self._context.federation:
@@ -308,7 +308,10 @@ class Announcing(Service):
         out.notify(HeartbeatReceived(body, raw))
 
     def verify(self, kind: MessageType, raw: bytes) -> bool:
-        """Check a DISCOVERY or HEARTBEAT for relaying, without recording it. Raises RemoteError when forged."""
+        """Return whether a DISCOVERY or HEARTBEAT message may be relayed, without recording it.
+
+        Raises RemoteError if the message is forged.
+        """
         content = ContentType.DISCOVERY if kind is MessageType.DISCOVERY else ContentType.HEARTBEAT
         envelope = self._open(raw, content, kind)
         read = _discovery_of if kind is MessageType.DISCOVERY else _heartbeat_of

@@ -257,7 +257,7 @@ class Handshake(Service):
     # the chain
 
     def request_chain(self, link: Link, out: Outbox) -> None:
-        """Ask for the blocks that we lack."""
+        """Ask the peer on `link` for the blocks that are missing from this node's chain."""
         out.send(link.peer, Channel.MESH, MessageType.CHAIN_REQUEST, self.state_sync.request(link.peer))
 
     def _check_head(self, received: HeartbeatReceived, now: Instant, out: Outbox) -> None:

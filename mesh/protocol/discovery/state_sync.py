@@ -46,9 +46,9 @@ class Ahead:
     taken: list[BlockRecord] = field(default_factory=list)
 
     def take(self, records: tuple[BlockRecord, ...]) -> bool:
-        """Append records, stopping at an unsupported rules version.
+        """Append block records to this copy of the chain, and return True if the chain grew.
 
-        Return True if any was new. Raises RemoteError.
+        Stops early if the chain switches to an unsupported rules version. Raises RemoteError if a record is invalid.
         """
         grew = False
         for record in records:

@@ -1,6 +1,6 @@
 """Chooses the links on which an accusation is sent in a large full mesh.
 
-If every voter sent its accusation to every other, one failure would cost each node a message from each voter. So
+If every voter sent its accusation to all others, one failure would cost each node a message from each voter. So
 accusations go to one *collector*: the next responsive voter after the accused. As soon as the accusations confirm the
 failure, the collector forwards them to all members in one frame. They are signed, so a faulty collector can withhold
 them but not forge them. An accuser that sees no confirmation in time sends its accusation on all links itself.

@@ -188,7 +188,7 @@ class Detector(Service):
             self._context.timers.set(TIMER, now, self.look)
 
     def look(self, now: Instant, out: Outbox) -> None:
-        """Check every other voter. Accuse those that are silent, and withdraw accusations of those that respond."""
+        """Check the other voters, accusing silent ones and withdrawing accusations against those that respond."""
         if self._epoch is None:
             self._cases = {}
             self._probes.reset(now)

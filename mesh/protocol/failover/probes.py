@@ -1,4 +1,4 @@
-"""Tracks how long each other voter has been silent, using direct and indirect probes.
+"""Tracks how long each of the other voters has been silent, using direct and indirect probes.
 
     responding ──a probe is unanswered for a period──► watched: once a period, other peers are asked to probe it
     watched ──silent for `missed_probes` periods──► suspected: the detector may accuse it

@@ -6,7 +6,7 @@ All other links *rest*: they stay open, but this node does not ping them. In eve
   nodes are always watching each member;
 - the links that something currently depends on (`_needed`).
 
-It also probes one resting link every other period, in shuffled rounds as SWIM does (Das et al. 2002). This detects a
+It also probes one resting link every two periods, in shuffled rounds as SWIM does (Das et al. 2002). This detects a
 network path that is broken between only two members.
 
 A node whose neighbour misses a ping sends PROBE_ALARM to all members, and each of them probes that neighbour itself.

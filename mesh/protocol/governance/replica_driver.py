@@ -273,7 +273,7 @@ class ReplicaDriver(Service):
             self._send_and_retry(submitted, now, out)
 
     def tell(self, channel: Channel, kind: MessageType, body: bytes, out: Outbox) -> None:
-        """Send a message to every other linked validator."""
+        """Send a message to all connected validators except this node."""
         self._send(self._voters(), channel, kind, body, out)
 
     def _voters(self) -> list[SwarmId]:
@@ -416,13 +416,13 @@ class ReplicaDriver(Service):
         self._handshake.send_blocks(link, from_height, out)
 
     def _accuse(self, found: Iterable[Contradiction | None], now: Instant, out: Outbox) -> None:
-        """Convict each queen that cast two ballots on one proposal."""
+        """Submit evidence of equivocation against each queen that cast two different ballots on one proposal."""
         for one in found:
             if one is not None:
                 self._convict(one.swarm, one.first, one.second, now, out)
 
     def _convict(self, swarm: SwarmId, first: bytes, second: bytes, now: Instant, out: Outbox) -> None:
-        """Submit the evidence of an equivocation. Once it is ordered, the member loses its weight."""
+        """Submit evidence that `swarm` equivocated. Once it is ordered, the swarm loses its voting weight."""
         self._context.counters["equivocations"] += 1
         out.trace(TraceKind.EQUIVOCATION, swarm=self._context.name_of(swarm))
         evidence = encode_tx(QuarantineTx(first, second))

@@ -430,7 +430,7 @@ class Voting(Service):
     # events
 
     def heard(self, transaction: bytes, now: Instant, out: Outbox) -> None:
-        """Consider a transaction from another member, if it is a proposal."""
+        """If a transaction from another member is a proposal, vote on it automatically or ask the operator."""
         body = decode_tx(transaction)
         if isinstance(body, ProposalTx):
             proposal, _ = open_proposal(body.proposal, self._context.federation, self._context.verify)
@@ -496,7 +496,10 @@ class Voting(Service):
     # helpers
 
     def _trace_since(self, height: int, out: Outbox) -> None:
-        """Trace the proposals opened and decided after `height`. Nothing is traced at startup."""
+        """Emit a trace record for each proposal that was opened or decided after the block height `height`.
+
+        No records are emitted at startup.
+        """
         for entry in self._context.chain.standing.open.values():
             if entry.height > height >= 0:
                 body = entry.proposal.body

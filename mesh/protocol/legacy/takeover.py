@@ -128,7 +128,10 @@ class Takeover(Service):
     def _signed(
         self, what: str, voters: ValidatorSet, core: Core, rows: Iterable[bytes]
     ) -> dict[SwarmId, bytes] | Failure:
-        """Return the verified signatures on `core` by swarm, or a failure that names an invalid one."""
+        """Verify the signatures on `core`, and return them keyed by swarm.
+
+        If a signature is invalid, return a failure that identifies it.
+        """
         signed: dict[SwarmId, bytes] = {}
         for row in rows:
             swarm, signature = SwarmId(row[:16]), row[16:]

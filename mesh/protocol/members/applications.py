@@ -1,8 +1,8 @@
 """Finds the open membership applications that this queen has not voted on.
 
 `status` lists them, and `zenmesh federation admit` approves them. When the rules do not admit a joiner automatically,
-the node proposes `admit` (`mesh.protocol.members.admission`). A non-voting member gets a vote through `set_weight`,
-which the first approving operator proposes.
+the node proposes `admit` (`mesh.protocol.members.admission`). A non-voting member becomes a voter through
+`set_weight`, which the first approving operator proposes.
 """
 
 from __future__ import annotations
@@ -45,9 +45,9 @@ def open_admissions(context: Context, certificate: str) -> dict[ProposalId, Admi
 
 
 def without_vote(context: Context, member: Member) -> str:
-    """Return why `member` needs a proposal to get a vote.
+    """Return why `member` cannot become a voter without a proposal.
 
-    Return "" if it already has a vote, or will get one automatically.
+    Return "" if it is already a voter, or will become one automatically.
     """
     return context.chain.against_vote(member.swarm)
 

@@ -4,7 +4,7 @@ The notice is derived from the chain, so a node that was down receives it after 
 prevents the notice from being sent twice. The record is written only after all other services have handled the
 notice. If the node crashes before then, the notice is sent again after the restart.
 
-When this swarm itself leaves, every other swarm is treated as departed, because none of them could ask this node to
+When this swarm itself leaves, all other swarms are treated as departed, because none of them could ask this node to
 delete their data afterwards.
 """
 

@@ -304,7 +304,7 @@ class Joiner:
         return min(self._config.join_retry << doublings, self._config.refused_cap)
 
     def _mistrust(self, peer: PeerId) -> None:
-        """Discard the invalid chain that a target sent, so that it is fetched again block by block."""
+        """Discard the invalid chain that `peer` sent, and refetch it block by block instead of using state sync."""
         target = self._targets.get(peer)
         if target is not None and target.chain is not None:
             target.chain, target.plain, self.fetched = None, True, None

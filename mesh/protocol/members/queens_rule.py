@@ -107,7 +107,7 @@ class QueensRule(Service):
         return self._voting.allow_non_voters(what, now, out)
 
     def admit(self, swarm: str, now: Instant, out: Outbox, no_vote: bool = False) -> Outcome:
-        """Vote to admit a swarm, or to give a vote to a member that has none yet."""
+        """Vote to admit a swarm, or to grant voting rights to an existing non-voting member."""
         context = self._context
         waiting = applications(context)
         member = context.chain.member_by_name(swarm)

@@ -131,7 +131,10 @@ class Tickets(Service):
         )
 
     def _find(self, text: str, now: Instant) -> bytes:
-        """Return the ID of this swarm's ticket, given its text or an ID prefix. Raises UsageError."""
+        """Return the ID of a ticket that this swarm issued. `text` is either the full ticket or a prefix of its ID.
+
+        Raises UsageError unless `text` identifies exactly one such ticket.
+        """
         if text.startswith(PREFIX):
             return self._own(peek_grant(parse_ticket(text).grant))
         found = [one.id for one in self._valid(now) if text and one.id.hex().startswith(text)]

@@ -50,7 +50,7 @@ _WAITING = (ReceiptStatus.GAP, ReceiptStatus.HELD)
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Recovered:
-    """The store's contents: journal records in order, snapshots by name, and how the last run ended."""
+    """The data recovered from the store: journal records in order, snapshots by name, and the shutdown status."""
 
     records: Iterable[tuple[int, bytes]] = ()
     snapshots: Mapping[str, bytes] = field(default_factory=dict)

@@ -44,7 +44,10 @@ class Penalties(Service):
                 self._context.scores.forgive(link.peer)
 
     def book(self, peer: PeerId | None, offence: Offence, detail: str, now: Instant, out: Outbox) -> None:
-        """Record an offence, which is anything that an honest node never does. `peer` is None if unknown."""
+        """Record a protocol offence: something that an honest node would never do.
+
+        `peer` is None if the offender is unknown.
+        """
         self._context.counters[f"offence_{offence}"] += 1
         if peer is None:
             return

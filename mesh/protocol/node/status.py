@@ -58,7 +58,7 @@ class Status(Service):
         }
 
     def work(self) -> dict[str, int]:
-        """Return the counts of tasks, agents and tokens of all services."""
+        """Collect the task, agent and token counts that the node's services report."""
         return {name: count for service in self._services for name, count in service.workload().items()}
 
     def _whole(self, now: Instant) -> dict[str, object]:

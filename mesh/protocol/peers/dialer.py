@@ -137,7 +137,7 @@ class Dialer:
         return tuple(contact.addresses) if contact else ()
 
     def knows_any(self, members: Iterable[Member]) -> bool:
-        """Return True if an address of any member's queen is known."""
+        """Return True if this node knows an address for the queen of at least one of `members`."""
         return any(self.addresses(member.peer) for member in members)
 
     def unlinked(self) -> list[PeerId]:
@@ -286,7 +286,7 @@ class Dialer:
         self._set_timer()
 
     def save(self, now: Instant, out: Outbox) -> None:
-        """Write the book if it has changed."""
+        """Save the address book to disk if it has changed."""
         # A version change alone does not restart the save interval, so it cannot delay saving a new address.
         if self._dirty:
             self._next_save = now + self._config.book_interval

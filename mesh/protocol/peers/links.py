@@ -258,7 +258,7 @@ class Links:
         return [link for link in self._waiting.values() if link.swarm is None]
 
     def unestablished(self) -> list[Link]:
-        """Return the links that still lack a member's HELLO, the longest waiting first."""
+        """Return the links that are still waiting for a member's HELLO, in order of longest wait."""
         return list(self._waiting.values())
 
     def overdue(self, now: Instant) -> list[Link]:

@@ -1,7 +1,7 @@
 """A rate limit for one peer: a burst, and then a fixed amount per second.
 
 allowance.spend(len(answer), now)
-allowance.wait(now)                    # microseconds until the next answer may go; 0: now
+allowance.wait(now)                    # microseconds until the next answer may be sent, or 0
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ class RateLimit:
     _at: Instant = 0
 
     def spend(self, size: int, now: Instant) -> None:
-        """Count an amount that was sent to the peer."""
+        """Count the amount `size`, which was sent to the peer, against the rate limit."""
         self._spent = self._left(now) + size
         self._at = now
 

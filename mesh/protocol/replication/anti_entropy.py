@@ -380,7 +380,10 @@ class AntiEntropy(Service):
         self._set_timer()
 
     def tick(self, now: Instant, out: Outbox) -> None:
-        """Drop stalled sessions, start the due ones, and run the periodic round. May schedule immediate pings."""
+        """Close stalled sync sessions, start the sessions that are due, and run the periodic sync round.
+
+        This may also schedule immediate pings.
+        """
         config = self._context.config
         for peer, active in list(self._active.items()):
             if now >= active.progress_at + config.sync_deadline:

@@ -172,7 +172,11 @@ class OwnLogCheck(Service):
             self.void(closed.link.swarm)
 
     def end_step(self, now: Instant, out: Outbox) -> None:
-        """Continue the check, since any step may have delivered a peer's answer, part of our log, or a fork proof."""
+        """Continue the startup check of this node's own log.
+
+        This runs after every step, because any step may have delivered a peer's response, a missing part of the log,
+        or a fork proof.
+        """
         if self._beyond:
             self._append_beyond_gap(out)
         log = self._context.replica.logs.get(self._context.me.author)

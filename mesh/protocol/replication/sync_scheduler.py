@@ -156,7 +156,10 @@ class SyncScheduler:
         return settled
 
     def wanted(self) -> list[PeerId]:
-        """Return the peers that need a session, starting with those for which this is certain."""
+        """Return the peers that need a sync session.
+
+        Peers that certainly need one come before peers whose state root mismatch may be temporary.
+        """
         return [*self._certain, *self._doubted]
 
     def opens(self, peer: PeerId) -> Instant:

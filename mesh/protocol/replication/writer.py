@@ -208,7 +208,10 @@ class Writer(Service):
         return self._clock.now(0)
 
     def _sign(self, ops: Sequence[Op], stamp: int, out: Outbox) -> tuple[bytes, int]:
-        """Sign and persist the next batch. Return it and its number. Raises UsageError if it is not allowed."""
+        """Sign and persist the next batch, and return the batch with its sequence number.
+
+        Raises UsageError if the batch is not allowed.
+        """
         context = self._context
         batch = context.replica.compose(context.me.author, ops, stamp, context.me.queen_key)
         head = context.replica.head(context.me.author)

@@ -14,7 +14,7 @@ from zenmesh import results
 
 
 class Verdict(StrEnum):
-    """What is known about one candidate's result."""
+    """The check status of one candidate's result in a comparison."""
 
     WORKING = "working"
     CHECKING = "checking"

@@ -147,7 +147,7 @@ class AgentOffers(Struct, frozen=True, array_like=True):
 
 
 class MoveOffer(Struct, frozen=True, array_like=True):
-    """A pool that is lent only to these swarms."""
+    """An offer of a restricted pool, which is lent only to the swarms in `borrowers`."""
 
     type: Name
     cost_milli: Natural
@@ -297,7 +297,7 @@ class BookingRequest(Struct, frozen=True, array_like=True):
         )
 
     def accepts(self, window: Window) -> bool:
-        """Return True if a window starts in time."""
+        """Return True if `window` starts early enough to meet this request's latest start time (`latest_ms`)."""
         return window.starts_in_ms <= self.latest_ms + BOOKING_SLACK_MS
 
 

@@ -74,7 +74,10 @@ class RequestAck(Struct, frozen=True, array_like=True):
 
 
 class RequestCancel(Struct, frozen=True, array_like=True):
-    """Tells the owner to stop these tasks of a request, and to withdraw their changes unless they are decided."""
+    """Asks the project owner's node to stop the given tasks of a change request.
+
+    Their changes are withdrawn too, unless the owner has already made a decision on them.
+    """
 
     request: Run
     tasks: Tasks

@@ -80,7 +80,10 @@ def work_services(
     archive: TaskArchive | None,
     may_be_replaced: MayBeReplaced = lambda since, now: False,
 ) -> list[Service]:
-    """Build all services for tasks and lending. `memory` has the shared memory operations that tasks may call."""
+    """Build all services for tasks and lending.
+
+    `memory` holds the handlers for the shared memory operations that tasks may call.
+    """
     direct, files = Direct(context), Transfers(context)
     ledger = Ledger(context)
     parts = LenderState(context, direct, files, ledger)

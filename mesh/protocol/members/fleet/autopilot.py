@@ -266,7 +266,7 @@ class Autopilot(Service):
         return [swarm for swarm in voters if config.expect and absent.get(swarm, 0) >= config.replace_voter_after]
 
     def _successors(self) -> list[SwarmId]:
-        """Return the standby machines that may take a vote, starting with the one that has been healthy longest."""
+        """Return the standby machines that may become voters, in descending order of time spent healthy."""
         config, stable = self._context.config, self.observed.stable
         needed = min(config.stabilization, config.replace_voter_after)
         return sorted((swarm for swarm in stable if stable[swarm] >= needed), key=lambda swarm: -stable[swarm])

@@ -99,7 +99,7 @@ class Election:
         return not self.missing(heard) and not self.undecided(heard)
 
     def missing(self, heard: Mapping[PeerId, Heard]) -> int:
-        """Return how many more machines are needed.
+        """Return how many more machines are needed to found the federation.
 
         If the machines' `--expect` values differ, the highest applies.
         """

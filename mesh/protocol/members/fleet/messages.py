@@ -26,7 +26,7 @@ Expect = Annotated[int, Meta(ge=0, le=MAX_EXPECT)]
 
 
 class Contact(Struct, frozen=True, array_like=True):
-    """A machine with the secret that the receiver should dial."""
+    """A machine that knows the fleet secret. The receiver of the message should connect to it."""
 
     peer: PeerText
     addresses: Annotated[tuple[Address, ...], Meta(max_length=ADDRESSES_OF_ONE)]

@@ -10,7 +10,7 @@ applies to a member's own invitees.
 `set_weight` grants a vote to a member that was started with `--expect`, until the number of voters first reaches the
 `--expect` value. These proposals are decided one at a time. A vote that is removed later is not granted again
 automatically. So the secret cannot undo a decision, and someone who steals the secret cannot wait for a vacancy. A
-member with clock skew gets its vote only once the clocks agree, because as the second voter it would block all
+member with clock skew becomes a voter only once the clocks agree, because as the second voter it would block all
 decisions.
 
 With `--autopilot`, `mesh.protocol.members.fleet.autopilot` fills the vacancies that arise later.

@@ -52,7 +52,11 @@ class PairStatus(IntEnum):
 
 
 class PairResponse(Struct, frozen=True, array_like=True):
-    """A member's answer. `value` is the commitment with COMMITTED, and the nonce with WAITING and ADMITTED."""
+    """A member's response to a pairing request.
+
+    If the status is COMMITTED, `value` is the member's commitment. If it is WAITING or ADMITTED, `value` is the
+    member's nonce.
+    """
 
     status: PairStatus
     federation: Bytes32

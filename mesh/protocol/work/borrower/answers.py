@@ -70,7 +70,7 @@ class Answers:
         self._tasks = tasks
 
     def find(self, beginning: str) -> Task:
-        """Return the only task whose ID has this prefix. Raises Refused."""
+        """Return the task whose ID starts with `beginning`. Raises Refused unless exactly one task matches."""
         task = self._store.get(beginning)
         found = self._store.search(Search(prefix=beginning), 2) if task is None else [task]
         if len(found) > 1:

@@ -19,7 +19,7 @@ class Granted(Struct, frozen=True):
 
 
 class Declined(Struct, frozen=True):
-    """A lender refused, or did not answer."""
+    """Reports that a lender refused a lease request, or did not respond to it."""
 
     request: Request
     why: str

@@ -56,7 +56,7 @@ class Queue:
         return self._group_of.get(task.id)
 
     def groups(self) -> list[Group]:
-        """Return all groups, the one with the most urgent task first."""
+        """Return all task groups, sorted so that the group with the most urgent task comes first."""
         return sorted(self._groups.values(), key=_rank)
 
 

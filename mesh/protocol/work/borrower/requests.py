@@ -158,7 +158,7 @@ class LeaseRequests(Service):
         return self.send(Request(peer, want, now, booked=booked), duration_s, now, out)
 
     def send(self, request: Request, duration_s: int, now: Instant, out: Outbox) -> bytes:
-        """Send a request and return its correlation ID."""
+        """Send a lease request, and return its correlation ID."""
         correlation, want = self._context.rng.bytes(16), request.want
         self._requests[correlation] = request
         self._offers.adjust(request.peer, want.type, -request.count)
@@ -204,7 +204,7 @@ class LeaseRequests(Service):
         self._decline(Declined(request, refusal.reason, refusal), out)
 
     def granted(self, grant: LeaseGrant) -> Request:
-        """Close the request that this grant answers, and return it."""
+        """Mark the lease request that `grant` responds to as answered, and return that request."""
         request = self._answered(grant.correlation)
         self.forecast.granted(request.peer, request.want.type)
         if request.want.conversation:  # so that the next turn can send its request immediately

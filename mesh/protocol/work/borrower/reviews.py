@@ -141,7 +141,10 @@ class AskedReviews(Service):
             self._direct.send(peer, MessageType.REVIEW_ACK, ReviewAck(decision.review, task.review.note), now, out)
 
     def take(self, task: Task, decision: ReviewDecision, now: Instant, out: Outbox, note: str = "") -> None:
-        """Record the owner's decision. Raises Refused if the queue has no room for the next turn now."""
+        """Record the project owner's decision on a task's change.
+
+        Raises Refused if the decision requires another turn and the queue currently has no room for it.
+        """
         turn = self._store.get(decision.next_task)
         if decision.state == ReviewState.SENT_BACK:
             try:

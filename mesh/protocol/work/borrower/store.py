@@ -462,7 +462,10 @@ class TaskStore(Service):
     def remove(
         self, searches: tuple[Search, ...], done: Removed, now: Instant, out: Outbox, erase: bool = False
     ) -> None:
-        """Remove the ended tasks that match any search, and call `done` when that is durable. See `WriteArchive`."""
+        """Remove the ended tasks that match any of `searches`, and call `done` once the removal is durable.
+
+        See `WriteArchive` for details.
+        """
         if self._archive is None:
             done(ArchiveWritten(error="this node has no task archive"), now, out)
         else:

@@ -236,7 +236,7 @@ class Submission(Service):
     def _step_task(
         self, plan: str, step: PlanStep, after: list[str], max_micro_usd: int | None, now: Instant
     ) -> Task:
-        """Return a new task for a step. `max_micro_usd` is the limit of its plan."""
+        """Build a new task for a plan step. `max_micro_usd` is the spending limit of the whole plan."""
         draft = self._draft(step.options, None, now)
         draft.name = step.name
         draft.in_plan = plan
@@ -492,7 +492,7 @@ class Submission(Service):
             raise Refused(FailureKind.USAGE, f"this node holds no lease {options.lease}: see `zenmesh leases`")
 
     def _check_offers(self, task: Task, want: Requirements, now: Instant) -> None:
-        """Raise Refused if no agent on offer could ever take the task."""
+        """Raise Refused if none of the offered agents could ever run the task."""
         if not (task.keeper or task.sent_back or task.requested):
             _refuse(self._offers.refusal(want, now))
             return

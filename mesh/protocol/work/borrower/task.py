@@ -429,7 +429,7 @@ class Task(Struct, array_like=True, kw_only=True):
         return self.memory_prefix is not None and key.startswith(self.memory_prefix)
 
     def attempt_of(self, run: str) -> Attempt | None:
-        """Return the latest attempt entry of a run."""
+        """Return the most recent `Attempt` recorded for `run`, or None if there is none."""
         return next((attempt for attempt in reversed(self.attempts) if attempt.run == run), None)
 
     def lacks_runs_of(self, other: Task) -> bool:

@@ -326,7 +326,7 @@ class Tasks(Service):
             self._context.timers.set(("queue", task.id), now + LENDER_GONE, give_up)
 
     def reserve(self, task: Task, *, in_parts: bool = True) -> None:
-        """Reserve the next part of a task's limits for its run. A task and all its subtasks share one limit."""
+        """Reserve the next portion of a task's budget for its current run. Subtasks share their parent's budget."""
         parents = (one for one in (task, *self._store.ancestors(task)) if one.subtasks and not one.comparison)
         shared = [self._left_for(task.run, parent) for parent in parents if parent.budget.free != Allowance()]
         task.budget.reserve(in_parts=in_parts, shared=shared)
@@ -754,7 +754,7 @@ class Tasks(Service):
         self._offer_files(task)
 
     def _send_order(self, task: Task, order: TaskOrder, borrowed: BorrowedLease, now: Instant, out: Outbox) -> None:
-        """Reserve what the run may spend, store the task, and send its signed order."""
+        """Reserve a budget for the run, save the task, and send the signed task order to the lender."""
         in_parts = self._direct.knows(borrowed.lender, Feature.ALLOWANCES)
         self.reserve(task, in_parts=in_parts)
         if in_parts:
@@ -809,7 +809,10 @@ class Tasks(Service):
         self._save(task, now, out)
 
     def follow(self, task: Task, to: PeerId, agent: str, now: Instant, out: Outbox) -> None:
-        """Record that the run moved to another lender. Refuse a move that violates a block, the budget or `--to`."""
+        """Record that the task's run has moved to the lender `to`.
+
+        The move is refused if that lender is blocked, exceeds the task's price limit, or is not allowed by `--to`.
+        """
         context = self._context
         swarm, wall_ms, offer = context.name_of_peer(to), context.wall_ms(now), self._offers.of(to, task.type)
         is_over_budget = offer is not None and task.budget_milli is not None and offer.cost_milli > task.budget_milli
@@ -945,7 +948,7 @@ class Tasks(Service):
         now: Instant,
         out: Outbox,
     ) -> None:
-        """Free the lease of a run that is over, and start the tasks that can start now."""
+        """Free the lease of a run that has ended, then schedule any queued tasks that can now start."""
         if borrowed is not None:
             self._free(borrowed, run, result, now, out)
             if borrowed.ahead and task.ended:  # no agent has become free, and no task was queued
@@ -980,7 +983,7 @@ class Tasks(Service):
         return max(half, min(retry_after_s * SECOND, LONGEST_RETRY_AFTER)) + self._context.rng.randbelow(half)
 
     def _free(self, borrowed: BorrowedLease, run: str, result: TaskResult | None, now: Instant, out: Outbox) -> None:
-        """After a run, assign the next task to its lease, or release the lease.
+        """Reuse the lease of an ended run for the next task, or release the lease.
 
         `result` is None if the run was cancelled and its agent is still stopping.
         """

@@ -26,7 +26,7 @@ class _Waiter:
 
 
 class Waiters:
-    """The requests that wait for tasks. Each is answered exactly once."""
+    """Tracks the API requests that are waiting for tasks. Each request is answered exactly once."""
 
     def __init__(self, timers: Timers) -> None:
         self._timers = timers

@@ -57,9 +57,9 @@ LOOK_EVERY = seconds(2)
 @operation("project/askable")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ListAskable(ServiceOperation):
-    """List the projects that the caller may ask.
+    """List the projects to which the caller may send questions.
 
-    If its user is attached, a task also sees those that need approval.
+    If the caller is a task whose user is attached, the list also includes projects that require the user's approval.
     """
 
     only: ProjectNames | None = None

@@ -61,7 +61,7 @@ class Repeats:
             self._positions.setdefault(turn.id, {})[question.asked] = turn.run, question.number
 
     def forget(self, turn: Task) -> None:
-        """Drop what was recorded for a turn that has ended."""
+        """Forget the `project/ask` calls that were recorded for an ended turn."""
         self._positions.pop(turn.id, None)
 
     def _find_for_turn(self, turn: Task, same: list[Task], newest: Task, call: ResolvedProjectCall) -> Task | None:

@@ -96,7 +96,10 @@ class Requesting(Service):
     def _proceed(
         self, requester: Task | None, until: Instant, request_id: int, call: RequestChange, now: Instant, out: Outbox
     ) -> None:
-        """Answer a call, or wait for the user's approval and try again. Raises Refused."""
+        """Respond to a `project/request` call. Raises Refused.
+
+        If the user's approval is still pending, this method is called again when the wait for it is over.
+        """
         resolved = ResolvedProjectCall(
             call, requester, self._projects.find(call.project, for_task=requester is not None)
         )

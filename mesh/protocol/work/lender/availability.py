@@ -95,7 +95,7 @@ class Availability:
         return max(wall_ms, opens_s * 1000), None if closes_s is None else closes_s * 1000
 
     def quota(self, peer: PeerId, pool: Pool, now: Instant) -> Quota | None:
-        """Return the borrower's limits and usage for today, or None for a pool without a model."""
+        """Return the borrower's limits and usage for today, or None if the pool does not use a model API."""
         if not pool.model_api:
             return None
         day, spent = self._context.wall_ms(now) // DAY_MS, self._ledger.usage_today(peer, pool.type, now)

@@ -53,7 +53,7 @@ class Backlogs:
         return True
 
     def take(self, lent: LentLease) -> TaskOrder:
-        """Remove the oldest task, and return it."""
+        """Remove and return the oldest task in a lease's backlog."""
         name = next(iter(lent.backlog))
         return self._lease_of.pop(name).backlog.pop(name)
 

@@ -123,8 +123,8 @@ class Blocks(Service):
     def why_distrusted(self, swarm: SwarmId | None) -> str:
         """Return why this node distrusts a swarm, or an empty string if it does not.
 
-        A distrusted swarm is blocked or joined through a blocked swarm. It is excluded wherever "any member" would
-        otherwise be allowed.
+        A swarm is distrusted if it is blocked, or if it joined through a blocked swarm. Such a swarm is excluded
+        wherever "any member" would otherwise be allowed.
         """
         everyone = self._context.chain.state.membership.everyone
         if swarm is None or not (self._roster.blocked or self._begun) or swarm not in everyone:

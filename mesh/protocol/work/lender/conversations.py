@@ -171,7 +171,7 @@ class Conversations(Service):
             self.moved(self.after(run, None, now), to, now, out)
 
     def moved(self, one: Conversation, to: PeerId, now: Instant, out: Outbox) -> None:
-        """Replace a conversation by a forwarding address."""
+        """Replace a conversation's stored state with a forwarding address that points to the node `to`."""
         self.keep(replace(one, state=None, size=0, permit=b"", moved_to=to), now, out)
 
     def keep(self, one: Conversation, now: Instant, out: Outbox) -> None:

@@ -53,7 +53,7 @@ class HeldGrants:
             self._context.timers.set(("grant", name, request.key), at, partial(self._kill, name, request.timeout_ms))
 
     def finish(self, name: str, key: str, now: Instant, out: Outbox) -> None:
-        """Report an effect as done."""
+        """Report to the borrower that the run has completed the once-only effect `key`."""
         self._remove(name, key)
         report = EffectRequest(name.rpartition("@")[0], key, 0, done=True)
         self._done[name] = [*self._done.get(name, ()), report][-MAX_REPORTS:]

@@ -63,7 +63,7 @@ class Keys(Service):
             yield RecordKind.KEYS, cbor.encode_struct(OwnedKeys(swarm, whole=bytes(whole)))
 
     def for_agent(self, borrower: PeerId, type_: str, key: str, now: Instant) -> str:
-        """Return the key to pass to the agent."""
+        """Return the task key to pass to the agent, adding a swarm-specific suffix if needed to keep it unique."""
         swarm, folded = self._context.swarm_behind(borrower) or b"", key.casefold()  # as some file systems do
         digest = sha256(cbor.encode([type_, folded]))
         bits = [int.from_bytes(digest[4 * n : 4 * n + 4]) % (8 * FILTER_BYTES) for n in range(HASHES)]

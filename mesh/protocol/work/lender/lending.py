@@ -281,7 +281,7 @@ class Lending(Service):
         return self._grant_all(agents[: min(request.count, MAX_GRANTED)], peer, request, longest_s, now, out)
 
     def _without_conversation(self, peer: PeerId, request: LeaseRequest) -> LeaseRefusal | None:
-        """Return a refusal if the request's conversation cannot continue here now."""
+        """Return a refusal if the lease request is for a conversation that cannot currently continue on this node."""
         if not request.conversation:
             return None
         if not (absent := self._lender.conversations.absent(peer, request.conversation, request.type)):

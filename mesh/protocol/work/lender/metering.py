@@ -30,7 +30,10 @@ class _Meter:
 
     @property
     def pool(self) -> Pool:
-        """The pool as it is configured now, so that a new quota applies to running tasks too."""
+        """The current configuration of the run's pool.
+
+        Using the current configuration ensures that quota changes also apply to running tasks.
+        """
         return self.run.lent.agent.pool
 
     def tell(self, out: Outbox) -> None:

@@ -75,7 +75,7 @@ class OwnOffers:
         self._waiting.pop(peer, None)
 
     def waits(self, peer: PeerId, request: LeaseRequest) -> None:
-        """Record a request that found all agents busy."""
+        """Record that `peer` is waiting for an agent, because all agents were busy when its lease request arrived."""
         waiting = self._waiting.setdefault(peer, {})
         waiting[request.type] = max(waiting.get(request.type, 0), min(request.priority, len(PRIORITIES) - 1))
 

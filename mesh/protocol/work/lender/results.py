@@ -145,7 +145,7 @@ class Results:
             self._context.timers.set("results", now + GATHER, self.flush)
 
     def flush(self, now: Instant, out: Outbox) -> None:
-        """Send the new results."""
+        """Send the results that have been stored since the last flush to their borrowers."""
         self._context.timers.cancel("results")
         names, self._unsent = self._unsent, []
         for name in names:

@@ -885,7 +885,7 @@ def _for_later(order: TaskOrder, why: str, retry_after_s: int = 0) -> TaskResult
 
 
 def _unfit_refusal(order: TaskOrder, pool: Pool) -> TaskResult | None:
-    """Return a refusal if the pool cannot do what the order asks for."""
+    """Return a result that refuses the task order if the pool cannot meet its requirements, otherwise None."""
     if (start := _coding_checkpoint(order)) and start.coding_agent != (pool.coding_agent or None):
         return _for_later(order, "the task was started with a different coding agent")
     if order.project and order.project.has_commands and not (pool.runs_commands and order.repo):

@@ -133,7 +133,10 @@ class Steering:
                 out.add(Instruct(order=TellRun(run=run.name, words=remark.words)))
 
     def _look(self, dialogue: _Dialogue, now: Instant, out: Outbox) -> None:
-        """Tell the agent whether a client can answer, and pause or resume the run's time limit."""
+        """Tell the agent whether a client is available to answer its questions.
+
+        Also pause or resume the run's time limit, depending on whether the agent is waiting for an answer.
+        """
         run = dialogue.run
         if not run.started:
             return

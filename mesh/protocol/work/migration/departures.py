@@ -82,7 +82,10 @@ class Departures:
         return "" if work.started else "its task has not started yet"
 
     def is_current(self, work: Work) -> bool:
-        """Return False once the run has ended, or the conversation has begun another turn."""
+        """Return True if the run or conversation `work` is still current.
+
+        A run is current until it ends, and a conversation until it begins another turn.
+        """
         if isinstance(work, Run):
             return self._roster.runs.get(work.name) is work
         unchanged = self._conversations.held(work.borrower, work.id) is work

@@ -79,7 +79,10 @@ class MoveCopied(Struct, frozen=True, array_like=True):
 
 
 class MoveHandoff(Struct, frozen=True, array_like=True):
-    """Transfers ownership of the agent to the receiver, at this epoch and with the state in `root`."""
+    """Transfers ownership of the agent to the receiver as of `epoch`.
+
+    `root` is the root hash of the agent's state.
+    """
 
     move: Bytes16
     root: Bytes32

@@ -261,7 +261,11 @@ class Plans(Service):
         self._answers.reply(request_id, self._row(plan), now, out)
 
     def _stop(self, steps: list[Step], why: str, now: Instant, out: Outbox) -> None:
-        """Cancel the tasks of these steps. Queued tasks go first, so that none of them takes a freed agent."""
+        """Cancel the tasks of these plan steps.
+
+        Queued tasks are cancelled first, so that they cannot start on an agent that is freed by cancelling a running
+        task.
+        """
         out.notify(StepsDropped(tuple(step.change for step in steps if step.review is ReviewState.WAITING)))
         tasks = [(task, step) for step in steps if (task := self._store.active(step.task)) is not None]
         for task, step in sorted(tasks, key=lambda pair: pair[0].state is TaskState.RUNNING):

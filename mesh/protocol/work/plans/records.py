@@ -41,7 +41,7 @@ class Step(Struct, array_like=True, kw_only=True):
     warning_codes: tuple[str, ...] = ()
 
     def enter(self, state: TaskState, why: str) -> None:
-        """Set the step's state, and the reason with its code."""
+        """Set the step's state, and store `why` as its error message along with the corresponding error code."""
         self.state = state
         self.error = str(why)
         self.error_code = code_in(why)

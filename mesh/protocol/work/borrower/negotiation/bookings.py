@@ -114,7 +114,7 @@ class HeldBookings(Service):
         return Success(result=self.row(replace(booking, ended=booking.ended or "it was released"), now))
 
     def disown(self, lender: PeerId, id_: bytes, now: Instant, out: Outbox) -> None:
-        """Release a booking that this node has not accepted."""
+        """Tell `lender` to release a booking, unless this node has accepted that booking."""
         if id_ not in self._bookings:
             self._send(lender, (id_,), now, out)
 

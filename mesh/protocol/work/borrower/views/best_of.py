@@ -51,7 +51,7 @@ class BestOf:
         return None if comparison is None else comparison.start
 
     def become_attempt(self, parent: Record, number: int, lender: str) -> None:
-        """Turn this copy of `parent` into one of its attempts, which prefers `lender`."""
+        """Turn this task, a copy of the best-of task `parent`, into an attempt that prefers to run at `lender`."""
         task = self._task
         task.name = f"{parent.name[:50]} attempt {number}".strip()
         task.parent = parent.id

@@ -106,7 +106,10 @@ class LentBookings(Service):
             self._check(now, out)
 
     def _check(self, now: Instant, out: Outbox) -> None:
-        """End the bookings that the policy or the pools no longer allow. Older bookings have priority."""
+        """End the bookings that the federation's policy or the pool configuration no longer allows.
+
+        Older bookings have priority.
+        """
         self._policies = self._context.chain.standing.policies
         kept: list[Booking] = []
         for booking in [one for one in self._bookings.values() if not one.ended]:

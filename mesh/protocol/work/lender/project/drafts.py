@@ -189,7 +189,10 @@ class Drafts(Service):
     def ended(
         self, draft: Draft, ended: RunEnded, result: TaskResult, now: Instant, out: Outbox
     ) -> tuple[Draft, TaskResult]:
-        """Store a run's work. Return the updated draft, and the result without this node's files."""
+        """Save the file changes and usage of an ended run in its draft.
+
+        Return the updated draft, and a copy of the result with this node's files removed.
+        """
         counts = draft.base is not None and (draft.coding_agent or not (result.error or result.lost))
         changes = ended.files if counts and ended.files is not None else draft.changes
         size = draft.size if changes == draft.changes else ended.files_size

@@ -152,7 +152,7 @@ class ReceivedRequests(Service):
             self.change(request, now, out, outcome=request.outcome if request.task in request.cancelled else outcome)
 
     def sent_back(self, request: ReceivedRequest, task: str, comment: str, now: Instant, out: Outbox) -> None:
-        """Record that the owner has asked for a revision of the change of `task`."""
+        """Record that the project owner has sent the change from `task` back for revision."""
         revised = request.revised if request.revised.task == task else Revised(task)
         revised = replace(revised, comments=(*revised.comments, comment[:MAX_COMMENT]), attempts=0, error="")
         self.change(request, now, out, revised=revised, revised_at=request.version + 1)
