@@ -174,7 +174,7 @@ class _NewMachine:
 
 
 class Daemon:
-    """One running node. It builds the node's parts, and executes the operations of the control API."""
+    """A running node. It creates the node's components, and executes the operations of the control API."""
 
     def __init__(
         self,

@@ -18,7 +18,7 @@ _LOGGER = logging.getLogger("zenmesh")
 
 
 def allow_open_files(config: Config) -> None:
-    """Raise the limit on open files to what `config` may need. Log a warning if the system refuses."""
+    """Raise the open file limit to cover the connections and agents in `config`. Log a warning on failure."""
     agents = sum(pool.count for pool in config.agents)
     raise_limit(_OWN + config.limits.max_links + _OF_AN_AGENT * agents, "limits.max_links")
 

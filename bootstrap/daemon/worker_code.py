@@ -22,7 +22,10 @@ _SOURCES = (*_MODULES, ".pyz", ".js", ".mjs", ".cjs", ".ts", ".rb", ".pl", ".pm"
 
 
 def function_of(command: Sequence[str]) -> tuple[str, Sequence[str]]:
-    """Return the `module:function` that a command runs and its import directories, or ("", ()) if it runs none."""
+    """Return the Python function (`module:function`) that `command` runs, and its import directories.
+
+    Return ("", ()) if the command does not run a Python function.
+    """
     is_function = len(command) > 4 and tuple(command[1:4]) == FUNCTION_AGENT
     return (command[4], command[5:]) if is_function else ("", ())
 

@@ -53,7 +53,7 @@ def parse(kind: str, raw: bytes) -> dict[str, str]:
 
 
 def write(path: Path, kind: str, fields: Mapping[str, str]) -> None:
-    """Replace `path` atomically and durably, readable by its owner only. Raises StoreError."""
+    """Write `fields` to `path` atomically and durably. Only the owner can read the file. Raises StoreError."""
     with disk_errors(path):
         replace_file(path, [render(kind, fields)])
 

@@ -74,7 +74,7 @@ class ConfigFile:
         self._text = document.as_string()
 
     def checked(self) -> Config:
-        """Parse the current text. Raises ConfigError."""
+        """Parse and validate the edited text, and return the resulting configuration. Raises ConfigError."""
         return check_config(self._defaults | tomllib.loads(self._text))
 
     def save(self) -> None:

@@ -85,7 +85,7 @@ def occupants(directory: Path) -> list[str]:
 
 
 def occupied(path: Path) -> ConfigError:
-    """Return the error for a path that cannot become a home."""
+    """Return a ConfigError that explains why `path` cannot be used as a new home."""
     rule = "a home requires a new or empty directory: specify a different one with --home"
     if not path.is_dir():
         return ConfigError(str(path), "not a directory", rule)

@@ -342,7 +342,7 @@ class Home:
         return checksummed_file.read(self.ticket_file, "pending join", "remove it and run `zenmesh join` again")
 
     def write_pending_join(self, fields: Mapping[str, str]) -> None:
-        """Save the join's fields (ticket, peer, …; one line each). Raises StoreError."""
+        """Save the fields of a pending join, such as the ticket and the peer, one per line. Raises StoreError."""
         checksummed_file.write(self.ticket_file, "pending join", fields)
 
     def clear_pending_join(self) -> None:
@@ -490,7 +490,10 @@ def private_directory(path: Path) -> Path:
 
 
 def _copy_file(source: str, target: str) -> None:
-    """Copy a file, unless it holds the root key. The copy is private until its mode is set."""
+    """Copy a file, unless it contains the root key.
+
+    The copy is accessible only to its owner until the original's permissions are applied to it.
+    """
     with open(source, "rb") as old:
         if holds_root_key(old.read(MAX_KEY_FILE)):
             return

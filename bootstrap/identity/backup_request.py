@@ -24,7 +24,7 @@ class Request:
 
 
 def write_request(path: Path, request: Request) -> None:
-    """Save a request. Raises StoreError."""
+    """Write a backup node's request to the file `path`. Raises StoreError."""
     fields = {
         "federation": request.federation.hex(),
         "swarm": request.swarm.hex(),

@@ -308,6 +308,6 @@ def _refuse_member(home: Home) -> None:
 
 
 def check_name(field: str, name: str) -> None:
-    """Raise ConfigError unless `name` is a valid name of a swarm or a federation."""
+    """Raise ConfigError unless `name` is a valid swarm name or federation name."""
     if not is_name(name):
         raise ConfigError(field, name, f"a name must be {NAME_RULE}")

@@ -134,10 +134,10 @@ def save_pending_switch(home: Home, leaving: MembershipStatus, to: Ticket | Gene
 
 
 def carries_entries(leaving: MembershipStatus, to: Ticket | Genesis) -> bool:
-    """Return whether the swarm takes its shared memory entries along to the new federation.
+    """Return True if the swarm's shared memory entries should be copied to the new federation.
 
-    It does, unless it was the only member of the old federation and is joining an existing one. In that case, the
-    entries were not written for other swarms to read.
+    They are copied unless the swarm was the only member of the old federation and is joining an existing one. In that
+    case, the entries were never meant to be read by other swarms.
     """
     return not leaving.is_alone or isinstance(to, Genesis)
 

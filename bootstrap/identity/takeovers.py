@@ -96,7 +96,7 @@ def request_of(drafted: Mapping[str, object]) -> Request:
 
 
 def write_request(path: Path, request: Request) -> None:
-    """Save a request. Raises StoreError, or UsageError if the file exists."""
+    """Write a takeover request to the file `path`. Raises StoreError, or UsageError if the file exists."""
     _write(path, REQUEST, _fields(request))
 
 
@@ -118,13 +118,16 @@ def sign(request: Request, root: SigningKey) -> Signature:
 
 
 def write_signature(path: Path, signed: Signature) -> None:
-    """Save a signature. Raises StoreError, or UsageError if the file exists."""
+    """Write a signed takeover request to the file `path`. Raises StoreError, or UsageError if the file exists."""
     fields = {"swarm": signed.swarm.hex(), "signature": signed.signature.hex()}
     _write(path, SIGNED, {**_fields(signed.request), **fields})
 
 
 def read_signatures(paths: Sequence[Path]) -> list[Signature]:
-    """Read signatures. Raises ConfigError, or UsageError if they are for different blocks."""
+    """Read the takeover signatures from the files in `paths`.
+
+    Raises ConfigError if a file is invalid, and UsageError if the signatures are for different takeover requests.
+    """
     found: list[Signature] = []
     for path in paths:
         request, fields = _read(path, SIGNED)

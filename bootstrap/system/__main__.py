@@ -17,7 +17,7 @@ from bootstrap.system.upgrade import Installation
 
 
 def main(action: str, *earlier: str) -> int:
-    """Run an action and return the exit code."""
+    """Perform `action` ("refresh", "keep" or "remove"), and return the exit code."""
     installation = Installation([Path(path).resolve() for path in earlier], _say)
     if action == "remove":
         installation.uninstall_nodes()

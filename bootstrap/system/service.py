@@ -37,7 +37,7 @@ class ServiceState:
 
 
 class Service(ABC):
-    """The service of one home, whether it is installed or not."""
+    """The user service that runs the node of one home. The service is not necessarily installed."""
 
     def __init__(self, home: Path) -> None:
         if not f"{home}{sys.executable}".isprintable():
@@ -52,7 +52,7 @@ class Service(ABC):
 
     @property
     def command(self) -> list[str]:
-        """The command that the manager starts: a shell loads `service.env`, then execs the node."""
+        """The command that the service manager runs. It is a shell that loads `service.env` and execs the node."""
         # Refer to the launcher by module name: its path includes the Python version, which may change later.
         zenmesh = [sys.executable, "-P", "-m", "zenmesh_launcher", "frontends.cli"]
         if current := versions.current():
@@ -92,7 +92,7 @@ class Service(ABC):
     @staticmethod
     @abstractmethod
     def directory() -> Path:
-        """Return the directory of the user's services."""
+        """Return the directory that contains the user's service files."""
 
     @staticmethod
     @abstractmethod
@@ -137,11 +137,11 @@ class Service(ABC):
 
     @abstractmethod
     def remove(self) -> None:
-        """Stop the node, and remove the file."""
+        """Stop the node, and remove the service file."""
 
     @abstractmethod
     def state(self) -> ServiceState:
-        """Return the node's state, as the manager reports it."""
+        """Return the service's state, as reported by the service manager."""
 
     @abstractmethod
     def lingers(self) -> bool | None:

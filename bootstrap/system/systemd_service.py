@@ -150,7 +150,7 @@ class SystemdService(Service):
 
 
 def _quoted(word: str) -> str:
-    """Quote one word for the command line of a unit, where % begins a specifier and $ a variable."""
+    """Quote one argument for a systemd unit's command line, escaping `%` (specifiers) and `$` (variables)."""
     if re.fullmatch(r"[A-Za-z0-9_./-]+", word):
         return word
     return '"' + re.sub(r'[\\"]', r"\\\g<0>", word).replace("%", "%%").replace("$", "$$") + '"'

@@ -53,7 +53,10 @@ class TaskSocket:
         self._listener = trio.SocketListener(trio.socket.from_stdlib_socket(self._server.listen(self._path)))
 
     async def serve(self) -> None:
-        """Serve calls until cancelled, then close all connections so that none carries over to the next borrower."""
+        """Serve API calls until cancelled.
+
+        All connections are then closed, so that none remains open during the next borrower's task.
+        """
         assert self._listener is not None, "the socket must be open before calls are served"
         await self._server.serve(self._listener, self._call)
 

@@ -31,9 +31,9 @@ def plain(line: bytes) -> str:
 
 
 def _seen(line: bytes) -> str:
-    """Return a line's display text, shortened in the middle if necessary.
+    """Return the printable text of an output line. If it is too long, the middle is replaced with an ellipsis.
 
-    The end is kept because an error's cause often follows a long path.
+    The end of the line is kept because the cause of an error often follows a long path.
     """
     text, half = plain(line).strip(), LAST_CHARS // 2
     return text if len(text) <= LAST_CHARS else f"{text[: half - 1]}…{text[-half:]}"

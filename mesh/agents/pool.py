@@ -151,7 +151,7 @@ class Agents:
 
     @property
     def workers(self) -> Mapping[type[msgspec.Struct], Callable[[Any], None]]:
-        """The handler for each order type. No handler blocks."""
+        """A mapping from each type of order that the node sends to its handler. The handlers never block."""
         of_runs = (StopRun, LimitRun, TellRun, AnswerCall, AnswerEffect, CopyRun, FreezeRun, ThawRun, DropRun)
         return {
             ReportAgents: self._report_agents,

@@ -431,7 +431,10 @@ class _Listener:
         return await self._answered(request.method.decode("ascii"), request.target.decode("ascii"), bytes(body))
 
     async def _answered(self, method: str, target: str, body: bytes) -> Answer:
-        """Return the API's answer. An internal error becomes an error response, and affects only this client."""
+        """Handle a request, and return the response.
+
+        An unexpected exception is logged and converted to a 500 response, so that it affects only this client.
+        """
         try:
             answer = await self._answer(method, target, body)
             return replace(answer, bodiless=True) if method == "HEAD" else answer

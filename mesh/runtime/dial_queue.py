@@ -28,7 +28,7 @@ Dial = Callable[[float], Awaitable[bool]]
 
 @dataclass(slots=True)
 class _Patience:
-    """The time for which a dial may continue to occupy one of the dial queue's concurrency slots."""
+    """Tracks how much longer a dial may occupy one of the dial queue's concurrency slots."""
 
     step_s: float = CONNECT_STEP_S
     steps: int = STEPS

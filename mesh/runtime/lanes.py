@@ -110,7 +110,7 @@ class Lane:
         self._news.set()
 
     async def drained(self) -> None:
-        """Wait until everything queued so far was written."""
+        """Wait until all messages queued so far have been written."""
         while self._queue or self._writing:
             self._idle = trio.Event()
             await self._idle.wait()

@@ -60,7 +60,7 @@ class Hosts:
         return search.found
 
     def _search(self, host: str, family: int) -> _Search:
-        """Return the running or recently finished lookup, or start a new one."""
+        """Return the running or recently finished DNS lookup for `host`. If there is none, start one."""
         self._searches = {key: search for key, search in self._searches.items() if not search.stale()}
         if (host, family) in self._searches:
             return self._searches[host, family]

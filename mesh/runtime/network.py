@@ -437,8 +437,8 @@ class Libp2pNetwork:
     async def _try(self, peer: PeerId, addresses: list[str], pause: float, timeout_s: float) -> bool:
         """Dial `addresses` until one connects, and report each failure.
 
-        Each failure is posted as a `DialFailed` event. Its `final` flag is set only on the last failure, and only if
-        that address is direct rather than relayed.
+        Each failure is posted as a `DialFailed` event. The event's `final` flag is set only on the last failure, and
+        only if that address is direct rather than relayed.
         """
         failures = 0
 
@@ -535,7 +535,7 @@ class Libp2pNetwork:
         )
 
     def _listening(self) -> list[str]:
-        """Return the listen addresses, except those that this machine no longer has, as after a DHCP change."""
+        """Return the listen addresses, omitting any that this machine has lost, for example after a DHCP change."""
         addresses = [str(address) for address in self._host.libp2p.get_transport_addrs()]
         return [address for address in addresses if not is_gone((address.split("/")[2], 0))]
 

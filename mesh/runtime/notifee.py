@@ -14,7 +14,7 @@ _TRANSLATED = "/ip6/64:ff9b::"  # the NAT64 prefix that most gateways use (RFC 6
 
 
 class LinkEvents(Protocol):
-    """Receives connection events. No call may block."""
+    """The interface for handling libp2p connection events. Its methods must not block."""
 
     def is_relay(self, peer: PeerId, muxed: Any) -> bool: ...
     def link_up(self, peer: PeerId, muxed: Any, connection: Any) -> object: ...
@@ -76,6 +76,6 @@ def moved(before: str, now: str) -> bool:
 
 
 def _host(address: str) -> tuple[str, str]:
-    """Return the family (ip4 or ip6) and the host. Both are empty for a relayed address."""
+    """Return the IP family ("ip4" or "ip6") and host of a multiaddr, or two empty strings if it is relayed."""
     parts = address.split("/")
     return (parts[1], parts[2]) if parts[1:2] in (["ip4"], ["ip6"]) and carrier_of(address) is None else ("", "")

@@ -57,7 +57,10 @@ class _Relay:
     news: trio.Event = field(default_factory=trio.Event)  # set when addresses or credentials change
 
     def candidates(self) -> list[RelayAddress]:
-        """Return the relay's addresses in the order to try: member tokens first, and rejected tokens last."""
+        """Return the relay's addresses in the order in which they should be tried.
+
+        Addresses with a member token come first, and those whose token was rejected come last.
+        """
         return sorted(self.states, key=lambda one: (self.states[one].code == Code.RELAY_TOKEN_REFUSED, one.guest))
 
 
@@ -224,9 +227,10 @@ async def _read(stream: Any, size: int) -> bytes:
 
 
 async def _rest(stream: Any, news: trio.Event) -> None:
-    """Wait until it is time to resend the token, or until `news` is set.
+    """Wait until it is time to resend the token to the relay, or until the event `news` is set.
 
-    Raises ConnectionError if the stream ends. The relay never sends unsolicited data, so any read means the end.
+    Raises ConnectionError if the stream ends. The relay never sends unsolicited data, so any completed read is
+    treated as the end of the stream.
     """
     ended = False
     with trio.move_on_after(REPEAT_S) as scope:

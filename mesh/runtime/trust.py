@@ -38,7 +38,7 @@ class Trust:
         return peer in self._trusted
 
     def give(self, peer: PeerId) -> None:
-        """Let `peer` send and receive gossip from now on."""
+        """Mark `peer` as trusted, which allows it to send and receive gossip."""
         self._trusted[peer] = None
         if peer in self._visitors:
             self._visitors[peer].trusted.set()

@@ -74,7 +74,7 @@ class FileSystem(Protocol):
         ...
 
     def touch(self, path: Path, when: float) -> None:
-        """Set the file's modification time. A power cut may undo this."""
+        """Set the file's modification time. The change may be lost in a power failure."""
         ...
 
     def open_new(self, path: Path) -> int:
@@ -90,11 +90,11 @@ class FileSystem(Protocol):
         ...
 
     def write(self, handle: int, data: bytes) -> None:
-        """Write all of `data`; it may be torn by a crash."""
+        """Write all of `data` to the file. A crash may leave the data partially written."""
         ...
 
     def start_sync(self, handle: int) -> None:
-        """Hint that `sync` will follow, so that the disk can start writing. This guarantees nothing."""
+        """Hint that `sync` will follow, so that the disk can start writing. This does not ensure durability."""
         ...
 
     def sync(self, handle: int) -> None:

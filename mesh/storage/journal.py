@@ -136,7 +136,7 @@ def _read_salt(raw: bytes, path: str, damage: list[Damage]) -> bytes | None:
 
 
 class _Reader:
-    """Finds good records in the bytes of one segment."""
+    """Finds the valid records in the bytes of one journal segment."""
 
     def __init__(self, raw: bytes, seed: int) -> None:
         self._raw = raw
@@ -170,7 +170,7 @@ class _Reader:
         return there < body_start - offset + int(_RECORD_HEADER.unpack_from(self._raw, offset)[2])
 
     def sequence_at(self, offset: int) -> int:
-        """Return the sequence number of the good record at `offset`."""
+        """Return the sequence number of the valid record at `offset`."""
         number: int = _RECORD_HEADER.unpack_from(self._raw, offset)[1]
         return number
 

@@ -63,7 +63,10 @@ FIRST_OWN_KIND = 0xF0  # kinds from this value up are reserved for the store
 
 
 class Doubt(IntEnum):
-    """How much of the data that this node signed may have been lost. The values are stored, and never reused."""
+    """Describes how much of the data that this node signed may have been lost.
+
+    The numeric values are stored on disk, so they must never be reused.
+    """
 
     NONE = 0
     TAIL = 1  # the last write was torn: it was never sent, unless the cause is bit rot
@@ -355,5 +358,5 @@ def _doubt_mark(doubt: Doubt, torn: bool) -> list[Record]:
 
 
 def _sealed(names: Sequence[str]) -> list[tuple[str, str]]:
-    """Return the sealed files in `names`, each with its suffix."""
+    """Return a (name, suffix) pair for each file in `names` that is a snapshot or a cache file."""
     return [(name, suffix) for name in names for suffix in (SNAPSHOT, CACHE) if name.endswith(suffix)]

@@ -84,7 +84,7 @@ class NatPmp(Router):
 
 
 def _body_of(packet: bytes, opcode: int) -> bytes:
-    """Return the body of an answer packet, or b"" if the packet does not answer `opcode`."""
+    """Return the body of a NAT-PMP response, or b"" if `packet` is not a response to the request `opcode`."""
     if len(packet) < _HEAD.size:
         return b""
     version, answers, result, _ = _HEAD.unpack_from(packet)

@@ -156,7 +156,10 @@ def _prompt_of(value: object) -> str:
 
 
 async def _check(agent: Agent) -> None:
-    """Start the agent and open a session, as a test for `zenmesh lend`. No model request is sent."""
+    """Start the agent and open a session, to verify for `zenmesh lend` that the agent works.
+
+    No model request is sent.
+    """
     place = tempfile.mkdtemp()
     try:
         async with started(agent, Transcript(lambda *_: None), place, place) as connection, asyncio.timeout(CHECK_S):

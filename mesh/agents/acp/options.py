@@ -59,7 +59,7 @@ class Options:
         return option.current_value if option else ""
 
     async def choose(self, name: str, value: str) -> None:
-        """Set the model or the effort. Raises TurnFailed."""
+        """Set the session option `name` (the model or the reasoning effort) to `value`. Raises TurnFailed."""
         option = self._find(name)
         if option is None:
             raise TurnFailed(

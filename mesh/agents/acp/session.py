@@ -33,7 +33,7 @@ _CLIENT = schema.ClientCapabilities(
 
 
 class Listener(Protocol):
-    """Receives what the agent sends during a turn."""
+    """The interface that handles the agent's updates, permission requests and questions during a turn."""
 
     async def update(self, update: object) -> None:
         """Handle a session update."""

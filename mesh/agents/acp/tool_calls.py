@@ -64,7 +64,10 @@ class ToolCall:
         self._pause: asyncio.TimerHandle | None = None
 
     def take(self, update: Update, *, granted: bool = False) -> None:
-        """Apply an update. `granted` means that the call has just been given permission, so it is now running."""
+        """Apply an update to this tool call.
+
+        Set `granted` if the call has just received permission to run, which means that it is now running.
+        """
         if self._ended:
             return
         self._describe(update)
@@ -200,7 +203,7 @@ def _text_of(update: Update) -> str:
 
 
 def _mcp_text(raw_output: Any) -> str:
-    """Return the text of an MCP server's result or error, which Codex passes on as it is."""
+    """Extract the text from an MCP server's result or error, which Codex forwards unchanged."""
     match raw_output:
         case {"result": {"content": [{"text": str(text)}, *_]}} | {"error": {"message": str(text)}}:
             return text

@@ -45,7 +45,10 @@ class Transcript:
 
     @property
     def answer(self) -> str:
-        """The agent's last message. Text between its tool calls appears only in the live output."""
+        """The agent's last message, which is the answer for this turn.
+
+        Text that the agent writes between tool calls is not included, and appears only in the live output.
+        """
         return bounded(self._answer.strip())
 
     def begin(self) -> None:
@@ -106,7 +109,7 @@ class Transcript:
         return choice(options, "allow_once", "allow_always")
 
     def flush(self) -> None:
-        """End the turn: show the unfinished line, and stop the events of all open tool calls."""
+        """End the turn: emit any incomplete line of output, and stop emitting events for open tool calls."""
         self._end_line()
         for call in self._calls.values():
             call.close()

@@ -107,7 +107,7 @@ class Connection:
         await self._send(h11.EndOfMessage())
 
     async def refuse(self, refused: Refused) -> None:
-        """Answer with an error, in a form that the clients of all three vendors can read."""
+        """Send an error response in a format that the Anthropic, OpenAI and Gemini clients can all parse."""
         if self._http.our_state not in (h11.IDLE, h11.SEND_RESPONSE):
             return
         kind = _ERROR_TYPES.get(refused.status, "invalid_request_error")

@@ -61,7 +61,7 @@ async def safe_error(proxy: httpx.Proxy, answer: h11.Response, http: h11.Connect
 
 
 async def _body(http: h11.Connection, far: trio.abc.Stream) -> bytes:
-    """Return the body, or nothing if it is too long or incomplete."""
+    """Read and return the response body. Return b"" if it is too long or incomplete."""
     body = bytearray()
     try:
         while len(body) <= MAX_ERROR:

@@ -234,7 +234,10 @@ def sanitize_message(message: object, key: str) -> str:
 
 
 def _seconds(*texts: object) -> int:
-    """Return the first valid delay in seconds, or 0. A delay looks like "20", "1.5s" or a date."""
+    """Parse `texts` as retry delays, and return the first valid one in seconds, or 0 if none is valid.
+
+    A delay can be a number of seconds, such as "20" or "1.5s", or an HTTP date.
+    """
     for text in map(str, texts):
         with suppress(ValueError, OverflowError):
             dated = ":" in text

@@ -109,7 +109,7 @@ class Inference:
         return Refused(failure.reason)
 
     def _lacks_price(self, model: str) -> UpstreamError | None:
-        """Return an error if a limit in dollars applies and the model has no price."""
+        """Return an error if `model` has no known price, and a spending limit in dollars requires one."""
         unknown = f"the lender has no price for the model {model[:MAX_NAME]!r}"
         if self._prices.of(model) is not None:
             return None

@@ -31,7 +31,7 @@ class UpstreamError(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def summary(self) -> str:
-        """The text for the lender: the reason, with the server's own message."""
+        """The error message to show to the lender: `reason`, followed by the model server's own message, if any."""
         return f'{self.reason}: "{self.words}"' if self.words else self.reason
 
     def __str__(self) -> str:
@@ -114,14 +114,14 @@ class Close(msgspec.Struct, frozen=True, kw_only=True, tag=True):
 
 
 class Opened(msgspec.Struct, frozen=True, kw_only=True, tag=True):
-    """The answer to `Open`: the socket is listening, unless `error` is set."""
+    """The gateway's reply to `Open`. The run's socket is listening, unless `error` is set."""
 
     run: str
     error: str = ""
 
 
 class Spent(RunUsage, frozen=True, kw_only=True, tag=True):
-    """The run's total usage."""
+    """Reports the total model usage of a run so far."""
 
 
 class Waiting(msgspec.Struct, frozen=True, kw_only=True, tag=True):

@@ -36,7 +36,7 @@ class Omission(StrEnum):
 
 
 class Omissions:
-    """The omissions recorded for one run or one pool."""
+    """Records the items that the gateway removed from requests or could not count, for one run or one pool."""
 
     def __init__(self) -> None:
         self._names: dict[Omission, list[str]] = {}
@@ -46,7 +46,10 @@ class Omissions:
         return [kind.value.format(name) for kind, names in self._names.items() for name in names]
 
     def add(self, kind: Omission, name: str) -> str:
-        """Record an omission. Return its sanitized name if it is new, or "" if it is known or over the limit."""
+        """Record an item that the gateway removed or could not count, and return its sanitized name.
+
+        Return "" if the item was already recorded, or if `MAX_NAMES` items of this kind have been recorded.
+        """
         name, known = name if _NAME.fullmatch(name) else "(unnamed)", self._names.setdefault(kind, [])
         if name in known or len(known) >= MAX_NAMES:
             return ""

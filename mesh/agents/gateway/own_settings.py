@@ -187,7 +187,7 @@ def _expanded(place: str, variables: Mapping[str, str]) -> str:
 
 
 def _pairs(program: str, text: str) -> Iterator[tuple[str, str]]:
-    """Yield the keys and values of a file. Raises ValueError."""
+    """Parse `text`, a configuration file of `program`, and yield its (key, value) pairs. Raises ValueError."""
     if program == "pip":
         import configparser  # imported lazily: only a lender needs it
 

@@ -53,7 +53,7 @@ class Prices:
         }
 
     def of(self, model: str, tier: Mapping[str, str] | None = None) -> Price | None:
-        """The price of a model today, or None if it is unknown."""
+        """Return the current price of `model`, or None if it is unknown."""
         names = (model, _AFFIXES.sub("", model)) if len(model) <= MAX_NAME else ()
         if named := [self._named[name] for name in (*names, ANY_MODEL) if name in self._named]:
             return named[0]

@@ -219,7 +219,7 @@ def _check_options(body: Json, access: Access, on_omitted: OnOmitted) -> Json:
 
 
 def _check_content(body: Json, access: Access, on_omitted: OnOmitted) -> None:
-    """Refuse a request that makes the server fetch something, and remove tools that would run at the vendor."""
+    """Reject a request that would make the model server fetch content, and remove vendor-hosted tools."""
     for fields in _objects(body):
         if _names_stored(fields):
             raise Refused("access to files and items stored in the lender's account is not allowed")

@@ -66,7 +66,7 @@ class Waits:
             self._set(Wait(what="model", text=failure.reason))
 
     def close(self) -> None:
-        """End the current wait, because the run makes no more requests."""
+        """Stop reporting the run as waiting for its model. Call this when the run will make no more requests."""
         self._set(None)
 
     def _set(self, wait: Wait | None) -> None:

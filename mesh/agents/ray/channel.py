@@ -48,7 +48,7 @@ class Channel:
         return self._backlog > BACKLOG_BYTES
 
     async def run(self, take: Callable[[msgspec.Struct], None], serve: Serve) -> None:
-        """Hand messages to `take` and requests to `serve`, until the stream ends."""
+        """Read from the stream until it ends, passing each message to `take` and each request to `serve`."""
         received = bytearray()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._write)

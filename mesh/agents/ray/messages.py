@@ -64,7 +64,7 @@ class Lost(Message, frozen=True):
 
 
 class Hello(Message, frozen=True):
-    """The worker's first message, with its `SCHEMA`."""
+    """The Ray worker's first message. It identifies the message schema (`SCHEMA`) that the worker uses."""
 
     schema: str
 
@@ -135,7 +135,7 @@ class Disconnect(Message, frozen=True):
 
 
 class Answer(Message, frozen=True):
-    """The answer to the request with the same number."""
+    """The reply to a request. Its frame has the same number as the request's frame."""
 
     value: Any = None
     error: str = ""

@@ -32,5 +32,8 @@ def programs_of(place: AgentContext) -> dict[str, Path]:
 
 
 def pack_programs(place: AgentContext) -> bytes:
-    """Store the agent's programs as chunks, and return their root. This blocks. Raises OSError and ZenmeshError."""
+    """Store the agent's program files as chunks, and return the root chunk ID.
+
+    This blocks, and raises OSError and ZenmeshError.
+    """
     return files.snapshot(programs_of(place), place.host.chunks, LOGGER.warning)

@@ -59,7 +59,7 @@ _DRIVERS = ("CUDA_DEVICE_ORDER", "LD_LIBRARY_PATH")  # containers find the GPU d
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _Share(Pool):
-    """A pool with only the one agent that runs on this worker."""
+    """A pool that contains a single agent: the one that runs on this Ray worker."""
 
     agent: str
 

@@ -55,7 +55,7 @@ class LiveOutput:
 
     @contextmanager
     def waiting(self, what: Awaited, text: str = "") -> Iterator[None]:
-        """Tell the borrower that the run waits for `what` during this block."""
+        """Report to the borrower that the run is waiting for `what`, for the duration of the `with` block."""
         self.emit(Wait(what=what, text=text))
         try:
             yield
@@ -63,7 +63,7 @@ class LiveOutput:
             self.emit(Wait(what=what, text=text, over=True))
 
     def write(self, kind: str, data: bytes) -> None:
-        """Append output of one kind."""
+        """Append `data` to the run's live output. `kind` identifies the type of output, such as "stdout"."""
         *lines, begun = (self._begun.pop(kind, b"") + data).split(b"\n")
         if len(begun) > LINE_BYTES:
             lines.append(begun)

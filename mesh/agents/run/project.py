@@ -70,7 +70,7 @@ exit $status
 
 
 class _Inputs(NamedTuple):
-    """The inputs that a setup's result depends on."""
+    """The inputs that determine the result of a project's setup command."""
 
     key: str
     files: dict[bytes, bytes]  # maps each input file to its hash
@@ -249,7 +249,7 @@ class ProjectSteps:
         return [root.origin, sent if self._order.works_on else root.rules]
 
     def _system(self) -> list[object]:
-        """Describe the lender's inputs to a setup: the image or system, tools, indexes and environment."""
+        """Return the lender-side inputs of the setup command: the image or system, tools, indexes and environment."""
         pool, image = self._context.setup.pool, self._context.setup.image
         variables = [os.environb.get(os.fsencode(name)) for name in pool.environment]
         parts: list[object] = [image.name if image else pool.tools, pool.readable, pool.indexes, variables]

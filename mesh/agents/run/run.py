@@ -122,7 +122,7 @@ class Run:
 
     @property
     def caps(self) -> files.Caps:
-        """Return the size limits for packing."""
+        """Return the size limits that apply when the run's files are packed."""
         return self._files.caps
 
     @property
@@ -164,7 +164,7 @@ class Run:
         self.stop(reason)
 
     def end(self, outcome: RunEnded) -> None:
-        """Set the outcome, unless one is already set."""
+        """Set the run's outcome, unless it already has one."""
         self.outcome = self.outcome or outcome
         self._context.changes.notify()
 
@@ -226,7 +226,7 @@ class Run:
             context.report(noted)
 
     async def restore(self, checkpoint: bytes, *, with_work: bool) -> None:
-        """Fill the directories from a checkpoint. Call this before the agent's process starts."""
+        """Restore the agent's directories from a checkpoint. Call this before the agent's process starts."""
         try:
             await in_thread(self._files.check_room, checkpoint)
             await in_thread(partial(self._context.workspace.restore, checkpoint, with_work=with_work))

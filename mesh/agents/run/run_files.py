@@ -112,7 +112,7 @@ class RunFiles:
         return "" if self.about.state in (None, self._order.state) else OTHER_WORKSPACE
 
     def key(self, *name: object) -> Key:
-        """Return the cache key for `name`, within this borrower and pool."""
+        """Return the cache key for `name`, scoped to this run's borrower and pool."""
         return Key.of(self._order.borrower, self._context.pool.type, self._context.pool.preset, *name)
 
     # before the agent
@@ -293,7 +293,7 @@ class RunFiles:
         return None
 
     def edited(self) -> list[bytes]:
-        """Return the files that differ from what was sent. This blocks."""
+        """Return the paths of the files that differ from those that the borrower sent. This blocks."""
         changes, contents = self.changes(), Contents(self._store)
         sent = Entries(self._order.files or b"", self._store)
         return [*map(os.fsencode, files.deleted(changes, self._store))] + [
@@ -397,7 +397,7 @@ class RunFiles:
         self.release()
 
     def release(self) -> None:
-        """Release the workspace, if it is held."""
+        """Release this run's hold on the conversation's workspace, if it has one."""
         if self.hold is not None:
             self._context.host.warm.release(self.hold)
             self.hold = None

@@ -44,7 +44,7 @@ def settings_in(task: Path) -> Settings:
 
 
 def restore(task: Path, settings: Mapping[bytes, tuple[int, bytes]]) -> None:
-    """Write back the settings that `settings_in` returned."""
+    """Restore the git configuration and hooks that `settings_in` returned to the repository in `task`."""
     for path, (mode, contents) in settings.items():
         with suppress(OSError), opened(task) as top, parent_of(top, path, made=[]) as (parent, name):
             with suppress(FileNotFoundError):

@@ -32,9 +32,10 @@ async def run_step(context: AgentContext, command: Sequence[str], show: Show, **
 def started(
     context: AgentContext, command: Sequence[str], space: Workspace | None = None, **variables: str
 ) -> AbstractAsyncContextManager[Process]:
-    """Start a command without input, in the agent's directories or in `space`. Raises OSError.
+    """Return a context manager that runs `command` in the sandbox, with no input. Raises OSError.
 
-    All its processes are killed when the block exits.
+    The command uses the workspace `space` if it is given, and the agent's own directories otherwise. All of the
+    command's processes are killed when the block exits.
     """
     return _started(context, context.setup, command, space or context.workspace, variables)
 
@@ -58,7 +59,7 @@ async def _started(
 
 
 async def follow(process: Process, show: Show) -> Ended:
-    """Pass the process's output to `show`, and return how it ended."""
+    """Pass the process's output to `show` until the process exits, and return its exit status as an `Ended`."""
 
     async def read(stream: trio.abc.ReceiveStream) -> None:
         async for part in stream:

@@ -94,7 +94,7 @@ def script_of(command: Sequence[str]) -> int | None:
 
 
 def obstacle(program: str, *arguments: str) -> str:
-    """Return why `program` cannot be started, or "" if no obstacle is known."""
+    """Return the reason why `program` cannot be started, or "" if no problem is detected."""
     found = shutil.which(program)
     if found is None and os.path.isfile(program):
         return f"{program!r} is not executable by the node's user: run `chmod +x` on it"

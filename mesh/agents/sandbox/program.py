@@ -135,7 +135,7 @@ class Setup:
 
     @property
     def keeps(self) -> Retention:
-        """Which of an agent's directories are kept after a task."""
+        """The `Retention` policy that determines which of an agent's directories are kept after a task."""
         if keeps_process(self.pool):
             return Retention.WORK
         return Retention.NOTHING if self.pool.runs_code and not self._has_fixed_paths else Retention.TOP
@@ -149,7 +149,7 @@ class Setup:
         return bool(self.pool.coding_agent and self.pool.warm_s) and self._closed
 
     def obstacle(self) -> str:
-        """Return why no process can start now, or "" if no obstacle is known."""
+        """Return the reason why the pool's processes cannot currently start, or "" if no problem is detected."""
         if self.pool.closed and self.sandbox.problem:
             return f"it requires the closed sandbox, but {self.sandbox.problem}: {self.sandbox.remedy}"
         return obstacle(*self.pool.command)

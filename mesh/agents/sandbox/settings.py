@@ -150,7 +150,10 @@ def _is_public(kind: str, url: str) -> bool:
 
 
 def _texts(task: Path, paths: Collection[bytes], names: tuple[bytes, ...], most: int) -> Iterator[str]:
-    """Yield the text of the shallowest files with these names. Symlinks are not followed."""
+    """Yield the contents of up to `most` files whose name is in `names`, least deeply nested first.
+
+    Symlinks are not followed.
+    """
     found = [path for path in paths if path.endswith(names) and os.path.basename(path) in names]
     for path in sorted(found, key=lambda one: (one.count(b"/"), one))[:most]:
         with suppress(OSError), opened(task) as top, parent_of(top, path) as (parent, name):

@@ -370,7 +370,10 @@ def _supervise_in_thread(handles: list[int]) -> list[threading.Thread]:
 
 
 def _refuse(handles: list[int], error: Exception) -> None:
-    """Report that one agent failed to start. The fork server must not crash, or all sandboxes would die with it."""
+    """Report to the node that an agent failed to start.
+
+    This ignores write errors, because a crash of the fork server would kill all sandboxes.
+    """
     with contextlib.suppress(OSError):
         os.write(handles[-1], marshal.dumps({"status": 127, "failure": _cannot_start(error)}))
     _close(handles)
@@ -484,7 +487,10 @@ def _word(control: socket.socket) -> bytes:
 
 
 def _pause(tree: _Tree, control: socket.socket) -> str:
-    """Keep the agent stopped until the node sends RESUME. Return "", or the reason why it must be killed."""
+    """Pause the agent's processes until the node sends RESUME.
+
+    Return the reason if the agent must be killed, and "" otherwise.
+    """
     deadline, before = time.monotonic() + _PAUSE_S, None
     while (still := _stand_still(tree)) is None or still != before:  # one scan may miss a process being forked
         if time.monotonic() > deadline:
@@ -633,7 +639,10 @@ def _listed(directory: str) -> list[str]:
 
 
 def _excess(tree: list[int], memory: int, processes: int, disk: int) -> str:
-    """Describe the limit that the agent has exceeded, if any. A limit of 0 means no limit."""
+    """Return a message that describes the resource limit that the agent has exceeded, if any.
+
+    A limit of 0 means unlimited.
+    """
     # Two of the processes are bubblewrap's.
     if 0 < processes < len(tree) and len(tree) - sum(map(_is_sandbox, tree[:2])) > processes:
         return f"the task ran more than {processes} processes"

@@ -53,7 +53,7 @@ def only_adds_tests(path: str, edit: Edit, check: str) -> bool:
 
 
 def _split(text: str) -> tuple[set[tuple[str, ...]], list[str]]:
-    """Return the file's imports, and its other non-empty lines."""
+    """Split the source code `text` into a set of its imports and a list of its other non-empty lines."""
     text = "\n".join(map(str.rstrip, text.splitlines()))
     imports = {words for statement in _IMPORT.findall(text) for words in _imported(_COMMENT.sub("", statement))}
     return imports, list(filter(None, _IMPORT.sub("", text).split("\n")))

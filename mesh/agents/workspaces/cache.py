@@ -152,7 +152,7 @@ class Cache:
             self.touch(entry)
 
     def take(self, path: Path, target: Path) -> bool:
-        """Move the entry at `path` out to `target`. Return False if there is none, or it cannot be moved."""
+        """Move the cache entry at `path` to `target`. Return False if it does not exist or cannot be moved."""
         with self._moving:
             if (entry := self.get(path)) is None:
                 return False
@@ -180,7 +180,7 @@ class Cache:
             self._notify()
 
     async def measure(self, entry: Entry) -> int:
-        """Return the size of `entry`."""
+        """Return the disk usage of `entry` in bytes, measuring it if it is not known yet."""
         if entry.size is None:
             entry.size = await in_thread(size_of, entry.path)
         return entry.size

@@ -47,7 +47,7 @@ _MAX_BASELINE = 256 << 20  # bytes
 
 
 class Retention(Enum):
-    """Which directories are kept from one task to the next."""
+    """Specifies which of an agent's directories are kept between tasks."""
 
     WORK = auto()  # `work`, and whatever else is in `top`
     TOP = auto()  # the rest of `top` without `work`, because `top` may be a directory of the lender
@@ -320,13 +320,13 @@ class Workspace:
                 write_pieces(handle, [b"\n", *map(rule_for, paths)])
 
     def checkpoint(self, tell: Tell, caps: files.Caps, *, with_work: bool) -> tuple[bytes, int]:
-        """Pack everything that the run needs to resume on another node, and return its root and size."""
+        """Pack everything that the run needs to resume on another node. Return the root chunk ID and the size."""
         paths = [*self._of_task, self._baseline_file, *([self.work] if with_work else [])]
         root = files.snapshot({path.name: path for path in paths if os.path.lexists(path)}, self._store, tell, caps)
         return root, files.size_of(root, self._store)
 
     def pack(self, directory: Path, tell: Tell, caps: files.Caps) -> bytes:
-        """Pack `directory`, and return its root. For `task`, only the changes are packed."""
+        """Pack `directory`, and return its root chunk ID. For the `task` directory, only the changes are packed."""
         if directory == self.task:
             return files.pack_changes(directory, self._store, self.baseline, tell, caps)
         return files.snapshot(directory, self._store, tell, caps)

@@ -137,7 +137,7 @@ class MeshPubsub(Pubsub):
 
 
 def _control_cost(rpc: RPC) -> int:
-    """Return how many messages an RPC's subscriptions and control entries count as for rate limiting."""
+    """Return the rate limit cost of an RPC's subscriptions and control entries, as a number of messages."""
     control = rpc.control
     with_ids: tuple[Any, ...] = control.ihave, control.iwant, control.idontwant
     entries = sum(map(len, (rpc.subscriptions, control.graft, control.prune, *with_ids)))

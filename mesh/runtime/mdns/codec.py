@@ -96,7 +96,7 @@ class Announcement:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Packet:
-    """The relevant content of a packet. `refused` counts invalid announcements."""
+    """The parts of an mDNS packet that are relevant to this node. `refused` counts invalid announcements."""
 
     query: Query | None = None
     announcements: tuple[Announcement, ...] = ()

@@ -156,7 +156,7 @@ class RelayServer:
             await self._hang_up(peer, lambda muxed: muxed is stream.muxed_conn)
 
     async def _judge(self, peer: PeerId, stream: Any, request: AdmissionRequest) -> AdmissionReply:
-        """Decide an admission request and apply the result."""
+        """Accept or refuse a node's admission request, update the relay's state accordingly, and return the reply."""
         verdict = self._places.ask(peer, request, int(time.time() * 1000))
         if verdict.learnt is not None:
             self._save(verdict.learnt)

@@ -56,7 +56,7 @@ def intercepted_hosts(kind: str) -> tuple[str, ...]:
 
 
 def is_public(kind: str, url: str) -> bool:
-    """Return True if `url` is the public index of this kind. Raises ValueError."""
+    """Return True if `url` points to the public index for `kind`, such as PyPI for "pypi". Raises ValueError."""
     return urlsplit(url).netloc in INDEX_HOSTS[kind]
 
 

@@ -22,7 +22,7 @@ class Source(Protocol):
     url: httpx.URL
 
     async def page(self, url: httpx.URL, accept: str) -> Page | None:
-        """Return a page, or None if the index lacks it. Raises Refused and httpx.HTTPError."""
+        """Fetch the index page at `url`, or return None if it does not exist. Raises Refused and httpx.HTTPError."""
 
 
 # The candidate responses for a public URL, most likely first: a page, or a URL where the mirror may have the file.

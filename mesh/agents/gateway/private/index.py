@@ -128,7 +128,7 @@ class Index:
         return None
 
     async def page(self, url: httpx.URL, accept: str) -> Page | None:
-        """Return a page, or None if the index lacks it. Raises Refused and httpx.HTTPError."""
+        """Fetch the index page at `url`, or return None if it does not exist. Raises Refused and httpx.HTTPError."""
         headers = [*self.login, (b"accept", accept.encode()), (b"accept-encoding", b"gzip")]
         for _ in range(MAX_REDIRECTS):
             body = bytearray()

@@ -23,7 +23,7 @@ _FEWEST_RUNS = 4  # runs of digits or letters that do not form a word
 
 
 def tokens_in(url: str) -> list[str]:
-    """Return the parts of the path that count as tokens."""
+    """Return the path segments of `url` that appear to be access tokens."""
     parts = url.split("/")[3:]
     pairs = zip(["", *parts], parts, strict=False)
     return [part for before, part in pairs if _PART.fullmatch(part) and (before in _ANNOUNCING or _is_random(part))]

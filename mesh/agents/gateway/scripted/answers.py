@@ -68,7 +68,7 @@ class Request:
 
     @property
     def text(self) -> str:
-        """The whole conversation, as JSON."""
+        """The whole conversation in the request, serialized as JSON."""
         return json.dumps([self.body.get(name) for name in ("messages", "input", "contents")], ensure_ascii=False)
 
     @property

@@ -40,7 +40,7 @@ _RECORD = "image.json"
 
 
 class Stored(msgspec.Struct, frozen=True):
-    """The record of an unpacked image."""
+    """The metadata of an unpacked container image: its name, size on disk and environment variables."""
 
     name: str
     size: int  # bytes on disk
