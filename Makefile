@@ -126,10 +126,24 @@ test-all: test
 	$(BIN)/coverage report --fail-under=100
 	@$(MAKE) --no-print-directory test-long
 
+# Tests of real nodes often wait for timers. The simulations use that idle time, at a lower priority so that they do
+# not delay the nodes. The examples start when one of the first two stages has finished.
+SIMULATED := tests/simulation tests/laws $(PROTOCOL)
+.PHONY: test-long-nodes test-long-simulated test-long-examples
+
 test-long: $(READY)
-	$(STAGE) "make test-long" $(PYTEST) -n $$((2 * $(JOBS))) $(BY_FILE) -m "$(ANY_USER) and long" \
-		tests $(addprefix --ignore=,$(INTEROP))
-	$(STAGE) examples $(PYTEST) -n $$(($(JOBS) + 1)) -m long examples
+	$(STAGE) "make test-long" $(MAKE) --no-print-directory --keep-going --jobs=2 \
+		test-long-nodes test-long-simulated test-long-examples
+
+test-long-nodes: $(READY)
+	$(STAGE) nodes $(PYTEST) -n $$((2 * $(JOBS))) $(BY_FILE) -m "$(ANY_USER) and long" \
+		tests $(addprefix --ignore=,$(INTEROP) $(SIMULATED))
+
+test-long-simulated: $(READY)
+	$(STAGE) simulated nice -n 5 $(PYTEST) -n $(JOBS) $(BY_FILE) -m "$(ANY_USER) and long" $(SIMULATED)
+
+test-long-examples: $(READY)
+	$(STAGE) examples $(PYTEST) -m long examples
 
 test-root: $(READY)
 	$(STAGE) "make test-root" $(PYTEST) -n $$((2 * $(JOBS))) --dist worksteal --no-skips \

@@ -19,7 +19,8 @@ from tests.support.processes import zenmesh
 def digest_elsewhere(*arguments: str) -> str:
     """Return the digest from a new interpreter, whose hash seed differs from this one's."""
     hash_seed = "1" if os.environ.get("PYTHONHASHSEED") == "0" else "0"
-    return str(zenmesh("chaos", *arguments, "--json", env={"PYTHONHASHSEED": hash_seed}).json["trace_digest"])
+    ran = zenmesh("chaos", *arguments, "--json", env={"PYTHONHASHSEED": hash_seed}, patience_s=600)
+    return str(ran.json["trace_digest"])
 
 
 @pytest.mark.processes
