@@ -8,6 +8,7 @@ from chaos.scenarios.actions import AnyAction, Crash, Cut, Pause, Propose, Start
 from chaos.scenarios.scenario import Scenario
 from chaos.simulator.runner import Report, run
 from chaos.simulator.trace import Kind
+from tests.support.cases import in_soak
 from tests.support.caught import scenario_of
 
 FAILED_WITHIN_S = 9
@@ -40,7 +41,7 @@ def told(report: Report, what: str, who: str | None = None) -> list[tuple[float,
     ]
 
 
-@pytest.mark.parametrize("swarms", [3, 4, 7])
+@pytest.mark.parametrize("swarms", [3, 7, *in_soak(4)])
 def test_a_killed_queen_is_failed_everywhere_and_replaced_in_time(swarms: int) -> None:
     writes = [Write(at_ms=1_000 * number, host="s2", key=f"k{number}") for number in range(1, 9)]
     report = run(story(*writes, Crash(at_ms=KILLED_MS, host="s2"), swarms=swarms), keep=True)

@@ -31,6 +31,7 @@ from chaos.simulator.trace import Kind
 from chaos.simulator.world import World
 from mesh.protocol.effects import Effect, RecordKind
 from mesh.storage.store import Doubt, Recovered
+from tests.support.cases import in_soak
 
 Vote = tuple[int, str, str, int]  # at, host, kind, height
 
@@ -284,7 +285,7 @@ def test_certificates_end_while_queens_decide(
     assert min(len(chain.standing.outcomes) for chain in chains) >= 6, "all but what the expired proposed too late"
 
 
-@pytest.mark.parametrize("every", [4, 10])
+@pytest.mark.parametrize("every", [4, *in_soak(10)])
 def test_a_host_that_was_away_syncs_to_the_decided_state(every: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """One host is down most of the time, and another loses its disk. The checkers verify that both reach the replayed
     state.

@@ -32,6 +32,6 @@ def with_requests(seed: int) -> Scenario:
     return replace(scenario, owners=owners, actions=tuple(sorted(actions, key=lambda action: action.at_ms)))
 
 
-@pytest.mark.parametrize("seed", [1, 2, 27, *in_soak(*range(28, 51))])
+@pytest.mark.parametrize("seed", [27, *in_soak(1, 2, *range(28, 51))])
 def test_requests_break_no_invariant(seed: int) -> None:
     assert run(with_requests(seed)).violation is None

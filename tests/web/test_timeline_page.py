@@ -12,6 +12,7 @@ from chaos.checkers import Violation
 from chaos.scenarios.actions import Action, Crash, Cut, Pause, Start, Write
 from chaos.scenarios.scenario import Scenario
 from chaos.simulator.runner import run
+from tests.support.cases import in_soak
 from tests.support.web import chromium, faults_of
 
 pytestmark = pytest.mark.chromium
@@ -55,7 +56,7 @@ def show(page: Page, scenario: Scenario, *violations: Violation) -> None:
     expect(page.locator("canvas[data-violations]")).to_have_attribute("data-violations", str(len(violations)))
 
 
-@pytest.mark.parametrize("swarms", [3, 10])
+@pytest.mark.parametrize("swarms", [3, *in_soak(10)])
 def test_lanes_arrows_and_a_violation_are_drawn_and_its_text_stays_text(page: Page, swarms: int) -> None:
     show(page, Scenario(seed=1, swarms=swarms, name="seen", actions=FAULTS, faults_s=10, settle_s=2), BROKEN)
     canvas = page.locator("canvas[data-arrows]")
