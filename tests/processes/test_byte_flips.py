@@ -128,7 +128,7 @@ def test_a_damaged_journal_is_repaired_from_the_others(tmp_path: Path) -> None:
         data[len(data) // 2] ^= 1
         journal.write_bytes(data)
         homes[2].run()
-        homes[2].wait_until(lambda status: not status["read_only"], "its own log back from the others", 40)
+        homes[2].wait_until(lambda status: not status["read_only"], "its own log back from the others")
         agree(homes)
         homes[2].put("after", 1)
         homes[0].wait_for("after", {"gamma": 1})

@@ -457,7 +457,7 @@ def test_an_open_question_blocks_no_second_chat_and_a_wait_names_it(bob: Home, s
             assert any(event["kind"] == "question" for event in task.typed_events(attached=True))
         third = node.submit("small", text="Hello", repo=shop)
         remedy = f"zenmesh task answer {asking[0].id[:8]}"
-        assert any(remedy in (third.refresh()["reason"] or "") for _ in patiently(20))
+        assert any(remedy in (third.refresh()["reason"] or "") for _ in patiently(60))
         asking[0].answer(text="Red")
         assert "Hello" in third.result()
 

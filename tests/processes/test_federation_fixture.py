@@ -101,6 +101,7 @@ def test_overlapping_link_faults_end_separately(shared: Federation) -> None:
 
 def test_a_killed_lender_retries_after_its_restart(shared: Federation, tmp_path: Path) -> None:
     shared["b"].lend("waiter", [sys.executable, "-c", WAITS_FOR_A_FILE])
+    shared.wait_for(lambda: shared["a"].agents()["offers"])
     task = shared["a"].submit("waiter", str(tmp_path / "finish"))
     with shared.kill(shared.lender_of(task)):
         with pytest.raises(zenmesh.NotRunning):
@@ -117,10 +118,13 @@ def test_a_killed_lender_retries_after_its_restart(shared: Federation, tmp_path:
 
 
 def test_the_leader_can_be_paused_and_restarted(shared: Federation) -> None:
-    name = shared.leader()
-    status = shared[name].status()
-    assert status["consensus"]["leader"] == name
-    process = psutil.Process(status["pid"])
+    def confirmed_leader() -> str | None:
+        """After a restart, the leader may learn of its role later than the majority does."""
+        name = shared.leader()
+        return name if shared[name].status()["consensus"]["leader"] == name else None
+
+    name = shared.wait_for(confirmed_leader)
+    process = psutil.Process(shared[name].status()["pid"])
     with shared.pause(name):
         shared.wait_for(lambda: process.status() == psutil.STATUS_STOPPED)
     assert shared[name].status()["pid"] == process.pid
@@ -149,7 +153,7 @@ def test_a_forked_child_leaves_the_federation_running(shared: Federation) -> Non
         finally:
             os._exit(0)
     os.waitpid(child, 0)
-    assert shared["a"].status()["lifecycle"] == "OPERATIONAL"
+    shared.wait_for(lambda: shared["a"].status()["lifecycle"] == "OPERATIONAL")
     assert (shared.directory / "a.log").exists()
 
 

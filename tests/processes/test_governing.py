@@ -15,7 +15,7 @@ from bootstrap.client.verify import NotProven, verify
 from bootstrap.home.home import read_genesis
 from mesh.protocol.commands import FailureKind
 from tests.support.commands import conforms
-from tests.support.processes import Federation, Home, Status, agree, patiently, zenmesh
+from tests.support.processes import Federation, Home, Status, agree, zenmesh
 
 pytestmark = pytest.mark.processes
 
@@ -187,10 +187,8 @@ def test_member_is_expelled_reinstated_and_leaves(tmp_path: Path) -> None:
         delta.wait_until(lambda status: "have expelled this swarm" in str(status["read_only"]), "to know it")
         assert delta.cli("memory", "put", "k", "1", check=False).code == FailureKind.REJECTED
         alpha.cli("reinstate", "delta", "--reason", "it was a mistake", "--wait")
-        for _ in patiently(40.0):
-            if alpha.states()["delta"] == "ACTIVE":
-                break
-        delta.wait_until(lambda status: not status["read_only"] and status["consensus"]["voting"], "its vote", 40.0)
+        alpha.wait_until(lambda _: alpha.states()["delta"] == "ACTIVE", "delta's reinstatement")
+        delta.wait_until(lambda status: not status["read_only"] and status["consensus"]["voting"], "its vote")
         assert delta.propose("--wait").json["tally"]["total"] == 4
         left = delta.cli("leave")
         conforms(left.json, "leave")

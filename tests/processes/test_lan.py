@@ -84,7 +84,7 @@ def test_members_discover_each_other_by_mdns(tmp_path: Path, version: int, offer
 def test_both_sides_converge_after_a_partition_heals(tmp_path: Path, version: int) -> None:
     with Lan(3, ipv4=version == 4, ipv6=version == 6) as lan, federation_on(lan, tmp_path, version) as homes:
         lan.partition([0], [1, 2])
-        homes[0].wait_until(lambda status: status["lifecycle"] == "RECOVERING", "notice the partition", 30)
+        homes[0].wait_until(lambda status: status["lifecycle"] == "RECOVERING", "notice the partition")
         homes[0].put("here", 1)
         homes[1].put("there", 2)
         ends = time.monotonic() + PARTITION_S

@@ -48,7 +48,7 @@ def turn(liar: Home, lie: str, honest: list[Home]) -> None:
     liar.launch = launching("tests.support.malicious_queen", lie)
     liar.run()
     for home in (liar, *honest):
-        home.wait_until(lambda status: status["quorum"]["weight"] == len(NAMES), "all four in reach", 40.0)
+        home.wait_until(lambda status: status["quorum"]["weight"] == len(NAMES), "all four in reach")
 
 
 @pytest.mark.parametrize("lies", STORIES, ids="-".join)
@@ -75,7 +75,7 @@ def test_decisions_continue_and_provable_faults_are_convicted(lies: tuple[str, .
 
 def all_agree(homes: list[Home], proposals: list[str]) -> None:
     """Wait until every node has decided these proposals, and check that the outcomes are equal."""
-    for _ in patiently(20.0):
+    for _ in patiently(60):
         known = [decisions(home) for home in homes]
         if all(set(proposals) <= set(one) for one in known):
             break

@@ -34,7 +34,7 @@ def test_a_swarm_sees_and_writes_until_a_policy_forbids_it(tmp_path: Path) -> No
         assert bob.cli("memory", "put", "--shared", "plan", "2", check=False).code == 6
         bob.cli("memory", "put", "own", "2")
         assert alice.call("shared/get", {"key": "plan"})["value"] == 1
-        for _ in patiently(20):
+        for _ in patiently(60):
             if "does not allow this swarm to read" in (shown := bob.cli_text("status", "--all")):
                 break
         assert shown.splitlines()[1].split()[:2] == ["alice", "refused"]

@@ -70,6 +70,9 @@ class Users:
         decided = voter.call("propose", asked)
         assert decided["status"] == "APPROVED"
         self.proposals.append(decided["proposal"])
+        self._worker.wait_until(
+            lambda _: voter.name in [row["swarm"] for row in self._worker.call("agents")["offers"]], "the offer"
+        )
         task = self._worker.cli("task", "submit", "--type", "echo", "--to", voter.name, "--text", "ping", "--wait")
         assert task.json["state"] == "DONE"
 

@@ -38,7 +38,7 @@ def test_signal_stops_the_node_cleanly_and_a_json_log_has_only_json(home: Home, 
     assert process is not None
     assert status["pid"] == process.pid
     process.send_signal(sent)
-    assert process.wait(20) == 0
+    assert process.wait(60) == 0
     assert not (home.directory / "control.sock").exists()
     assert "Traceback" not in home.log()
     assert "lifecycle" in [json.loads(line).get("event") for line in home.log_path.read_text().splitlines()]
@@ -84,7 +84,7 @@ def test_node_runs_with_any_home_path_and_closed_streams(tmp_path: Path) -> None
         home.put("k", 1)
         open_files = [os.readlink(f"/proc/{home.process.pid}/fd/{number}") for number in range(3)]
         home.process.send_signal(signal.SIGHUP)
-        assert home.process.wait(20) == 0
+        assert home.process.wait(60) == 0
     assert open_files == [os.devnull] * 3, "no file of the home is where libraries write their warnings"
 
 

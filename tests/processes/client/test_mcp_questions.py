@@ -62,4 +62,5 @@ def test_questions_are_charged_once_and_end_with_their_call(tmp_path: Path, monk
         typed(home, "lend", "api-dev", "--works-on", api, "--", "sh")
         node = zenmesh.Client(home.directory)
         anyio.run(session)
+        home.wait_until(lambda _: not {"QUEUED", "RUNNING"} & set(states()), "the end of all questions")
         assert states() == ["CANCELLED", "DONE", "CANCELLED", "DONE"], "the client closed, or cancelled its call"
