@@ -17,6 +17,7 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from bootstrap.home.home import Home
+from tests.support.cases import in_soak
 from tests.support.commands import Machine
 from tests.support.processes import Federation
 from tests.support.small_forge import SmallForge
@@ -165,7 +166,7 @@ def world(home, tmp_path, monkeypatch, seed):
     return world
 
 
-@pytest.mark.parametrize("seed", [0, 1, 2, *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(3, 30))])
+@pytest.mark.parametrize("seed", [0, 1, *in_soak(*range(2, 30))])
 def test_a_fix_starts_from_the_head_and_pushes_nothing_else(world, seed):
     world.open(OPENERS[seed % len(OPENERS)])
     for _ in range(ROUNDS):
