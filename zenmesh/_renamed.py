@@ -688,7 +688,7 @@ def _load(name: str, module: str = "") -> Any:
 
 
 def _method(function: str) -> Callable[[Any], object]:
-    """Return a function that binds an object to a function that was its method."""
+    """Return a getter that exposes `function`, which used to be a method, as a bound method of an object."""
     return lambda owner: partial(_load(function), owner)
 
 
@@ -703,7 +703,7 @@ def _service(kind: str, attribute: str = "") -> Callable[[Any], object]:
 
 
 def _of_cache(method: str) -> Callable[[Any], object]:
-    """Return a function that reads a method which has moved to the cache of the lender's directories."""
+    """Return a getter that forwards calls to `method`, which has moved to the lender's directory cache."""
     return lambda kept: lambda *given, **named: getattr(kept._cache, method)(*given, **named)
 
 
@@ -919,7 +919,7 @@ PARAMETERS = {
 
 
 def _accepting(function: Callable[..., object], old: str, new: str) -> Callable[..., object]:
-    """Wrap `function` so that it also accepts the keyword argument `new` by the name `old`."""
+    """Wrap `function` so that it accepts `old` as an alias for the keyword argument `new`."""
 
     @wraps(function)
     def call(*given: object, **named: object) -> object:
@@ -932,20 +932,24 @@ def _accepting(function: Callable[..., object], old: str, new: str) -> Callable[
 
 
 def in_new_folder(module: str) -> str:
-    """Return the name of a module after the move of its folder."""
+    """Return the current name of a module whose package may have moved."""
     folder = ".".join(module.split(".")[:2])
     return FOLDERS.get(folder, folder) + module.removeprefix(folder)
 
 
 class _Alias(SourceFileLoader):
-    """Loads a module under its old name: both names give the same object."""
+    """Loads a module under its old name. The old and the new name refer to the same module object."""
 
     def __init__(self, old: str, new: str) -> None:
         super().__init__(old, __file__)
         self._new = new
 
     def spec(self) -> ModuleSpec:
-        """`python -m` makes the origin `__file__`. Some libraries read that of each frame."""
+        """Return the module spec for the alias.
+
+        The spec needs an origin, because `python -m` uses it as `__file__`, and some libraries read `__file__` for
+        every stack frame.
+        """
         return ModuleSpec(self.name, self, origin=self.path)
 
     def exec_module(self, module: ModuleType) -> None:
@@ -957,7 +961,7 @@ class _Alias(SourceFileLoader):
 
 
 class _Package(SourceFileLoader):
-    """Loads a package that was a module, and finds the names of that module on demand."""
+    """Loads a package that used to be a single module, and resolves that module's attributes on demand."""
 
     def exec_module(self, module: ModuleType) -> None:
         def find(name: str) -> object:
@@ -970,7 +974,7 @@ class _Package(SourceFileLoader):
 
 
 class _Renaming(SourceFileLoader):
-    """Loads a module, and finds its old names on demand."""
+    """Loads a module, and adds aliases for its renamed functions, classes, attributes and parameters."""
 
     def exec_module(self, module: ModuleType) -> None:
         def find(name: str) -> object:

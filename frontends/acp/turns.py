@@ -114,7 +114,7 @@ class Turns:
         return self._views.setdefault(turn.id, TurnView(self._editor, self._directory))
 
     def _end(self, turn: TaskInfo) -> None:
-        """Close a turn, and show its lender and its cost."""
+        """Finish displaying a turn, and show its lender and its cost."""
         self._views.pop(turn["id"]).end(turn)
         self._count(turn)
         usage, cost = turn.get("usage"), turn.get("cost")

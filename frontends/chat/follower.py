@@ -332,6 +332,6 @@ def change_rows(changes: list[Change], most: int) -> list[Marked]:
 
 
 def _total(amounts: list[tuple[int, float | None]]) -> tuple[int, float | None]:
-    """Add up pairs of tokens and dollars. The dollars are None if no amount has a known price."""
+    """Sum a list of `(tokens, cost in dollars)` pairs. The total cost is None if none of the costs is known."""
     dollars = [usd for _, usd in amounts if usd is not None]
     return sum(tokens for tokens, _ in amounts), sum(dollars) if dollars else None

@@ -37,7 +37,7 @@ class _Table(markdown.TableElement):
 
 
 class Document(markdown.Markdown):
-    """A document with the chat's headings, code and tables."""
+    """A Markdown document that uses the chat's own styles for headings, code blocks and tables."""
 
     elements: ClassVar = {
         **markdown.Markdown.elements,

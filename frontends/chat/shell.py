@@ -37,7 +37,7 @@ class Shell:
         self._outputs = ExitStack()
 
     async def run(self, line: str) -> None:
-        """Run a line that starts with `!` or `!!`, and report a non-zero exit.
+        """Run the shell command in a line that starts with `!` or `!!`, and report a non-zero exit status.
 
         A bare `!!` repeats the last command.
         """

@@ -1,4 +1,4 @@
-"""Describes what the chat is currently waiting for: its own work, the node, a lender, or a step of the turn."""
+"""Describes what the chat is waiting for: a local operation, the node, a lender, or a step of the current turn."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`python -m frontends.cli`: the same as the console script."""
+"""The entry point for `python -m frontends.cli`, which is equivalent to the `zenmesh` command."""
 
 import sys
 

@@ -40,7 +40,7 @@ _WIDEST_RANGE = 100  # a higher bound only guards against mistakes, so it appear
 
 
 class Group(TyperGroup):
-    """A group of commands, such as `zenmesh task`, or the top level."""
+    """A command group, such as `zenmesh task` or the top-level `zenmesh` command."""
 
     def get_params(self, ctx: Any) -> list[Any]:
         return validated_late(super().get_params(ctx))

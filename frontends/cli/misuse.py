@@ -1,4 +1,4 @@
-"""Explains an invalid command line: which command, what is wrong, and where to find help."""
+"""Builds the error message for an invalid command line, including the command, the problem and a help hint."""
 
 from __future__ import annotations
 

@@ -96,7 +96,7 @@ def temporary_swarms(story: Story, count: int, keep: bool) -> Iterator[tuple[lis
 
 @contextlib.contextmanager
 def _own_environment(directory: Path) -> Iterator[None]:
-    """Hide the user's git and zenmesh settings from this process and its nodes and commands."""
+    """Isolate the demo from the user's git and zenmesh settings, both in this process and in its child processes."""
     before = dict(os.environ)
     for name in before:
         if name.startswith(("GIT_", "ZENMESH_", "PYTHONSAFEPATH")) and not name.startswith("ZENMESH_NO_"):

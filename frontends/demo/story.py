@@ -1,4 +1,4 @@
-"""The demo: swarms form a federation, share an entry, decide a proposal, and lend an agent (`lending.py`).
+"""The demo: swarms form a federation, share a memory entry, vote on a proposal, and lend an agent (`lending.py`).
 
 Every node is a `zenmesh run` process with its own home. The demo runs each command that it shows, and prints what the
 command prints. Only the agent's decisions are scripted.

@@ -52,7 +52,7 @@ class Bridge:
         self._voted: set[str] = set()  # proposals that we voted on; the chain shows a vote only later
 
     def run(self) -> NoReturn:
-        """Run rounds until the process is stopped."""
+        """Sync the hive and the node in a loop, until the process is stopped."""
         while True:
             self.step()
             time.sleep(ROUND_S)

@@ -233,7 +233,7 @@ class Ruflo(Hive):
 
 
 def open_hive(directory: Path, shared: Sequence[str] = ()) -> Hive:
-    """Find the hive in `directory`, and check its schemas. Raises UsageError."""
+    """Open the hive in `directory`, and check that its files have a supported format. Raises UsageError."""
     for kind in (Ruflo, ClaudeFlow):  # an upgraded project has both
         if (directory / kind.MAIN).is_file():
             hive = kind(directory.resolve(), shared)

@@ -1,4 +1,4 @@
-"""Cancels the questions of an MCP session when its client closes, so that nobody pays for an unread answer."""
+"""Cancels pending questions to other projects when the MCP client exits, to avoid paying for unread answers."""
 
 from __future__ import annotations
 

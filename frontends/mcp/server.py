@@ -1,4 +1,4 @@
-"""Serves the tools with the official `mcp` package."""
+"""The MCP server, which exposes zenmesh's tools using the official `mcp` package."""
 
 from __future__ import annotations
 

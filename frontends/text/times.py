@@ -6,7 +6,7 @@ import time
 
 
 def duration_text(seconds: float) -> str:
-    """Return a duration in its two largest units."""
+    """Format a duration using its two largest non-zero units, such as "2 h 5 min"."""
     days, rest = divmod(int(seconds), 86400)
     hours, rest = divmod(rest, 3600)
     minutes, rest = divmod(rest, 60)
@@ -18,6 +18,6 @@ _UNITS = (("d", 24 * 3600), ("h", 3600), ("min", 60))
 
 
 def ago(at_ms: int) -> str:
-    """Return the time since `at_ms` in its largest unit, such as "3 h ago"."""
+    """Describe how long ago the timestamp `at_ms` was, using a single unit, such as "3 h ago"."""
     passed = time.time() - at_ms / 1000
     return next((f"{passed // size:.0f} {unit} ago" for unit, size in _UNITS if passed >= size), "just now")

@@ -22,7 +22,7 @@ _FILES = {
 
 @functools.cache
 def document() -> Schema:
-    """Return the document, in OpenAPI 3.1."""
+    """Build the web server's OpenAPI 3.1 document."""
     error = json.loads((files("bootstrap") / "schemas" / "error.json").read_text())["properties"]["error"]
     token = {
         "operationId": "token",

@@ -38,4 +38,4 @@ class Peeking:
         return self._node.request(method, target, body)
 
     def close(self) -> None:
-        """Do nothing: the server owns the connections."""
+        """Do nothing, because the web server is responsible for closing the connections to the node."""

@@ -1,4 +1,4 @@
-"""Calls the helper process, which starts local nodes and edits homes on behalf of a Python program.
+"""Calls the helper process, which starts local nodes and edits their home directories for a Python program.
 
 That work needs zenmesh's internal packages, which a user's own modules could shadow, and which are slow to import.
 Requests and responses are JSON lines on a private socket. The helper exits when this process does.

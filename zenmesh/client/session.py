@@ -52,7 +52,7 @@ class Session:
         self._long_polls = threading.Semaphore(LONG_POLLS)
 
     def warn(self, warning: str) -> None:
-        """Pass a warning to the client's callback, always with a code."""
+        """Pass a warning to the client's `on_warning` callback, adding a default warning code if it has none."""
         resolve(self._on_warning(coded(warning)))
 
     def call(self, operation: str, fields: Fields | None = None) -> dict[str, Any]:

@@ -69,7 +69,10 @@ def watch() -> None:
 
 
 def look() -> bool:
-    """Compare all files with their recorded fingerprints, which takes about 20 ms. Return `have_changed()`."""
+    """Compare all source files with their recorded fingerprints, and return True if a change has been detected.
+
+    The scan takes about 20 ms.
+    """
     if _watch is not None:
         _watch.look()
     return have_changed()

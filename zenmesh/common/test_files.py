@@ -1,7 +1,7 @@
-"""Recognize files that are tests, or that configure a check. This module is pure, so the node also uses it.
+"""Recognize test files, and files that configure a project's check command.
 
 By changing such a file, an agent can make a check pass without doing the work. Tests inside source files, as in Rust,
-are not detected.
+are not detected. This module does no I/O, so the node can use it too.
 """
 
 from __future__ import annotations

@@ -526,5 +526,8 @@ def check_ended(conversation: Conversation, why: str) -> None:
 
 
 def warn_of_reverted_changes(conversation: Conversation, work: Task) -> None:
-    """Emit the same warnings as `Conversation.apply`, for frontends that write the files themselves."""
+    """Warn if changes that were applied from earlier turns are no longer in the user's files.
+
+    `Conversation.apply` does this automatically. This function is for frontends that write the files themselves.
+    """
     conversation._tell_taken_away(work)

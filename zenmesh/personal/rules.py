@@ -102,7 +102,7 @@ def text_of(data: bytes) -> str:
 
 
 def _holds_token(data: bytes) -> bool:
-    """Return True if `data` contains a token. Matches inside URLs or base64 are ignored."""
+    """Return True if `data` appears to contain a secret access token. Matches inside URLs or base64 are ignored."""
     text = data.decode("latin-1")
     return any(_is_real(one[0]) for one in TOKEN.finditer(text) if not text.endswith(("/", "+", "-"), 0, one.start()))
 

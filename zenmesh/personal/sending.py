@@ -191,7 +191,7 @@ def usual_places() -> Iterator[tuple[str, Path]]:
 
 
 def shown(path: Path) -> str:
-    """Return a path with `~` for the user's home."""
+    """Format a path for display, abbreviating the user's home directory to `~`."""
     home = os.path.expanduser("~")
     return f"~/{path.relative_to(home)}" if path.is_relative_to(home) else str(path)
 

@@ -129,7 +129,10 @@ def run(
     dry_run: bool = False,
     keep_base: bool | Callable[[str], bool] = False,
 ) -> Plan:
-    """Validate a plan against the available agents and submit it. Raises UsageError with each error's line."""
+    """Validate a plan against the available agents, and submit it.
+
+    If the plan is invalid, this raises UsageError with the line number of each error.
+    """
     from zenmesh.plans.base import Bases
 
     state = next((plan["state"] for plan in session.retry("plan/list")["plans"] if plan["name"] == file.name), None)

@@ -155,7 +155,7 @@ def with_types(file: PlanFile, agents: Agents, last_run: Sequence[PlanStepInfo] 
 
 
 def _at_project(file: PlanFile, step: Step, agents: Agents) -> Step:
-    """Return the step with its project's agent type and swarm filled in."""
+    """Return a copy of a step that specifies a `project`, with that project's agent type and swarm filled in."""
     try:
         project = find_project(step.fields["project"], projects_in(agents))
     except (Rejected, UsageError) as error:

@@ -43,7 +43,10 @@ def find_stray_character(command: str) -> str:
 
 
 def check_commands(fields: Mapping[str, object], place: str = "") -> None:
-    """Raise UsageError if the setup or check in `fields` has a stray character. `place` prefixes the message."""
+    """Raise UsageError if the setup or check command contains a stray character, such as a typographic quote.
+
+    Both commands are read from `fields`. `place` is prepended to the error message.
+    """
     for name in ("setup", "check"):
         if isinstance(command := fields.get(name), str) and (problem := find_stray_character(command)):
             raise UsageError(f"{place}{name} {problem}")

@@ -1,4 +1,4 @@
-"""Runs attempts at one task in this process, with the real `Task` and a simulated node."""
+"""Runs a worker on one task in the current process, using the real `Task` class and a simulated node."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A local federation for tests: real nodes, ordinary clients, and faults."""
+"""A local federation for tests. It runs real nodes, provides ordinary clients for them, and can inject faults."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Unit tests for worker functions, without a node: one plain run, or one run for each possible crash."""
+"""Helpers for unit-testing worker functions without a node.
+
+A worker can be run once normally, or once for each point at which it could crash.
+"""
 
 from __future__ import annotations
 

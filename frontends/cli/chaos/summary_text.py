@@ -10,7 +10,7 @@ MAX_LINES = 8  # the maximum number of lines about skipped actions
 
 
 def summary_facts(happened: Mapping[str, Any]) -> dict[str, object]:
-    """Return the names and values to print for a result's `happened` field."""
+    """Format the summary of a chaos run (the `happened` field of its result) as labels and values to print."""
     return {
         "tasks": _counts(happened["tasks"]),
         "migrations": _counts(happened["moves"]),

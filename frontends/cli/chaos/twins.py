@@ -1,4 +1,4 @@
-"""`zenmesh chaos twins`: exhaustively search the executions of four queens, one of which has a twin."""
+"""`zenmesh chaos twins`: exhaustively test four queens, duplicating one of them to simulate a Byzantine member."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`zenmesh up`: run whichever of `init`, `federation create` or `join`, and `run` are still needed."""
+"""`zenmesh up`: create a home, create or join a federation, and run the node. Completed steps are skipped."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Converts `module:function` into a pool's command, by finding the directories that the function imports from."""
+"""Builds the pool command that runs a `module:function` worker, including the directories that it imports from."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`lend --tool` and `--read`: test a program in the sandbox, and warn about what a path exposes."""
+"""`lend --tool` and `--read`: test tools in the sandbox, and warn about files that would be exposed to borrowers."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`backup add`, `backup list` and `backup rm`: manage a queen's backups. They run on the queen's node."""
+"""`backup add`, `backup list` and `backup rm`: manage a queen's backups. Run these commands on the queen's node."""
 
 from __future__ import annotations
 

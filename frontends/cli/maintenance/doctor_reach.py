@@ -62,7 +62,7 @@ def relay_findings(status: Row) -> Iterator[Finding]:
 
 
 def reach_finding(status: Row, answers: Sequence[Row]) -> Finding:
-    """Return the result of the dial-back test. `answers` come from the `reach` operation."""
+    """Report whether other nodes could connect to this node. `answers` is the response to the `reach` operation."""
     names = {peer["peer_id"]: peer["swarm"] for peer in status["peers"]}
     names |= {relay["peer_id"]: f"the relay {relay['name']}" for relay in status.get("relays", [])}
     relays = [relay["address"] for relay in status.get("relays", []) if relay["connected"]]

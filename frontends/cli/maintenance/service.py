@@ -112,7 +112,7 @@ def check_possible(option: str | None) -> None:
 
 
 def up_as_service(home: Home, options: Mapping[str, object], as_json: bool) -> None:
-    """Finish `up --service`: save the given options, start the service, and wait for the federation."""
+    """Finish `up --service`: save the given options, start the service, and wait for the node to become ready."""
     from frontends.cli.node.start_screen import READY, follow, refusal
 
     service = service_of(home.path)

@@ -37,9 +37,9 @@ def quorum_remedy(status: Mapping[str, Any]) -> str:
 
 
 def tolerance_text(quorum: Mapping[str, Any] | None) -> str | None:
-    """Say how many more voters can fail.
+    """Describe how many more voters can fail before the federation loses its quorum.
 
-    Return None if there is no quorum, or if the federation is too small ever to tolerate a failure.
+    Return None if there is no quorum, or if the federation is too small to tolerate any failure.
     """
     if not quorum or "failure_tolerance" not in quorum or "decide" not in quorum["can"] or quorum["total"] < 3:
         return None
@@ -48,7 +48,7 @@ def tolerance_text(quorum: Mapping[str, Any] | None) -> str | None:
 
 
 def fleet_text(fleet: Mapping[str, Any] | None) -> str | None:
-    """Say whether autopilot is enabled on this node. Return None outside a fleet, or if the node is too old."""
+    """Describe whether autopilot is enabled. Return None if the node is not in a fleet or is too old to report it."""
     if not fleet or "autopilot" not in fleet:
         return None
     return f"autopilot is {'on' if fleet['autopilot'] else 'off'} for this node"

@@ -1,4 +1,4 @@
-"""The joining side of pairing: find a member on the LAN, compare the code, and receive a ticket.
+"""Pairing, on the node that wants to join: find a member on the LAN, confirm the pairing code, and receive a ticket.
 
 All prompts go to standard error, so that standard output contains only the command's result.
 """

@@ -82,7 +82,7 @@ def waiting_for_user(status: Result, activity: Activity) -> list[str]:
 
 
 def summary(status: Result, activity: Activity) -> dict[str, object]:
-    """Return the main part of `zenmesh status`, as rows for `facts`."""
+    """Return the main part of `zenmesh status`, as labels and values for `console.facts()` to print."""
     role = "" if status["role"] in ("queen", "applicant") else f", {status['role']}"
     federation = f", in the federation {status['federation_name']}" if status["federation_name"] else ""
     if status["lifecycle"] == "INIT":  # a former member's node still remembers the federation and its last offers

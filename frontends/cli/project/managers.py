@@ -1,4 +1,4 @@
-"""Detects a directory's package managers from their files, and provides their usual commands.
+"""Detects which package managers a directory uses, and provides the usual setup and test commands for each.
 
 The files are only read, and any of them may be malformed. Only simple package names and versions from those files are
 ever included in a command.

@@ -1,4 +1,4 @@
-"""Commands to list agents, and to lease or book them for longer work."""
+"""Commands to list agents, and to lease or book agents for a period of time."""
 
 from __future__ import annotations
 

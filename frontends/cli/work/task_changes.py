@@ -144,7 +144,7 @@ def apply(
 def apply_changes(
     task: Task, directory: str | None, include: Sequence[str] = (), conflicts: bool = False
 ) -> list[Result]:
-    """Apply a task, and return the changes as JSON rows."""
+    """Apply a task's changes to the user's files, and return the changed files as JSON objects."""
     with _explained(task):
         return _rows(task.apply(directory, include=include, conflicts=conflicts))
 

@@ -49,7 +49,7 @@ class Bar:
             self._progress.update(task.id, description=clean(text), completed=done)
 
     def print(self, rows: list[Row]) -> None:
-        """Print permanent rows above the bar, on standard error."""
+        """Print `rows` to standard error above the progress bar, where they remain after the bar is removed."""
         if self._progress is None:
             with redirect_stdout(sys.stderr):
                 _print_plain(rows)

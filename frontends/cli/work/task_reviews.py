@@ -1,4 +1,4 @@
-"""Describes the review of a task's change to the borrower."""
+"""Shows the borrower the review status of a change that a task made to a lender's project."""
 
 from __future__ import annotations
 

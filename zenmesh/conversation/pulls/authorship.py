@@ -93,7 +93,10 @@ class Authorship:
         return [commit for commit in commits if commit in newer and self._has_work(commit)]
 
     def uncommitted(self, commits: Iterable[str]) -> set[str]:
-        """Return the files in which `commits` include user edits that were uncommitted when a turn was sent."""
+        """Return the files in which `commits` contain the user's own edits.
+
+        Only edits that were still uncommitted when a turn was sent are considered.
+        """
         found = set[bytes]()
         with as_directory_error():
             for commit in commits:

@@ -58,7 +58,7 @@ class Facts:
     turns: Sequence[str] = ()  # the IDs of the conversation's turns so far
 
     def with_cost_of(self, tasks: Sequence[Mapping[str, Any]]) -> Facts:
-        """Return the facts with the tokens and the cost of `tasks` added."""
+        """Return a copy of this object, with the token usage and cost of `tasks` added to its totals."""
         usage = _total([self.usage, *(task.get("usage") for task in tasks)])
         cost = _total([self.cost, *(task.get("cost") for task in tasks)])
         return replace(self, usage=cast("Tokens | None", usage), cost=cast("ModelCost | None", cost))
@@ -151,7 +151,7 @@ def within(body: str, text: str) -> str:
 
 
 def code(text: str) -> str:
-    """Return a name or a command as a code span."""
+    """Format a name or a command as a Markdown code span."""
     line = shortened(" ".join(_plain(text).split()), 300)
     marks = "``" if "`" in line else "`"
     line = re.sub(r"`(?=`)|<(?=!--)", rf"\g<0>{BREAK}", inert(line, in_code=True))

@@ -295,7 +295,7 @@ class Destination:
             self.programs.git("fetch", *options, "--", remote.location, f"refs/heads/{branch}")
 
     def _list_heads(self, remote: Remote) -> tuple[dict[str, str], str]:
-        """Return the commit of each branch, and the name of the default branch."""
+        """Query `remote`, and return the tip commit of each of its branches and the name of its default branch."""
         lines = self.programs.git("ls-remote", "--symref", "--", remote.location, "HEAD", "refs/heads/*").splitlines()
         heads, default = {}, ""
         for value, _, ref in (line.partition("\t") for line in lines):

@@ -25,13 +25,16 @@ def one_line(text: str, secrets: Secrets) -> str:
 
 
 def comment_text(text: str, secrets: Secrets) -> str:
-    """Return a comment without the parts that a forge hides from its readers."""
+    """Sanitize a pull request comment: remove any text that the forge does not display, and mask secrets."""
     lines = [_printable(line) for line in _HIDDEN.sub(r"\1", text).splitlines()]
     return shortened(_masked("\n".join(lines).strip(), secrets), MAX_COMMENT)
 
 
 def log_text(log: str, secrets: Secrets) -> str:
-    """Return a whole log, masked, without timestamps and terminal control sequences."""
+    """Sanitize a CI log: mask secrets, and remove timestamps and terminal control sequences.
+
+    If the log is very long, its beginning is truncated.
+    """
     text = _TIME.sub("", _ESCAPE.sub("", log[-MAX_LOG - _MARGIN :]))
     shown = [_printable(line.rstrip("\r").rpartition("\r")[2]) for line in text.split("\n")]  # as in a terminal
     masked = _masked("\n".join(shown), secrets).strip("\n")

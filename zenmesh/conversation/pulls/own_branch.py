@@ -120,7 +120,7 @@ class OwnBranch:
             self._git("update-ref", "-m", reason, f"refs/heads/{to.base}", self._fork, self._tip)
 
     def _check_edits(self) -> None:
-        """Raise UsageError if uncommitted changes conflict with new commits in the base."""
+        """Raise UsageError if the user's uncommitted changes conflict with new commits on the base branch."""
         if not self._edited_and_moved:
             return
         repository = OwnRepository(self._top)

@@ -54,7 +54,7 @@ class Programs:
             raise UsageError(f"{file} {role}, but is in the repository, where an agent can change it: move it out")
 
     def find(self, command: Sequence[str]) -> list[str]:
-        """Return a command with the full path of its program."""
+        """Return `command` with its program resolved to a full path."""
         name, *arguments = map(os.path.expanduser, command)
         if os.sep in name and not os.path.isabs(name):
             raise UsageError(f"{name} is a relative path: specify the program's full path")

@@ -42,7 +42,7 @@ class PullRequest(TypedDict):
 
 
 class NothingNew(UsageError):
-    """The base already contains all of the work."""
+    """Raised if there is nothing to publish, because the base branch already contains all of the changes."""
 
 
 class Pull:

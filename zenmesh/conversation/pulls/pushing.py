@@ -59,7 +59,7 @@ class Push:
         return self.repository.run("rev-list", tip, "--not", *others, "--").decode().split()
 
     def log(self, *options: str) -> list[str]:
-        """Return the rows of `git log -z` for the new commits."""
+        """Run `git log -z` with `options` on the commits to be pushed, and return the records that it prints."""
         rows = self.repository.run("log", "-z", "--no-show-signature", *options, self.commit, "--not", *self._known)
         return [os.fsdecode(row) for row in git.names(rows) if row]
 

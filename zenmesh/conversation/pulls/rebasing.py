@@ -301,5 +301,5 @@ class _Rebase:
 
 
 def _none(_: object) -> dict[bytes, str]:
-    """A file filter that rejects nothing, because these commits have already passed the file rules."""
+    """A file filter that accepts every file. The commits being rebased have already been filtered."""
     return {}

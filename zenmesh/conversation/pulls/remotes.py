@@ -1,4 +1,7 @@
-"""Chooses the remotes for the branch and for the pull request. Git and ssh resolve their addresses."""
+"""Chooses the git remote to push the branch to, and the remote in which to open the pull request.
+
+Remote URLs and SSH host aliases are resolved by running git and ssh.
+"""
 
 from __future__ import annotations
 

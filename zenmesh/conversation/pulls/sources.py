@@ -134,7 +134,7 @@ def plan_branches(plan: Plan) -> dict[str, Branch]:
 def plan_works(
     plan: Plan, file: PlanFile, branches: Mapping[str, Branch], options: PullRequestOptions
 ) -> Iterator[tuple[str, Destination, Work] | PullRequestEnded]:
-    """Yield the directory, the destination and the work of each of a plan's branches that has commits."""
+    """Yield `(directory, destination, work)` for each branch that a plan created, unless it has no commits."""
     groups: dict[str, dict[str, Task]] = {}
     for step in plan.info["steps"]:
         if step["origin"]:

@@ -104,7 +104,10 @@ class ChangeFilter:
         return own
 
     def _in_index(self, new: list[bytes], place: Path, known: git.ListedPaths) -> set[bytes]:
-        """Return the new paths that collide with tracked paths that are missing on disk, as in a sparse checkout."""
+        """Return the paths in `new` that collide with a tracked path which is missing on disk.
+
+        Tracked paths can be missing in a sparse checkout, for example.
+        """
         if not new:
             return set()
         above, fresh = {parent for path in new for parent in parents(path)}, set(new)

@@ -43,8 +43,8 @@ class _Original(NamedTuple):
 def read_work(tree: BaseTree, result: bytes, place: Path, tell: Tell) -> tuple[GitData, Work]:
     """Read the agent's commits from a task's result.
 
-    If the commits are invalid, print a warning and return none. All of the agent's changes are then squashed into a
-    single commit.
+    If the commits are invalid, warn the user and return an empty `Work`. All of the agent's changes are then squashed
+    into a single commit.
     """
     try:
         data = tree.latest(result)
@@ -187,7 +187,7 @@ class AgentHistory:
         return (shared or self._git("hash-object", "-t", "tree", "--stdin")).decode().strip()
 
     def _read_entries(self, *commits: str) -> Entries:
-        """Return the entries changed between two commits, or by a single commit."""
+        """Return the git tree entries that differ between two commits, or between one commit and its parent."""
         options = "-r", "-z", "--root", "--no-commit-id", "--ignore-submodules=none"
         rows = git.names(self._git("diff-tree", *options, *commits))
         return {path: b" ".join(row.split()[1:4:2]) for row, path in zip(rows[::2], rows[1::2], strict=True)}

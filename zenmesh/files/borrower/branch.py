@@ -209,7 +209,7 @@ def _has_changes(conversation: Conversation, result: bytes, store: Chunks, work:
 
 
 def _tell_moved_base(place: Path, tip: str, tell: Tell) -> None:
-    """Warn if the user has commits that the branch lacks."""
+    """Warn if the user's HEAD has commits that are not reachable from `tip`, the tip of the task's branch."""
     if (head := git.commit_of(place, "HEAD")) and git.run(place, "rev-list", "-1", head, f"^{tip}").stdout:
         tell(
             Serious(

@@ -169,7 +169,10 @@ class BranchFiles:
         return Omission(why_git_refuses(path, blob))
 
     def _over_private_files(self, paths: Iterable[bytes]) -> list[bytes]:
-        """Return the paths that would replace an ignored file, which a checkout or merge would silently delete."""
+        """Return the subset of `paths` that would replace one of the user's ignored files.
+
+        Git would silently delete the ignored file when the user checks out or merges the branch.
+        """
         with working_tree(self._conversation.place) as disk:
             others = {path: [*filter(disk.get, parents(path)), *disk.below(path)] for path in paths}
         in_the_way = {other for found in others.values() for other in found}

@@ -70,7 +70,10 @@ class Part:
 
 @dataclass(frozen=True, slots=True)
 class Combined:
-    """The root hash of the combined changes, and their conflicts. Conflict markers are left uncommitted."""
+    """The outcome of merging several task results: the root hash of the merged changes, and any conflicts.
+
+    Conflict markers are stored as uncommitted changes.
+    """
 
     root: bytes
     conflicts: tuple[str, ...] = ()
@@ -246,7 +249,7 @@ class _History:
         return files
 
     def _between(self, old: Writes, new: Writes) -> Writes:
-        """Return the writes that turn one version of the sent files into another."""
+        """Return the file changes needed to get from `old` to `new`. Both are relative to the sent files."""
         before, after = Overlay(self._files, old), Overlay(self._files, new)
         return {path: blob for path in sorted({*old, *new}) if (blob := after.get(path)) != before.get(path)}
 
@@ -334,7 +337,10 @@ class _History:
 
 
 def pack_writes(packer: Packer, writes: Mapping[bytes, Blob | None], tree: BaseTree) -> None:
-    """Pack the writes that differ from the files of `tree`, in the format of a result."""
+    """Pack the file changes in `writes` in the same format as a task's result.
+
+    Files that are identical to their version in `tree` are skipped.
+    """
     written = {path: blob for path, blob in writes.items() if blob and blob != tree.sent(path)}
     directories = {parent for path in written for parent in parents(path)}
     entries = [Entry(path, Kind.DIRECTORY) for path in directories] + [

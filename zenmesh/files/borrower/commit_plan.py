@@ -1,7 +1,7 @@
 """Plans the commits that `/commit` creates, and their contents.
 
-The work is already in the working tree, mixed with the user's edits. So the agent's commits and the changes of each
-turn are merged onto HEAD in memory.
+The agent's changes are already in the working tree, but they are mixed with the user's edits. To separate the two,
+the agent's commits and the changes from each turn are merged onto HEAD in memory.
 """
 
 from __future__ import annotations

@@ -39,7 +39,7 @@ from zenmesh.files.trees.store import Chunks
 
 
 def check_commit(place: Path, *, concludes_merge: bool = False) -> str:
-    """Raise DirectoryError unless a commit can be made now. Return the current branch."""
+    """Check that the repository is ready for a commit, and return the current branch. Raises DirectoryError."""
     command = unfinished_command(place)
     is_merging = concludes_merge and command == "merge"
     if command and not is_merging:
@@ -233,7 +233,7 @@ class _Maker:
         return tip
 
     def _amend(self, tip: str, tree: str) -> str:
-        """Replace the tree of the last commit, keeping the message as the hooks left it."""
+        """Amend the last commit to use `tree`, keeping its message, including any edits that git hooks made to it."""
         writer = self._plan.writer
         message = writer.ask("log", "-1", "--encoding=UTF-8", "--format=%B", tip, "--")
         parents = writer.ask("rev-parse", f"{tip}^@").split()

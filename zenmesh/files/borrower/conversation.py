@@ -1,4 +1,4 @@
-"""Associate a sent tree with its local directory and its conversation's ignore rules."""
+"""Associate the files that were sent with a task with their local directory and the conversation's ignore rules."""
 
 from __future__ import annotations
 

@@ -308,7 +308,7 @@ def _respelled_files(place: Path) -> dict[bytes, bytes]:
 
 
 def _changed_submodules(place: Path, head: str) -> list[bytes]:
-    """Return the submodules that are at a different commit than `head` records, or have uncommitted changes."""
+    """Return the submodules that have uncommitted changes, or whose commit is not the one recorded in `head`."""
     if not any((above / ".gitmodules").exists() for above in (place, *place.parents)):
         return []
     options = "-z", "--raw", "--relative", "--ignore-submodules=none"

@@ -130,7 +130,7 @@ def _branches(top: Path) -> dict[str, str]:
 
 
 def _settled(top: Path, tip: str) -> list[str]:
-    """Return the commit `RECENT` commits before `tip`, or the root commit if the history is shorter.
+    """Return the ancestor that is `RECENT` commits behind `tip`, or the root commit if the history is shorter.
 
     The result is a list with one element.
     """

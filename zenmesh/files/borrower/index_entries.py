@@ -1,4 +1,4 @@
-"""Summarize git's index, so that a later send can find what has changed without keeping a copy.
+"""Summarize git's index, so that a later upload can detect changes without storing a full copy of the index.
 
 Entries are split into groups by path, and only each group's hash is stored. An entry is what `git ls-files --debug`
 prints: the path, its flags, and the inode, size and timestamps that git compares with the disk.

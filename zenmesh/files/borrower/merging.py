@@ -175,7 +175,10 @@ class Merge:
         return False
 
     def _merge(self, edits: dict[bytes, Edit]) -> None:
-        """Merge these paths with git, and use its output except where the user's side wins a conflict."""
+        """Merge `edits` into the user's files with git, and record the merged files in `writes`.
+
+        Git's output is ignored for conflicts that are resolved in favor of the user's version.
+        """
         sides = [
             {path: edit.base for path, edit in edits.items() if edit.base},
             {path: blob for path in edits if (blob := self._ours.get(path))},

@@ -104,7 +104,7 @@ def note_undone(sent: bytes, result: bytes, place: Path, paths: Iterable[bytes])
 
 
 def note_on_branch(result: bytes) -> None:
-    """Record that `result` was put on a branch."""
+    """Record that the task result with the hash `result` was saved to a git branch."""
     write_note(_on_branch(result), b"")
 
 
@@ -177,7 +177,7 @@ def name_of(directory: Path) -> bytes:
 
 
 def write_note(place: Path, data: bytes) -> None:
-    """Atomically replace a file, and remove expired ones in the same directory. Errors are ignored."""
+    """Atomically write `data` to the file `place`, and delete expired files in its directory. Errors are ignored."""
     with suppress(OSError):
         place.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         handle, temporary = tempfile.mkstemp(dir=place.parent)

@@ -58,7 +58,7 @@ def merge_heads(place: Path) -> list[str]:
 
 
 def unmerged(place: Path) -> list[bytes]:
-    """Return the paths of the whole repository that git lists as in conflict, relative to `place`."""
+    """Return the paths that have merge conflicts anywhere in the repository, relative to the directory `place`."""
     rows = git.names(git.run(place, "ls-files", "-z", "--unmerged", ":/").stdout)
     return sorted({row.partition(b"\t")[2] for row in rows})
 

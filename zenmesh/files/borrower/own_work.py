@@ -1,4 +1,4 @@
-"""Finds the user's uncommitted lines that an apply would remove. Git has no copy of them."""
+"""Finds the user's uncommitted lines that would be lost by applying a task's result. Git cannot restore them."""
 
 from __future__ import annotations
 

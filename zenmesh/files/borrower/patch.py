@@ -213,9 +213,10 @@ def diff(
     checked: str | None = None,
     choose: Callable[[Patch], Edits] | None = None,
 ) -> bytes:
-    """Return what `apply` would do as a patch for `git apply`, including renames, modes and binary files.
+    """Return a task's changes as a patch for `git apply`, including renames, modes and binary files.
 
-    `choose` selects the part to show. Raises DirectoryError.
+    The patch contains the changes that `apply` would make. The `choose` callback can select a subset of them. Raises
+    DirectoryError.
     """
     with Report(tell) as report, as_directory_error(), remembering():
         scan = may_have_edits(sent, result, store)
@@ -244,7 +245,7 @@ def changes(
     checked: str | None = None,
     choose: Callable[[Patch], Edits] | None = None,
 ) -> list[Change]:
-    """Return the files that `diff` changes. Raises DirectoryError."""
+    """List the changed files in the patch that `diff()` would return. Raises DirectoryError."""
     with Report(tell) as report, as_directory_error(), remembering():
         conversation = Conversation(sent, store, directory, required=False, scan=may_have_edits(sent, result, store))
         patch = Patch(sent, result, store, report, conversation, include, checked=checked)

@@ -1,4 +1,4 @@
-"""Preview a send: list the files that it would upload, without uploading them."""
+"""List the files that would be sent with a task, without uploading them."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ class _Scratch:
         return name
 
     def settle(self) -> None:
-        """Do nothing: a preview need not be durable."""
+        """Do nothing, because the chunks of a preview do not need to be persisted."""
 
     def get(self, name: bytes) -> bytes:
         if name not in self._places:

@@ -1,4 +1,7 @@
-"""A directory in the store, as one side of a merge. It reads and writes only the pages that a change touches."""
+"""Exposes a directory in the chunk store as one side of a merge.
+
+Only the manifest pages that a change affects are read and written.
+"""
 
 from __future__ import annotations
 

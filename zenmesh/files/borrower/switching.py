@@ -36,7 +36,7 @@ class Switch(NamedTuple):
 
 
 def branch_text(name: str) -> str:
-    """Return "branch NAME" or "a detached HEAD", safe to print."""
+    """Describe a branch for display: "branch NAME" with the name escaped, or "a detached HEAD" if `name` is empty."""
     return f"branch {shown(os.fsencode(name))}" if name else "a detached HEAD"
 
 

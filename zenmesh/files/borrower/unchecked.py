@@ -1,4 +1,4 @@
-"""Report how the applied files differ from those on which the check passed."""
+"""Report how the files that the user receives differ from the files on which the project's check passed."""
 
 from __future__ import annotations
 
@@ -73,7 +73,7 @@ def tell_unchecked(patch: Patch, place: str, landed: Mapping[bytes, Blob | None]
 
 
 def tell_unchecked_on_disk(patch: Patch, tell: Tell) -> None:
-    """Warn unless the user's working tree has exactly the checked files. Raises OSError."""
+    """Warn if the user's working tree differs from the files on which the check passed. Raises OSError."""
     with working_tree(patch.conversation.place) as tree:
         tell_unchecked(patch, "your directory", differing_on_disk(patch, tree), tell)
 
@@ -95,7 +95,10 @@ def differing_on_disk(patch: Patch, tree: WorkingTree) -> dict[bytes, Blob | Non
 
 
 def _has_time_and_size(file: bytes, entry: Entry) -> bool:
-    """Return True if a file looks as it did when it was sent, so that it need not be read."""
+    """Return True if a file's modification time, mode and size still match its manifest `entry`.
+
+    Such a file is assumed to be unchanged since it was sent, so its contents do not have to be read.
+    """
     with suppress(OSError):
         status = os.lstat(file)
         size = 0 if entry.kind is Kind.LINK else status.st_size

@@ -1,4 +1,4 @@
-"""Find the files from an earlier send that the user's ignore rules now exclude."""
+"""Find files that were sent with an earlier task, but that the user's ignore rules now exclude."""
 
 from __future__ import annotations
 

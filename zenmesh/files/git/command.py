@@ -74,7 +74,7 @@ def git_command(
 
 
 def scratch_command(directory: Path, arguments: Sequence[str]) -> list[str]:
-    """Return the command for a scratch directory, where git reads none of the user's config."""
+    """Return the command line that runs git in a scratch directory, where the user's git config does not apply."""
     return _command(directory, _ALWAYS | _NO_HOOKS, arguments)
 
 
@@ -121,7 +121,10 @@ def refusal(setting: Setting, file: str) -> str:
 
 
 def _named_programs_off(directory: Path, words: Sequence[str], environment: Mapping[str, str]) -> dict[str, str]:
-    """Return the config overrides that disable the user's programs. Git passes them on to submodules."""
+    """Return git config overrides that disable the user's hooks, merge drivers and unsafe filters.
+
+    Git also applies these overrides in submodules.
+    """
     if words[0] in _WITH_LOGIN:
         check_login(directory, environment)
     found = {directory: named_programs(directory, environment)}
@@ -226,7 +229,10 @@ def _position_of_command(words: Sequence[str]) -> int:
 def _read(
     directory: Path, settings: Mapping[str, str], arguments: Sequence[str], environment: Mapping[str, str]
 ) -> str:
-    """Return git's output. Errors are ignored, because the command that follows will fail too and report them."""
+    """Run git and return its output.
+
+    Errors are ignored, because the git command that the caller runs next will also fail and report the problem.
+    """
     command = _command(directory, settings, arguments)
     done = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, env=environment, check=False)
     return os.fsdecode(done.stdout)

@@ -137,7 +137,7 @@ class Work(msgspec.Struct, frozen=True):
 
 
 class History(msgspec.Struct, frozen=True):
-    """The history data that the agent's repository needs in addition to the packs."""
+    """The refs and other git metadata that the agent's repository needs in addition to the pack files."""
 
     refs: dict[str, str] = {}
     default: str = ""  # the ref that origin/HEAD points to

@@ -117,7 +117,7 @@ def run(
 
 
 def environment() -> dict[str, str]:
-    """Return the user's environment for git."""
+    """Return the environment in which to run git: the user's own, without the variables that git sets for hooks."""
     return {name: value for name, value in os.environ.items() if name not in OF_A_HOOK}
 
 

@@ -50,9 +50,9 @@ class Unmerged:
 
 @dataclass(frozen=True, slots=True)
 class Merged:
-    """The result of a merge: the writes that turn our files into the merged files, and the conflicting paths.
+    """The result of a merge: the file changes to apply to our side, and the conflicting paths.
 
-    A write of None deletes the file.
+    `writes` maps each changed path to its merged version, or to None if the file is deleted.
     """
 
     writes: dict[bytes, Blob | None]
@@ -82,7 +82,7 @@ def merge_files(base: Files, ours: Files, theirs: Files, attributes: Files, labe
 
 
 def _stranded(base: Files, one: Files, other: Files) -> list[bytes]:
-    """Return the files that one side has added to directories that the other has removed."""
+    """Return the files that the merge side `one` has added inside directories that the side `other` has removed."""
     before, after = ({parent for path in side for parent in parents(path)} for side in (base, other))
     removed = before - after
     return [path for path in one if path not in base and not removed.isdisjoint(parents(path))]

@@ -1,4 +1,7 @@
-"""A snapshot of a repository's ignore rules. Git evaluates it in a scratch directory, unaffected by later edits."""
+"""A snapshot of a repository's git ignore rules.
+
+Git evaluates the rules in a scratch directory, so later edits to the repository's ignore files have no effect.
+"""
 
 from __future__ import annotations
 

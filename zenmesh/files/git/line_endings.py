@@ -59,7 +59,7 @@ def _without_returns(blob: Blob) -> Blob:
 
 
 def _pieces(blob: Blob) -> Iterator[bytes]:
-    """Yield a file in pieces, without splitting any CRLF."""
+    """Yield a file's contents in pieces, never splitting a CRLF sequence across two pieces."""
     held = b""
     for piece in blob.pieces():
         piece = held + piece

@@ -1,4 +1,4 @@
-"""Decide which files are sent: only those that the user's rules allowed at the first turn and at every scan since.
+"""Decide which files may be sent. The user's ignore rules must have allowed a file throughout the conversation.
 
 A conversation stores every version of the ignore rules that it has seen, and a file must pass all of them. An agent
 therefore cannot cause a private file to be sent by editing an ignore file, however that edit is applied.
@@ -27,7 +27,7 @@ from zenmesh.files.trees.paths import IGNORE_FILE, parents
 
 
 class Refusal(StrEnum):
-    """The rule that rejects a path. The value is a sentence fragment that follows the path."""
+    """The reason why a path was rejected. Each value is a phrase that follows the path in a message."""
 
     EXCLUDED = f"is excluded by --exclude or {IGNORE_FILE}"
     IGNORED = "is ignored by git"

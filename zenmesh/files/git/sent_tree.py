@@ -31,7 +31,7 @@ class SentTree:
         return (entry for entry in entries_of(self._root, self._store) if entry.kind is not Kind.DIRECTORY)
 
     def base(self, path: bytes) -> Blob | None:
-        """Return the file or link that the sender had at `path`."""
+        """Return the sender's own version of the file or symlink at `path`, or None if there is none."""
         return Blob.stored(self.local.get(path) or self.entries.get(path), self.contents)
 
     def got(self, path: bytes) -> Blob | None:
@@ -39,11 +39,11 @@ class SentTree:
         return Blob.stored(self.entries.get(path), self.contents)
 
     def base_paths(self) -> list[bytes]:
-        """Return the paths of all files and links that the sender had."""
+        """Return the paths of the sender's own files and symlinks, as they were when the task was sent."""
         return list(filter(self.base, dict.fromkeys((*self.entries, *self.local))))
 
     def followed(self, path: bytes) -> Blob | None:
-        """Return the file that the sender had at `path`, following any links."""
+        """Return the sender's own version of the file at `path`, following any symlinks."""
         blob = self.base(self.links_from(path)[-1])
         return None if blob is None or blob.kind is Kind.LINK else blob
 

@@ -142,7 +142,7 @@ def _header_line(row: bytes) -> str:
 
 
 def _unquoted(name: bytes) -> bytes:
-    """Undo git's quoting of an unusual name."""
+    """Decode a file name that git has quoted because it contains special characters."""
     if not name.startswith(b'"'):
         return name
     return _ESCAPE.sub(

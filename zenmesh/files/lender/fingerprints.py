@@ -26,7 +26,7 @@ _MAX_READ = 64 * KIB
 
 
 def fingerprints(directory: Path, paths: Iterable[bytes]) -> dict[bytes, bytes]:
-    """Return the fingerprint of each of `paths` that exists and is not disposable. Raises OSError."""
+    """Return a fingerprint for each of `paths`, skipping missing paths, tool caches and reports. Raises OSError."""
     found = {}
     with opened(directory) as top:
         for path in paths:

@@ -42,12 +42,12 @@ class Item(msgspec.Struct, array_like=True, gc=False):
     untouched: bool = False  # a directory is untouched only if all its contents are
 
     def note(self, status: os.stat_result) -> None:
-        """Record the current status of the item's file."""
+        """Record the `stat` result of the item's file, so that later changes to the file can be detected."""
         self.stamp, self.index_stamp = stamp(status), index_stamp(self.entry.kind, status)
 
 
 class Inventory(msgspec.Struct):
-    """The items in one tree, grouped by manifest page."""
+    """The files, directories and symlinks in one task's directory, grouped by manifest page."""
 
     pages: dict[bytes, list[Item]] = {}
     packs: dict[bytes, list[Item]] = {}  # the pack with the blobs of each page, and its index

@@ -183,7 +183,7 @@ def _write_packs(top: int, store: Chunks, pages: dict[bytes, list[Entry]]) -> Pa
 
 
 def write_packs_in(directory: Path, store: Chunks, pages: dict[bytes, list[Entry]]) -> Packs:
-    """Write a pack for each page to the `.git` in `directory`. Raises ManifestError and OSError."""
+    """Write one git pack per manifest page to the repository in `directory`. Raises ManifestError or OSError."""
     with opened(directory) as top:
         return _write_packs(top, store, pages)
 

@@ -1,4 +1,4 @@
-"""The files of a commit in the lender's own project, as one side of a merge."""
+"""Exposes the files of a commit in the lender's own project, so that they can be used as one side of a merge."""
 
 from __future__ import annotations
 

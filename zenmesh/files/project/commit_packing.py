@@ -174,7 +174,10 @@ def _check_settings(repository: OwnRepository, commit: str, files: dict[bytes, R
 
 
 def file_of(repository: OwnRepository, commit: str, path: str) -> bytes:
-    """Return a file of `commit`, following links inside the commit, or b"" if missing. Raises DirectoryError."""
+    """Return the contents of `path` in `commit`, or b"" if there is no such file.
+
+    Symlinks within the commit are followed. Raises DirectoryError.
+    """
     answer = repository.run("cat-file", "--batch", "--follow-symlinks", stdin=f"{commit}:{path}\n".encode())
     head, _, rest = answer.partition(b"\n")
     if head.split()[1:2] == [b"blob"]:
@@ -187,7 +190,10 @@ def file_of(repository: OwnRepository, commit: str, path: str) -> bytes:
 
 
 def packed_file(root: bytes, store: Chunks, name: str) -> bytes:
-    """Return a file of a packed commit, following links, or b"" if it is missing. Raises DirectoryError."""
+    """Return the contents of the file `name` in the packed commit `root`, or b"" if there is no such file.
+
+    Symlinks are followed. Raises DirectoryError.
+    """
     with as_directory_error():
         blob = SentTree(root, store).followed(os.fsencode(name))
         return blob.read() if blob else b""

@@ -1,4 +1,4 @@
-"""Pack entries and their contents into chunks, pages and a root."""
+"""Write a directory to the chunk store: its file contents, its manifest pages and its root chunk."""
 
 from __future__ import annotations
 

@@ -26,7 +26,7 @@ def in_git(path: bytes) -> bool:
 
 
 def in_git_among(paths: Iterable[bytes]) -> list[bytes]:
-    """Return the paths for which `in_git` is True."""
+    """Return the paths that contain a component which some file system would treat as `.git`."""
     return [path for path in paths if (path.lower().find(b"git") >= 0 or not path.isascii()) and in_git(path)]
 
 

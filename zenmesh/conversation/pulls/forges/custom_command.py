@@ -14,7 +14,10 @@ from zenmesh.errors import OperationFailed
 
 
 class CustomCommand(Forge):
-    """A forge behind a custom command. docs/reference/pull-request-details.md defines its input and output."""
+    """A forge client that runs a command configured by the user.
+
+    docs/reference/pull-request-details.md defines the command's input and output.
+    """
 
     def _list(self) -> list[PullRequestInfo]:
         return [self._read(row)] if (row := self._call(action="find")) else []

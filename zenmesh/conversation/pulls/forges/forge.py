@@ -76,7 +76,7 @@ class Comment:
 
 
 class Forge(ABC):
-    """A forge's API for the pull requests from `branch` in `source` into `target`.
+    """A forge API client for pull requests from `branch` in the repository `source` to the repository `target`.
 
     All methods raise OperationFailed.
     """
@@ -94,7 +94,7 @@ class Forge(ABC):
             return max(self._list(), key=lambda one: (one.state == "open", one.number), default=None)
 
     def save(self, old: PullRequestInfo | None, base: str, title: str, body: str, draft: bool) -> PullRequestInfo:
-        """Open a pull request, optionally as a `draft`, or update `old`."""
+        """Update the existing pull request `old`. If `old` is None, open a new one, optionally as a `draft`."""
         with self._parsing():
             return self._save(old, base, title, body, draft)
 

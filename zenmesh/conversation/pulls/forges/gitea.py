@@ -137,7 +137,7 @@ class Gitea(Forge):
             )
 
     def _unreported(self, found: PullRequestInfo, reported: set[str]) -> list[str]:
-        """Return the patterns in the base's branch protection that match no reported check."""
+        """Return the check name patterns that the base branch requires, but that match no name in `reported`."""
         branch = self._call("GET", f"branches/{quote(found.base)}")
         patterns = branch["status_check_contexts"] if branch["enable_status_check"] else None
         return [pattern for pattern in patterns or () if not any(_matches(name, pattern) for name in reported)]
@@ -247,5 +247,5 @@ def _author_of(row: Mapping[str, Any]) -> str:
 
 
 def _name_of(remote: Remote) -> str:
-    """Return OWNER/NAME, without the server's path prefix."""
+    """Return the remote's repository name as OWNER/NAME, without the server's path prefix."""
     return quote("/".join(remote.path.split("/")[-2:]))
