@@ -72,7 +72,7 @@ def open_accusation(raw: bytes, voters: ValidatorSet, federation: bytes, verify:
 
 
 def confirmed(accused: SwarmId, accusers: Iterable[SwarmId], voters: ValidatorSet) -> bool:
-    """Whether the accusers hold more than half of the weight, not counting the accused."""
+    """Whether the accusers have more than half of the total voting weight, excluding the accused's weight."""
     return confirms(voters.weight(accuser for accuser in accusers if accuser != accused), accused, voters)
 
 

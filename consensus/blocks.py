@@ -302,7 +302,7 @@ def join_tx(grant: bytes | None, certificate: bytes, join: bytes | None, *, appr
 
 
 def promote_tx(federation: bytes, swarm: SwarmId, height: int, block_hash: bytes, key: keys.SigningKey) -> bytes:
-    """Return the transaction by which a learner asks for its voting weight."""
+    """Build the transaction that a learner submits to become a voter."""
     statement = PromoteStatement(federation, swarm, height, block_hash)
     return encode_tx(PromoteTx(swarm, cose.seal(ContentType.PROMOTE, cbor.encode_struct(statement), key, federation)))
 
@@ -367,10 +367,10 @@ def open_certificate(
     verify: keys.Verify,
     content: ContentType = ContentType.COMMIT,
 ) -> tuple[Core, list[int]]:
-    """Verify every signature, and return the core and the positions of its signers.
+    """Verify a certificate's signatures. Return the signed `Core` and the signers' indexes in `validators`.
 
     Raises:
-        RemoteError: malformed, a bitmap that does not fit, or a bad signature.
+        RemoteError: the certificate is malformed, its signer bitmap is inconsistent, or a signature is invalid.
     """
     core, signers = _open_certificate(raw, tuple(validators), federation, verify, content)
     return core, list(signers)

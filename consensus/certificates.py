@@ -129,7 +129,8 @@ def parse_member_cert(raw: bytes, federation: bytes | None, verify: keys.Verify 
     """Decode a member certificate, and verify it for `federation`. Pass None for a certificate inside a genesis.
 
     Raises:
-        RemoteError: malformed, forged, of another federation, or with a swarm ID that does not match its root key.
+        RemoteError: the certificate is malformed, forged or for another federation, or its swarm ID does not match
+            its root key.
     """
     envelope = cose.open_as(raw, ContentType.MEMBER_CERT, federation or cose.GENESIS, limit=MAX_CERT, verify=verify)
     body = cbor.decode_as(envelope.payload, CertBody)

@@ -198,7 +198,7 @@ class Chain(Reader):
 
     @property
     def anchored(self) -> bool:
-        """Whether the chain can be trusted: it reaches the ticket's anchor, or there is no anchor."""
+        """Whether the chain can be trusted: it has reached the anchor block named in the join ticket, if any."""
         return self._anchor is None or self.height >= self._anchor.height
 
     @property
@@ -357,7 +357,7 @@ class Chain(Reader):
         return raw, certificate
 
     def draft(self, candidates: Iterable[bytes], time_ms: int) -> Draft:
-        """Draft the next block from the valid `candidates`, in their order."""
+        """Draft the next block from the valid transactions in `candidates`, preserving their order."""
         time_ms = max(time_ms, self.time_ms + 1)
         step = self.next_step(time_ms)
         included: list[bytes] = []
@@ -422,7 +422,10 @@ class Chain(Reader):
         return state
 
     def _check_place(self, block: Block) -> None:
-        """Raise unless the height, parent, epoch, time and previous state of `block` follow from the head."""
+        """Check that `block` extends the chain head. Raises ProtocolViolation otherwise.
+
+        This checks the block's height, parent hash, epoch, timestamp and previous state hash.
+        """
         if block.height != self.height + 1 or block.parent_hash != self.head_hash or block.epoch != self.epoch:
             raise ProtocolViolation("block does not extend the head of the chain", Offence.CHAIN)
         if self._last is not None and block.time_ms <= self._last.time_ms:

@@ -1,7 +1,8 @@
 """The state at the end of each epoch, as a light snapshot compressed against the previous one.
 
-An old federation has hundreds of epochs whose states differ in a few rows, so together they take little more space
-than one. Every 64th snapshot is compressed alone, so that reading any of them is fast.
+A long-running federation has hundreds of epochs. Their states differ in only a few rows, so all the compressed
+snapshots take little more space than a single one. Every 64th snapshot is compressed independently, so that reading
+any of them is fast.
 
     ends.note(height, epoch, position, snapshot)
     ends.snapshot(ends.next(height))

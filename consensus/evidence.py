@@ -2,10 +2,10 @@
 
 | statements | they contradict each other when |
 |---|---|
-| two PRE_PREPARE, PREPARE or COMMIT | same (epoch, view, height), another block |
-| a COMMIT and a VIEW_CHANGE | the change leaves that view and says that nothing was locked there or later |
-| two BALLOT | same (proposal, its hash, voter, term), another choice |
-| two BATCH headers | same (swarm, term, seq), other bytes |
+| two PRE_PREPARE, PREPARE or COMMIT | same (epoch, view, height), different block |
+| a COMMIT and a VIEW_CHANGE | the view change leaves the COMMIT's view, but reports no lock from that view or later |
+| two BALLOT | same (proposal, its hash, voter, term), different choice |
+| two BATCH headers | same (swarm, term, seq), different bytes |
 
 Nothing else counts as equivocation, including a repeated statement. For example, a queen may vote on two different
 proposals that have the same ID, although at most one of them can be on the chain. In that case only the proposer is
@@ -31,7 +31,7 @@ def convicted(first: bytes, second: bytes, federation: bytes, verify: keys.Verif
     """Verify that two statements contradict each other, and return the key that signed both.
 
     Raises:
-        RemoteError: malformed, forged, by two keys, or no contradiction.
+        RemoteError: a statement is malformed or forged, the signers differ, or the statements do not conflict.
     """
     one = cose.parse(first, MAX_STATEMENT)
     two = cose.parse(second, MAX_STATEMENT)

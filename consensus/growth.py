@@ -43,7 +43,7 @@ def added_by(body: TxBody, size: int) -> Added | None:
 
 
 class Growth:
-    """The bytes added in the last hour, by member and by minute of block time."""
+    """Counts the bytes that each member added to the chain in the last hour, in one-minute buckets of block time."""
 
     def __init__(self, minutes: dict[int, Counter[SwarmId]] | None = None, noted_ms: int = -1) -> None:
         self._minutes = minutes or {}

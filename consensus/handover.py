@@ -6,8 +6,8 @@ at least 30 days after the transfer.
 
 The grace period is needed because certificate expiry is not enforced while the creator governs, so in a federation
 older than a year most certificates have expired unnoticed. The queens do enforce expiry. Without a grace period,
-members would lose their votes immediately and no learner could get one. The new expiry is computed from the block's
-time and written into the membership, so every node sees the same value, even a node that starts from a later
+members would lose their votes immediately and no learner could become a voter. The new expiry is computed from the
+block's time and written into the membership, so every node sees the same value, even a node that starts from a later
 snapshot. A swarm that joins afterwards must present a valid certificate.
 """
 

@@ -1,6 +1,6 @@
 """Limits on invitations. A ticket immediately admits its holder as a learner with weight 0.
 
-The learner gets a vote once its node has caught up, provided that the inviter has invited fewer than
+The learner becomes a voter once its node has caught up, provided that the inviter has invited fewer than
 `max_unvouched_per_inviter` voters and the inviter's group stays below a third of the weight. If either limit is
 reached, the learner needs an approved `set_weight` proposal. Once the inviter's group has `MAX_WITHOUT_VOTE`
 non-voting members, the members must vote on each further join.
@@ -43,7 +43,7 @@ def with_invitees(membership: Membership, swarm: SwarmId, creator: SwarmId) -> s
 def against_vote(
     membership: Membership, inviter: SwarmId, creator: SwarmId, most: int, guest: SwarmId = _NEXT
 ) -> str:
-    """Return why an invited member cannot get a vote without a proposal, or "" if it gets one automatically.
+    """Return the reason why an invited member needs a proposal to become a voter, or "" if none is needed.
 
     `guest` is the invited member. If it is omitted, the check is for a new member that `inviter` might invite next.
     `most` is the maximum number of voters that one member may invite.

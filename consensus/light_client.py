@@ -1,12 +1,13 @@
-"""A light client: it knows who the members are, and holds no blocks. A relay follows a federation with it.
+"""A light client, which tracks a federation's membership without storing blocks. It is used by relays.
 
     client = LightClient.from_genesis(raw)
     for record in chain.epoch_ends(client.epoch, max_bytes):
         client = client.after(record)
 
 Only the last block of an epoch changes the membership. The client checks these blocks one by one, as state sync does
-(`consensus.chain`): the validators that it knows must certify the block, and the block names the hash of the snapshot
-that comes with it. So the client never goes back to an earlier epoch, and only a quorum can move it on.
+(`consensus.chain`): the validators that it knows must certify the block, and the block contains the hash of the
+accompanying snapshot. So the client never returns to an earlier epoch, and only a quorum can advance it to the next
+one.
 """
 
 from __future__ import annotations

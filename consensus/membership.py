@@ -218,7 +218,7 @@ class Membership:
         ticket_id: bytes | None,
         weight: int | None = None,
     ) -> Membership:
-        """Add the swarm of `cert` with `weight`, by default the weight in its certificate.
+        """Add the swarm that `cert` identifies as a member. `weight` defaults to the weight in the certificate.
 
         Raises RemoteError if it is a member already, its name is taken, or it was expelled.
         """
@@ -250,13 +250,13 @@ class Membership:
         return self._with(member, consumed)
 
     def check_returns(self, swarm: SwarmId) -> None:
-        """Raises Stale for an expelled swarm. No ticket or admission overrides an expulsion."""
+        """Raise Stale if `swarm` was expelled. Such a swarm cannot rejoin, even with a ticket or an admission."""
         past = self.everyone.get(swarm)
         if past is not None and past.state is MemberState.EXPELLED:
             raise Stale("this swarm was expelled: the members alone bring it back (`zenmesh federation reinstate`)")
 
     def promote(self, swarm: SwarmId) -> Membership:
-        """Activate a member that is a learner, is suspended or is taking over."""
+        """Make a member an ACTIVE voter. It must be a learner, suspended, or in the middle of a failover."""
         member = self._require(swarm)
         if member.state not in _RETURNS:
             raise Stale(f"{member.name} is not a learner")
@@ -318,7 +318,7 @@ class Membership:
         return self._with(replace(self._require(swarm), fleet=fleet))
 
     def expel(self, swarm: SwarmId) -> Membership:
-        """Expel a member, or an expired worker, which can then no longer return by itself."""
+        """Expel a member or an expired worker. An expelled worker can no longer be readmitted automatically."""
         if self.has_expired(swarm):
             return self._with(replace(self.everyone[swarm], state=MemberState.EXPELLED, fleet=FleetState.MACHINE))
         return self.put(swarm, MemberState.EXPELLED)

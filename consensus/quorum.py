@@ -1,7 +1,7 @@
-"""Quorum arithmetic over weights, and which rule an epoch uses.
+"""Computes quorums from voting weights, and selects the quorum rule for an epoch.
 
-    quorum       3w > 2W    decides; two quorums share an honest member while less than 1/3 lie
-    weak quorum  3w ≥ W     holds at least one honest member
+    quorum       3w > 2W    decides a block; two quorums share an honest member if less than 1/3 is Byzantine
+    weak quorum  3w ≥ W     includes at least one honest member
     majority     2w > W
 
 With up to three members, no quorum rule can tolerate a Byzantine member. Such small federations therefore decide by
@@ -28,7 +28,7 @@ class QuorumSetting(StrEnum):
 
 
 class QuorumName(StrEnum):
-    """The rule in force in an epoch."""
+    """The name of the quorum rule that applies in an epoch."""
 
     MAJORITY = "majority"
     TWO_THIRDS = "two-thirds"

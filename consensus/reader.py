@@ -79,7 +79,7 @@ class Reader:
         return None if member is None else member.state
 
     def against_vote(self, swarm: SwarmId) -> str:
-        """Return why a member needs an approved proposal to get a vote, or "" if it does not."""
+        """Return the reason why a member needs an approved proposal to become a voter, or "" if none is needed."""
         member = self.member(swarm)
         if member is None:
             return ""

@@ -133,7 +133,7 @@ class PolicySnapshot(Struct, frozen=True, array_like=True, forbid_unknown_fields
 
 
 class PrioritySnapshot(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """A decided priority."""
+    """A priority that was set by an approved proposal."""
 
     kind: _Text
     target: _Text
@@ -141,7 +141,7 @@ class PrioritySnapshot(Struct, frozen=True, array_like=True, forbid_unknown_fiel
 
 
 class DirectiveSnapshot(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """A decided allocation or pre-emption."""
+    """An approved decision to allocate agents or pre-empt a lease."""
 
     proposal: Bytes16
     action: _Text

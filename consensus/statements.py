@@ -30,7 +30,7 @@ def open_statement(
     """Verify an envelope of at most `limit` bytes, and return its statement and its signer's key.
 
     Raises:
-        RemoteError: malformed, forged, or of another federation.
+        RemoteError: the envelope is malformed or forged, or belongs to another federation.
     """
     envelope = cose.open_as(raw, content, federation, limit=limit, verify=verify)
     body = cbor.decode_as(envelope.payload, kind)

@@ -1,4 +1,4 @@
-"""The signers that certify a block, including recovery from the loss of a queen that is needed to decide.
+"""Determines who must sign a block, including when a lost queen makes a normal quorum impossible.
 
 Recovery covers three losses: the creator before the governance transfer, one of two voters, and the only voter.
 
@@ -16,10 +16,10 @@ Recovery covers three losses: the creator before the governance transfer, one of
     certificate = roots(chain).certify(core, {swarm: sign_core(core, root_key, ContentType.TAKEOVER)})
     chain.append(block, certificate)
 
-The signatures name the block by its hash. The block names its height, its parent and the members that are ready to
+The signatures cover the block's hash. The block contains its height, its parent and the members that are ready to
 govern. It has the earliest valid time, and its supporters are sorted. So two takeovers at one height are either
 identical, or they conflict and more than a third of the members signed both. The signatures are in the certificate,
-so the block is the same whichever of them were collected.
+so the block does not depend on which signatures were collected.
 
 Signatures by root keys are not recorded in a vote journal, so each key's holder must avoid signing conflicting
 blocks. In a takeover, each member has one vote, because weights apply only to queens. Nothing can prove that the

@@ -1,12 +1,12 @@
-"""Tickets: an invitation that fits on one line.
+"""Tickets: invitations to join a federation, each encoded as a single line of text.
 
     text  = "zm1" + base58(body ‖ first 4 bytes of SHA-256(body))
     body  = CBOR [grant, seed, addresses, anchor, federation name, relays]                relays only if there are any
     grant = [fed, ticket id, ticket public key, expires_ms, inviter swarm, inviter term]   sealed by its queen
     join  = SHA-256(member certificate)                                              sealed by the ticket key
 
-The seed is a one-time private key. The ticket's holder signs the hash of its certificate with it, so a grant that is
-overheard on the way to the chain admits nobody else. The joiner never sends the seed.
+The seed is a one-time private key. The ticket's holder uses this key to sign the hash of its own certificate, so
+nobody else can join with a grant that was intercepted on its way to the chain. The joiner never sends the seed.
 """
 
 from __future__ import annotations

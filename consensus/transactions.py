@@ -216,7 +216,7 @@ def _promote(view: View, tx: PromoteTx) -> Membership:
 
 
 def against_vote(genesis: Genesis, membership: Membership, standing: GovernanceState, member: Member) -> str:
-    """Return why a member needs an approved `set_weight` proposal to get a vote, or "" if it does not."""
+    """Return the reason why a member needs a `set_weight` proposal to become a voter, or "" if none is needed."""
     creator = genesis.creator
     if member.no_vote:
         return "it was invited as a non-voting member, or a vote was removed"

@@ -139,7 +139,8 @@ class ValidatorSet:
         """Verify that a quorum of this set signed the certificate `raw`, and return its core.
 
         Raises:
-            RemoteError: malformed, of another federation or epoch, a bad signature, or too little weight.
+            RemoteError: the certificate is malformed, belongs to another federation or epoch, has an invalid
+                signature, or its signers do not form a quorum.
         """
         core, signers = open_certificate(raw, self._keys, federation, verify, content)
         if core.epoch != self.epoch:

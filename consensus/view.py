@@ -19,7 +19,7 @@ MAX_STATEMENT = MAX_CERT + 2 * KIB  # bytes of a statement that carries a certif
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class View:
-    """Everything that the rules of a transaction may read."""
+    """The read-only inputs for validating and applying a transaction."""
 
     genesis: Genesis
     membership: Membership

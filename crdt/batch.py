@@ -1,11 +1,12 @@
-"""Batches: the signed, hash-chained steps of an owner log.
+"""Batches: the signed, hash-chained groups of operations that make up an owner log.
 
     header  = CBOR [federation, swarm, term, seq, prev_hash, hlc, ops_hash, state_root]
     batch   = CBOR [COSE_Sign1(header), ops]     ops = CBOR array of op byte strings, ops_hash = SHA-256(ops)
     hash    = SHA-256(header bytes)              the next header's prev_hash; 32 zero bytes before the first
 
-Sequence numbers start at 1 and have no gaps. `state_root` is the root of the author's trie after the batch, so that
-any head proves the whole state that belongs to it. One signature covers a batch however many ops it has.
+Sequence numbers start at 1 and have no gaps. `state_root` is the root of the author's trie after the batch, so a
+signed header is enough to verify the log's entire state at that point. A single signature covers all the ops in a
+batch.
 """
 
 from __future__ import annotations

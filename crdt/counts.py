@@ -69,7 +69,7 @@ class Count:
 
     @staticmethod
     def decode(raw: bytes, author: Author) -> Count:
-        """Decode the share of `author`. Raises DecodeError if it is malformed or has another author's totals."""
+        """Decode `author`'s counter entry. Raises DecodeError if it is malformed or has another author's totals."""
         entry = cbor.decode_as(raw, _Entry)
         added = PNCounter.decode(entry.added)
         if not all(actor.startswith(_name(author)) for actor in _actors(added)):

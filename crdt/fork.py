@@ -20,7 +20,10 @@ MAX_PROOF = 4 * 1024
 
 @dataclass(frozen=True, slots=True)
 class ForkProof:
-    """A parsed proof: same author and seq, different hashes. The caller must verify the signatures."""
+    """A parsed fork proof: two different batch headers with the same author and sequence number.
+
+    The caller must verify the signatures.
+    """
 
     first: batch.SignedHeader
     second: batch.SignedHeader

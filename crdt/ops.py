@@ -1,4 +1,4 @@
-"""Operations of an owner log, the entries they make, and the dots that name them.
+"""The operations of an owner log, the entries that they create, and the IDs (dots) that identify them.
 
 An *author* is a swarm in one term, and is the only writer of its log. A log's state therefore depends only on the ops
 in that log, and a deletion can simply remove the entry. The exception is an entry that the same swarm wrote in an

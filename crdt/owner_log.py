@@ -148,10 +148,11 @@ class OwnerLog:
         return root
 
     def apply(self, batch: Batch) -> None:
-        """Append a batch whose header is authentic.
+        """Append a batch whose header signature has already been verified.
 
         Raises:
-            RemoteError: it does not follow the head, breaks a rule or a quota, or leads to another root.
+            RemoteError: the batch does not extend the head, is invalid, exceeds a quota, or does not produce the
+                signed state root.
         """
         header = batch.signed.header
         if header.seq != self.seq + 1 or header.prev_hash != self.head_hash:

@@ -110,7 +110,7 @@ class Replica(Namespace):
         """Sign and apply the next batch of our own log. Return its bytes, which the caller persists and sends.
 
         Raises:
-            UsageError: an op or the batch is over a limit, or the quota is used up; nothing changed.
+            UsageError: an op or the batch is too large, or the log's quota is exceeded. The log is left unchanged.
         """
         raw_ops = [encode_op(op) for op in ops]
         encoded = batches.encode_ops(raw_ops)
@@ -261,7 +261,7 @@ class Replica(Namespace):
     # the version vector
 
     def rows(self) -> list[Row]:
-        """Return one row for each author that has valid batches or a known fork, ascending."""
+        """Return the version vector: one row per author that has valid batches or a known fork, sorted by author."""
         return [row for row, _ in self._vector().values()]
 
     heads = rows
@@ -367,6 +367,6 @@ def _ignore_change(author: Author, ops: Sequence[bytes] | None) -> None:
 
 
 def _part(row: Row) -> bytes:
-    """Encode a row as input to the root hash."""
+    """Encode one row of the version vector as input to the vector's hash (see `Replica.root`)."""
     numbers = row.term.to_bytes(8, "big") + row.seq.to_bytes(8, "big")
     return row.swarm + numbers + row.hash + row.root + bytes([row.flag])

@@ -106,7 +106,11 @@ class Shared:
                 self._note(log.author, op, log.entries.get(path_of(op)))
 
     def restrict(self, limits: Mapping[SwarmId, tuple[int, int]], logs: Iterable[OwnerLog]) -> None:
-        """Replace the write limits. Each limit is the last (term, batch) of a swarm whose writes are visible."""
+        """Replace the write limits, and reindex the affected logs.
+
+        `limits` maps a swarm to a (term, sequence number) position. The swarm's writes after that position are
+        hidden.
+        """
         before, self._limits = self._limits, limits
         for log in logs:
             if before.get(log.author.swarm) != limits.get(log.author.swarm):
@@ -239,12 +243,12 @@ class Shared:
         return max((one.stamp.hlc for one in newest if one is not None), default=0)
 
     def discard(self, author: Author, key: str, element: bytes) -> Op:
-        """Return the op by which `author` removes `element` from the set."""
+        """Build an op for `author`'s log that removes `element` from the set at `key`."""
         observed = self._others(author, key, (SETS, element))
         return Op(collection=SETS, key=key, kind=OpKind.RM, value=element, observed=observed)
 
     def delete(self, author: Author, key: str) -> Op:
-        """Return the op by which `author` removes the value."""
+        """Build an op for `author`'s log that deletes the value at `key`."""
         observed = self._others(author, key, (VALUES, None))
         return Op(collection=VALUES, key=key, kind=OpKind.DEL, value=None, observed=observed)
 

@@ -1,17 +1,17 @@
 """A 16-ary Merkle trie over hash prefixes. It gives a large map a short digest, and finds where two maps differ.
 
-Keys are 32-byte paths (hashes of entry addresses), values 32-byte digests of entries. A node that holds at most
-`SPLIT` entries is a bucket; a larger one has 16 children by the next nibble of the path, down to `MAX_DEPTH`
-nibbles. The shape is a function of the entries alone, so equal maps have equal roots however they came about:
-removing entries collapses a node again.
+Keys are 32-byte paths (hashes of entry addresses), and values are 32-byte digests of entries. A node that holds at
+most `SPLIT` entries is a bucket; a larger node has 16 children, indexed by the next nibble of the path, down to
+`MAX_DEPTH` nibbles. A node collapses back into a bucket when enough entries are removed. The shape therefore depends
+only on the entries, and equal maps have equal roots regardless of the order of changes.
 
     record = path ‖ digest
     empty  = SHA-256("zenmesh/trie/empty" ‖ 0)
     bucket = SHA-256("zenmesh/trie/leaf"  ‖ 0 ‖ record₁ ‖ record₂ ‖ …)            ascending by path
     inner  = SHA-256("zenmesh/trie/node"  ‖ 0 ‖ child₀ ‖ … ‖ child₁₅)             empty children count as `empty`
 
-A bucket is stored as exactly the bytes that are hashed. Changes are applied in bulk and pass down the nibbles
-together, so filling a trie builds it bottom up. Hashes are computed lazily, and cached until something below changes.
+A bucket is stored as exactly the bytes that are hashed. Changes are applied in bulk, grouped by nibble at each level,
+so a new trie is built bottom-up. A node's hash is computed lazily, and cached until its subtree changes.
 """
 
 from __future__ import annotations
@@ -38,14 +38,14 @@ Prefix = tuple[int, ...]  # nibbles from the root
 
 @dataclass(frozen=True, slots=True)
 class Bucket:
-    """A small subtree: its entries, ascending by path."""
+    """A leaf node of the trie. It stores its entries directly, sorted by path."""
 
     entries: tuple[tuple[bytes, bytes], ...]
 
 
 @dataclass(frozen=True, slots=True)
 class Inner:
-    """A large subtree: the hashes of its 16 children."""
+    """An inner node of the trie, represented by the hashes of its 16 children."""
 
     children: tuple[bytes, ...]
 

@@ -1,6 +1,6 @@
 """The encodings, keys and IDs that all other layers use. The package uses no clock, socket, disk or entropy.
 
-This package is internal. docs/reference/stability.md says which names keep working.
+This package is internal. docs/reference/stability.md lists the names that are stable.
 """
 
 import zenmesh  # noqa: F401  it keeps the imports of earlier releases working

@@ -51,7 +51,9 @@ REFUSED_TAGS: dict[int, Any] = dict.fromkeys(_KNOWN_TAGS, _no_tag)
 
 
 def encode(value: object) -> bytes:
-    """Encode `value` as deterministic CBOR. It may contain 64-bit ints, bytes, str, bool, None, lists, tuples, dicts.
+    """Encode `value` as deterministic CBOR.
+
+    `value` may contain 64-bit ints, bytes, str, bool, None, lists, tuples and dicts.
 
     Raises:
         AssertionError: `value` contains a float or another unsupported type. This is a bug, since only our own values
@@ -111,7 +113,7 @@ def decode_as(data: bytes, kind: type[StructT], limit: int = DEFAULT_LIMIT) -> S
     Recent small immutable messages are cached, since several services decode each vote, block and certificate.
 
     Raises:
-        DecodeError: as `decode`, or the value does not fit the fields of `kind`.
+        DecodeError: `decode` rejects the data, or the value does not match the fields of `kind`.
     """
     if len(data) <= min(limit, SMALL) and type(data) is bytes and _is_immutable(kind):
         recent: StructT = _decode_recent(data, kind)

@@ -80,7 +80,7 @@ def type_name(message: bytes) -> str:
 
 
 def _value(message: bytes | memoryview, at: int) -> tuple[int, int]:
-    """Return the value of the CBOR head at `at`, and the offset after it. Raises IndexError past the end."""
+    """Return the value of the CBOR head at `at`, and the offset after it. Raises IndexError if truncated."""
     value = message[at] & 31
     if value == 24:
         return message[at + 1], at + 2
@@ -127,7 +127,8 @@ def decode_frame(body: bytes, limit: int = MAX_BODY) -> list[bytes]:
     """Return the messages in a frame's body, which excludes the length prefix.
 
     Raises:
-        DecodeError: unknown flag, not zstd, more than `limit` bytes once decompressed, or not an array of messages.
+        DecodeError: the flag is unknown, the zstd data is invalid, the decompressed size exceeds `limit`, or the
+            content is not an array of messages.
     """
     flag, content = body[:1], memoryview(body)[1:]
     if flag == _ZSTD:
@@ -145,7 +146,10 @@ def decode_frame(body: bytes, limit: int = MAX_BODY) -> list[bytes]:
 
 
 def _messages(content: memoryview) -> list[bytes]:
-    """Return the byte strings of a deterministic CBOR array. Raises DecodeError, or IndexError past the end."""
+    """Return the byte strings of a deterministic CBOR array.
+
+    Raises IndexError if the data is truncated, and DecodeError if it is otherwise malformed.
+    """
     count, at = _value(content, 0)
     if not 0 < count <= MAX_MESSAGES or content[:at] != cbor.head(4, count):
         raise DecodeError("a frame must contain an array of 1 to 256 messages")
@@ -162,7 +166,7 @@ def _messages(content: memoryview) -> list[bytes]:
 
 
 def _compressed(content: memoryview) -> bytes | None:
-    """Compress `content` with zstd. Return None if that saves less than a tenth."""
+    """Compress `content` with zstd. Return None if that reduces the size by less than 10%."""
     if len(content) > SAMPLE_ABOVE:
         step = len(content) // SAMPLE_SLICES
         sample = b"".join([content[at : at + SLICE] for at in range(0, step * SAMPLE_SLICES, step)])

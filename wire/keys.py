@@ -39,7 +39,7 @@ class SigningKey:
 
 
 def verify(public: bytes, message: bytes, signature: bytes) -> bool:
-    """Return True if the key `public` made `signature` on `message`. Malformed input returns False."""
+    """Return whether `signature` is valid for `message` and the key `public`. Return False for malformed input."""
     if len(public) != KEY_SIZE or len(signature) != SIGNATURE_SIZE:
         return False
     try:

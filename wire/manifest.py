@@ -72,6 +72,6 @@ check_size = _decoding()(manifest.check_size)
 
 
 def in_order(entries: Iterable[Entry]) -> Iterator[Entry]:
-    """Yield `entries`. Raises DecodeError at an entry that is a duplicate, or comes before its directory."""
+    """Yield each of `entries`. Raises DecodeError if an entry is a duplicate or precedes its parent directory."""
     with _decoding():
         yield from manifest.in_order(entries)

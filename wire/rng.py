@@ -50,7 +50,10 @@ class Rng:
         return items[self._random.randrange(len(items))]
 
     def sample(self, items: Sequence[T], count: int) -> list[T]:
-        """Return `count` random elements of `items` without replacement. If there are fewer, shuffle them all."""
+        """Return `count` random elements of `items` without replacement.
+
+        If `items` has fewer than `count` elements, return all of them in random order.
+        """
         return self._random.sample(items, min(count, len(items)))
 
     def shuffled(self, items: Sequence[T]) -> list[T]:

@@ -55,7 +55,10 @@ class _Scanner:
         self._depth = depth
 
     def values(self, at: int, count: int, depth: int) -> int:
-        """Skip `count` values from `at`, and return the end offset. Raises IndexError if the data ends first."""
+        """Skip `count` CBOR values starting at offset `at`, and return the offset after them.
+
+        Raises IndexError if the data is truncated.
+        """
         data, strides = self._data, _STRIDES
         for _ in range(count):
             lead = data[at]

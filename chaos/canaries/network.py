@@ -24,7 +24,7 @@ from wire.types import Channel, MessageType
 def _send_direct_only(
     driver: ReplicaDriver, swarms: Iterable[SwarmId], channel: Channel, kind: MessageType, body: bytes, out: Outbox
 ) -> None:
-    """Send only over direct links."""
+    """Injected bug: send a consensus message only to directly connected peers, and skip relayed connections."""
     links = ((swarm, driver._context.links.of_swarm(swarm)) for swarm in swarms)
     near = [swarm for swarm, link in links if link is not None and carrier_of(link.address) is None]
     ReplicaDriver._send(driver, near, channel, kind, body, out)

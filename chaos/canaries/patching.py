@@ -29,7 +29,7 @@ def plant(method: Callable[Arguments, Result], bug: Callable[Concatenate[Any, Ar
 
 
 def copy_injected_bugs(original: object, copy: object) -> None:
-    """Inject the bugs of `original` into `copy`."""
+    """Inject into `copy` the same bugs that were injected into `original`."""
     for name, value in vars(original).items():
         if isinstance(value, _Planted):
             plant(getattr(copy, name), value.func)

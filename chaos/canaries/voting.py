@@ -63,7 +63,7 @@ class NewViewIgnoresPrepared(Rules):
 
 
 def _allow_left_views(rules: SafetyRules, phase: Phase, core: Core) -> bool:
-    """Allow votes in views that the replica has already abandoned."""
+    """Injected bug: allow votes in views that the replica has already abandoned."""
     return core.epoch == rules.epoch and rules.voted(phase, core.view, core.height) in (None, core.block_hash)
 
 
@@ -89,7 +89,7 @@ class CommitAfterLeaving(Rules):
 
 
 def _keep_failed_count(pacemaker: Pacemaker, took: int | None) -> None:
-    """Fail to reset the count of failed views after a decision."""
+    """Injected bug: keep the count of failed views after a decision, instead of resetting it."""
     failed = pacemaker.failed
     Pacemaker.decided(pacemaker, took)
     pacemaker.failed = failed
@@ -113,7 +113,7 @@ class _OneLess(QuorumRule):
 
 
 def _smaller_quorum(chain: Chain) -> ValidatorSet:
-    """Return the validators with a quorum that is too small by one."""
+    """Return the chain's validator set, modified to accept a voting weight of one less than the real quorum."""
     found = Chain.validators(chain)
     return replace(found, rule=_OneLess(found.rule.setting, found.rule.members))
 
@@ -186,7 +186,7 @@ class CertificateOfAnotherEpoch(Rules):
 
 
 def _count_by(process: Running, validators: Callable[[Chain], ValidatorSet]) -> None:
-    """Replace the validators of the node's chain and replica."""
+    """Make the node's chain and replica use the faulty validator set that the function `validators` returns."""
     plant(process.node.context.chain.validators, validators)
     replica: Replica = process.node.services.find(ReplicaDriver).replica
     state = replica._state

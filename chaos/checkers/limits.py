@@ -1,4 +1,4 @@
-"""A user's limits apply to all follow-up work: it reaches only permitted swarms, and stays within its budget."""
+"""Checks that a task and its follow-up work run only on the swarms that the user allowed, and stay within budget."""
 
 from __future__ import annotations
 

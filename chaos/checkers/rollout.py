@@ -1,4 +1,7 @@
-"""A rollout replaces every voter without losing the quorum, a healthy voter, a decision or a replicated write."""
+"""Checks that a rollout safely replaces every voter.
+
+The rollout must not lose the quorum, a healthy voter, a decision or a replicated write.
+"""
 
 from __future__ import annotations
 

@@ -231,7 +231,7 @@ def _denied_lock(liar: ByzantineQueen, kind: MessageType, message: bytes, rng: R
 
 
 def _false_base(liar: ByzantineQueen, kind: MessageType, message: bytes, rng: Rng) -> Iterator[bytes]:
-    """Claim a committed height that is too low or too high."""
+    """Byzantine fault: send a VIEW_CHANGE that reports a committed height that is too low or too high."""
     change, header = _open_change(message)
     off = rng.randbelow(2 * _FAR) - _FAR
     height = max(0, header.committed_height + off + (off >= 0))
@@ -292,7 +292,7 @@ def _without_lock(header: ViewChangeHeader) -> ViewChangeHeader:
 
 
 def _accuses(liar: ByzantineQueen, kind: MessageType, message: bytes, rng: Rng) -> Iterator[bytes]:
-    """Accuse a random other voter of having failed."""
+    """Byzantine fault: accuse another voter, chosen at random, of having failed."""
     yield message
     chain = liar.chain()
     voters = () if chain is None else chain.validators().validators

@@ -110,7 +110,7 @@ def converged(evidence: Evidence) -> Iterator[Finding]:
 
 
 def durable(evidence: Evidence) -> Iterator[Finding]:
-    """Check that every honest node reads every acknowledged write at the end."""
+    """Check that every acknowledged write is readable on every honest node at the end of the run."""
     written = [write for write in evidence.written if write.swarm in evidence.honest]
     for reader in evidence.honest:
         if reader not in evidence.read:

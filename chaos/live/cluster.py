@@ -157,7 +157,7 @@ class LiveCluster:
         swarm.start()
 
     def end(self, swarm: Swarm, how: signal.Signals) -> None:
-        """End a node with SIGKILL or SIGTERM."""
+        """Terminate a swarm's node with the signal `how`, which is SIGKILL or SIGTERM."""
         done = "is killed (kill -9)" if how is signal.SIGKILL else "is stopped (SIGTERM)"
         self.say(f"{swarm.name} {done}", killed=(swarm.name,))
         self.paused.discard(swarm.name)
@@ -197,7 +197,7 @@ class LiveCluster:
         self._apply_link_faults()
 
     def repair(self, fault: LinkFault, text: str) -> None:
-        """End one link fault. `text` describes the step."""
+        """Remove one link fault. `text` is the description that is logged for this step of the run."""
         self.link_faults.remove(fault)
         self.say(text, healed=not self.link_faults, repairs=fault.text)
         self._apply_link_faults()
@@ -366,7 +366,7 @@ class LiveCluster:
         return {name: list(lines_of(file)) if file.exists() else [] for name, file in files.items()}
 
     def end_all(self) -> None:
-        """End every process; safe to call twice."""
+        """Stop the writers, the task submitters and all node processes. This method is idempotent."""
         for writer in self.writers:
             writer.stop()
         for submitter in self.submitters:

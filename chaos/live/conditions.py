@@ -46,7 +46,7 @@ class LinkConditions:
         return ", ".join(text for text, value in parts.items() if value) or ("clear" if self.is_open else "cut")
 
     def combine(self, other: LinkConditions) -> LinkConditions:
-        """Return the conditions of a link that has both faults: the worse value of each field."""
+        """Combine these link conditions with `other`, by taking the worse value of each field."""
         if not (self.is_open and other.is_open):
             return CUT
         return LinkConditions(

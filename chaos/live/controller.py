@@ -1,4 +1,4 @@
-"""Injects faults into a local federation on request, and checks it. This is behind `zenmesh.testing.Federation`."""
+"""Injects faults into a local federation and checks its invariants, for `zenmesh.testing.Federation`."""
 
 from __future__ import annotations
 

@@ -21,7 +21,7 @@ Batches = Container[tuple[str, int]]  # each as its writer and its seq
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Lag:
-    """The lag of one swarm's writes, in milliseconds."""
+    """The median and maximum replication lag of one swarm's writes, in milliseconds."""
 
     median: int
     longest: int

@@ -43,7 +43,7 @@ BUSY_AGENTS, BUSY_TASKS_PER_MINUTE = 10, 1000  # in `high-load`: agents per swar
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NamedRun:
-    """A named scenario: its default number of swarms, its description, its script and its load."""
+    """A named scenario: its default number of swarms, its description, its actions and its workload rates."""
 
     swarms: int
     least: int = MIN_SWARMS

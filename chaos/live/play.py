@@ -92,7 +92,10 @@ def play_scenario(scenario: Scenario, folder: Path, *, root: bool | None, keep: 
 
 
 def play_on(cluster: LiveCluster, scenario: Scenario, folder: Path, summary: Summary) -> None:
-    """Form the federation, play the scenario, and run its check. Raises Stuck."""
+    """Start the federation, run the scenario, and then run the scenario's check command, if any.
+
+    Raises Stuck if a condition that the run waits for is not met in time.
+    """
     cluster.form(settings=settings_of(scenario, folder))
     if scenario.lans:
         cluster.find_neighbours(_lans(scenario))

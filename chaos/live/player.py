@@ -58,7 +58,10 @@ class Player:
         self._agenda = sched.scheduler(self._now, time.sleep)
 
     def play(self) -> None:
-        """Play the faults and the liveness phase. Raises Stuck."""
+        """Run the scenario's fault phase, and then its liveness phase.
+
+        Raises Stuck if a condition that the run waits for is not met in time.
+        """
         with closing(self._users):
             self._schedule()
             self._load()

@@ -60,7 +60,7 @@ class Swarm:
         return self.log_file.read_text(errors="replace").strip().rpartition("\n")[2]
 
     def zenmesh(self, *arguments: str) -> str:
-        """Run a command on this home and return its output. Raises Unavailable if it fails."""
+        """Run a `zenmesh` command with this swarm's home, and return its output. Raises Unavailable if it fails."""
         command = [*ZENMESH, *arguments, "--home", str(self.path)]
         done = subprocess.run(command, capture_output=True, text=True)
         if done.returncode:
@@ -89,7 +89,7 @@ class Swarm:
 
     @contextlib.contextmanager
     def web(self, *arguments: str) -> Iterator[str]:
-        """Run `zenmesh web` on a free port of loopback, and yield its login link. Raises Unavailable."""
+        """Run `zenmesh web` on a free loopback port, and yield its login link. Raises Unavailable if it fails."""
         command = [*ZENMESH, "web", "--home", str(self.path), "--listen", "127.0.0.1:0", "--json", *arguments]
         with self.launch(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE) as server:
             try:

@@ -74,7 +74,7 @@ class Users:
         self._proposed: list[tuple[str, str]] = []  # the host and the proposal ID of each `propose` action
 
     def begin(self, action: Request) -> None:
-        """Start performing an action."""
+        """Start a user action in a background thread."""
         threads = self._in_order[action.host] if isinstance(action, Write | Remove | Task) else self._waiting
         self._requests.append(threads.submit(self._perform, action))
 

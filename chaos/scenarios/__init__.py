@@ -1,1 +1,1 @@
-"""What a run does: the scenario format, the named scenarios, and the generator of random ones."""
+"""Scenarios, which describe chaos runs: the file format, the named scenarios, and a random scenario generator."""

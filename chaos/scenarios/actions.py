@@ -450,7 +450,7 @@ class Vote(Action, frozen=True, kw_only=True, tag="vote"):
 
 
 class Leave(Action, frozen=True, kw_only=True, tag="leave"):
-    """An operator takes a swarm out of the federation."""
+    """An operator makes the swarm on `host` leave the federation."""
 
     host: str
 

@@ -38,7 +38,7 @@ _FIXTURE_FAULTS = {"kill": "crash", "isolate": "cut", "partition": "cut", "slow"
 
 
 class Policy(StrEnum):
-    """How queens vote automatically."""
+    """The policy that determines how queens vote on proposals in a scenario."""
 
     APPROVE = "approve"
     REJECT = "reject"
@@ -54,7 +54,7 @@ class RolloutOrder(StrEnum):
 
 
 class Scenario(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """All inputs of a run."""
+    """The complete input of a chaos run: its seed, its configuration and its actions."""
 
     seed: int
     swarms: int

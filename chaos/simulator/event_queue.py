@@ -16,7 +16,7 @@ Entry = tuple[int, int, Callable[[], None]]  # time, number, callback
 
 
 class EventQueue:
-    """A queue of entries, ordered by time and then by number."""
+    """A priority queue of scheduled events, ordered by time and then by sequence number."""
 
     def __init__(self) -> None:
         self._near: list[Entry] = []  # a heap of the entries that are due before `_border`

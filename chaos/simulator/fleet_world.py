@@ -180,7 +180,7 @@ class FleetProcess(Process):
 
 
 class FleetWorld(World):
-    """The world of a fleet scenario. It has no reference chain, because no federation exists at the start."""
+    """The simulated world for a fleet scenario. It starts without a federation, so it has no reference chain."""
 
     processes = FleetProcess
 
@@ -240,7 +240,7 @@ class FleetWorld(World):
 
 
 def member_node(host: Host) -> Node | None:
-    """Return the host's node, if it runs and has a federation."""
+    """Return the host's node, or None if it is not running or has not joined a federation yet."""
     process = host.process
     return process.node if isinstance(process, FleetProcess) and process.newcomer is None else None
 

@@ -213,7 +213,7 @@ class Process:
     # events
 
     def feed(self, event: InEvent) -> None:
-        """Handle an event, or queue it while the process is paused or lags."""
+        """Handle an event, or queue it while the process is paused or lagging."""
         if self.paused or self.host.lag:
             if len(self.inbox) >= MAX_INBOX:
                 self.world.count("inbox_full")

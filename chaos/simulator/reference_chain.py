@@ -27,7 +27,7 @@ from wire.ids import Digest, SwarmId
 
 
 class Ledger:
-    """Follows the longest honest chain in the world."""
+    """The simulator's reference chain, which tracks the longest chain that any honest node has stored."""
 
     def __init__(self, founded: Chain, verify: keys.Verify) -> None:
         self.chain = Chain(founded.genesis, verify)
@@ -48,7 +48,7 @@ class Ledger:
         return self.chain.height
 
     def hash(self, height: int) -> Digest | None:
-        """Return the block hash at `height`, or None beyond the end."""
+        """Return the block hash at `height`, or None if the chain has not reached that height."""
         return self._hashes[height] if height < len(self._hashes) else None
 
     def state(self, height: int) -> State:
@@ -67,7 +67,7 @@ class Ledger:
     # growing
 
     def follow(self, chain: Chain) -> None:
-        """Append the blocks of `chain` that the ledger lacks."""
+        """Append the blocks of `chain` that are not in the reference chain yet."""
         while not self.fault and self.chain.height < chain.height:
             if self.chain.height + 1 < chain.first:
                 return  # state sync skipped that block; the node that served the state has it

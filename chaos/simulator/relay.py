@@ -69,7 +69,7 @@ class SimulatedRelay:
         self._start()
 
     def use(self, process: Running, order: UseRelays) -> None:
-        """Execute a node's `UseRelays` order by connecting it to the relay."""
+        """Handle a node's `UseRelays` request by connecting the node to the relay."""
         client = self._clients.get(process.host.name)
         if client is None or client.process is not process:
             earlier = client.as_member if client else None

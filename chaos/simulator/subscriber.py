@@ -12,7 +12,7 @@ from zenmesh.results import MessagePage
 
 
 class Gap(NamedTuple):
-    """A gap that a subscriber was told about. `missed` is None if the number of messages is unknown."""
+    """A gap reported to a subscriber. `missed` is the number of messages that it missed, or None if unknown."""
 
     missed: int | None
 

@@ -119,7 +119,7 @@ class World(Simulation):
             self.add_host(home, home.name)
 
     def add_host(self, home: Home, name: str) -> Host:
-        """Create a host for a home. A twin is a second host with the same home."""
+        """Create a simulated host with the keys and certificate in `home`. Hosts that share a `Home` are twins."""
         address = self._new_address()
         disk = SimulatedDisk(rng=self.rng.split(f"{name}/disk"))
         Store.create(STATE, disk)
@@ -171,7 +171,7 @@ class World(Simulation):
         return host.name not in self.scenario.closed and host.address == host.first_address
 
     def start(self, host: Host) -> None:
-        """Start a process, unless one is running or the host's swarm is not admitted yet."""
+        """Start the node on `host`, unless it is already running or its swarm has not been admitted yet."""
         if host.process is not None or not self.admitted(host):
             return
         host.image, host.archive_image = host.disk.image(), copy(host.archive)

@@ -157,7 +157,7 @@ class _Exploration:
         )
 
     def _begin(self) -> None:
-        """Submit a transaction at every process."""
+        """Create the initial state of the search, in which each process has been given a transaction."""
         states: State = tuple(map(self._states.begin, range(PROCESSES))), ()
         submissions = [
             self._states.content(Submit(self._queens.transaction_of(process))) for process in range(PROCESSES)
@@ -165,7 +165,7 @@ class _Exploration:
         self._layers = [{self._local_inputs(states, submissions): _Trail(1, None, OPEN)}]
 
     def _step(self, step: Step) -> None:
-        """Compute the next layer of states."""
+        """Compute the next level of the breadth-first search, by applying each delivery pattern to each state."""
         began = self._now + (_A_VIEW if step.up else 0)
         following: dict[State, _Trail] = {}
         for state, trail in self._layers[-1].items():

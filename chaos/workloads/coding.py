@@ -90,7 +90,7 @@ class Workspaces:
         return work.ended
 
     def make_branch(self, order: MakeBranch) -> BranchMade:
-        """Create the branch of a review, or return the existing one."""
+        """Create the simulated git branch for a reviewed change, or return that branch if it already exists."""
         name = next((name for name, made in self.branches.items() if made.review == order.review), None)
         name = name or order.branch or f"zenmesh/{order.review[:8]}"
         if self.branches.setdefault(name, order).review != order.review:

@@ -104,7 +104,7 @@ class Charge(NamedTuple):
 
 @dataclass(slots=True)
 class Run:
-    """One attempt on one agent. Times are microseconds."""
+    """One attempt at a task by a simulated agent. Times are in microseconds."""
 
     host: str
     order: RunTask
@@ -145,7 +145,7 @@ def _seal(task: str, plan: bytes) -> bytes:
 
 
 class Behaviour(Protocol):
-    """Decides how agents perform their tasks."""
+    """Determines the duration, effects and result of each simulated agent's run."""
 
     load: int  # time until a new process is ready
 
@@ -232,7 +232,7 @@ class Site(NamedTuple):
 
 
 class Workers:
-    """The agents of one process."""
+    """The simulated agents that belong to one node process."""
 
     def __init__(self, site: Site, pools: Sequence[Pool], behaviour: Behaviour) -> None:
         self._site = site
@@ -247,7 +247,7 @@ class Workers:
         return SimulatedChunks(self._site.disk)
 
     def take(self, order: msgspec.Struct) -> None:
-        """Execute an order from the node."""
+        """Execute a command that the node sends to its agents, such as `RunTask`."""
         site, load = self._site, self._behaviour.load
         match order:
             case ReportAgents():

@@ -139,7 +139,7 @@ def open_core(raw: bytes, federation: bytes) -> Core:
 def check_vote(
     phase: Phase, raw: bytes, key: PublicKey, signature: bytes, federation: bytes, verify: keys.Verify
 ) -> None:
-    """Raises BadSignature unless `key` signed the core `raw` in this phase."""
+    """Verify that `key` signed the encoded vote `raw` for `phase`. Raises BadSignature otherwise."""
     cose.check_signature(CONTENT[phase], raw, key, signature, federation, verify)
 
 

@@ -83,7 +83,10 @@ class NormalCase:
             self._decide(core, message.certificate, sender, now)
 
     def count(self, now: Instant) -> None:
-        """Act on a quorum of PREPAREs in the current view, or of COMMITs in any view."""
+        """Count the votes for the open height, and advance if they form a quorum.
+
+        A quorum of PREPAREs in the current view prepares the block. A quorum of COMMITs in any view decides it.
+        """
         state = self._state
         if state.entered and state.rules.voted(Phase.COMMIT, state.view, state.height) is None:
             agreed = state.agreed(Phase.PREPARE, state.view)

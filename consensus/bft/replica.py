@@ -239,7 +239,7 @@ class Replica:
                 self._views.on_new_view(sender, message, body, now)
 
     def _finish_event(self, now: Instant, wall_ms: int) -> list[Effect]:
-        """Finish an event: make all possible progress, set the timers and return the effects."""
+        """Advance the protocol as far as possible after an event, then update the timers and return the effects."""
         state = self._state
         place = None
         while place != (place := self._position):

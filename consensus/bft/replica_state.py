@@ -130,7 +130,7 @@ class ReplicaState:
         return self.opened.forced if self.opened is not None and self.opened.base + 1 == self.height else None
 
     def busy(self, time_ms: int) -> bool:
-        """Whether there is work to decide, so that the view timer must run."""
+        """Whether consensus has pending work, such as an undecided transaction. If so, the view timer must run."""
         begun = self.round.proposal is not None or not self.entered or self.forced() is not None
         return begun or len(self.pool) > 0 or self.chain.state.overdue(time_ms)
 

@@ -103,7 +103,7 @@ class SafetyRules:
         return self._key.public
 
     def begin_epoch(self, epoch: int) -> None:
-        """Start a later epoch. Messages signed in earlier epochs no longer bind this replica."""
+        """Advance to `epoch`. Messages signed in earlier epochs no longer restrict what this replica may sign."""
         if epoch > self.epoch:
             self._forget()
             self.epoch = epoch

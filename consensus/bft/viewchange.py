@@ -4,9 +4,9 @@
     forced  among the view changes at base, the block prepared at base + 1 in the highest view
 
 A quorum of view changes shares an honest replica with every quorum that may have decided a block at base + 1. That
-replica's view change names the block, and no later view can have prepared another. So a block that may be decided is
-always the forced one (Castro and Liskov, "Practical Byzantine Fault Tolerance", OSDI 1999, §4.4, for one height in
-flight).
+replica's view change names the block, and no later view can have prepared another. So a block that may already have
+been decided is always the forced block (Castro and Liskov, "Practical Byzantine Fault Tolerance", OSDI 1999, §4.4,
+for one height in flight).
 """
 
 from __future__ import annotations
@@ -96,7 +96,10 @@ class ViewChangeRules:
         )
 
     def check_lock(self, change: Change) -> None:
-        """Raises RemoteError unless the view change carries the certificate and block of the lock that it claims."""
+        """Verify that a view change that claims a lock includes the lock's certificate and block.
+
+        Raises RemoteError if either is missing or invalid.
+        """
         header = change.header
         if header.prepared_view == NOTHING:
             return

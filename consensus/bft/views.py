@@ -1,4 +1,4 @@
-"""The view change protocol: leave a failed leader's view, and start the next with any block that may be decided.
+"""The view change protocol, which replaces a failed leader without losing a block that may have been decided.
 
     timeout, or a weak quorum of VIEW_CHANGE for higher views ──► persist a VIEW_CHANGE and send it to all
     a quorum of VIEW_CHANGE for one view ──► its leader sends NEW_VIEW ──► replicas recompute its plan, then enter
@@ -169,7 +169,7 @@ class Views:
         self._enter(opened, body, now)
 
     def _enter(self, opened: ValidNewView, body: bytes, now: Instant | None) -> None:
-        """Enter a view and give it a full timeout."""
+        """Enter a view, and restart the view timer if it is running."""
         state = self._state
         state.rules.entered(opened.view)
         state.entered, state.opened, self.opening = True, opened, body
@@ -183,7 +183,7 @@ class Views:
     # informing other replicas
 
     def change_of(self, swarm: SwarmId) -> list[bytes]:
-        """Return the signed header of a validator's pending view change, as a list of at most one."""
+        """Return the signed header of a validator's pending view change in a one-item list, or [] if it has none."""
         change = self._changes.get(swarm)
         return [] if change is None else [change.raw]
 

@@ -28,7 +28,7 @@ def remembered(raw: bytes, rules: SafetyRules, chain: Chain, verify: keys.Verify
     decided height, or if it was signed by another key, such as an earlier term's key.
 
     Raises:
-        RemoteError: malformed, forged, or neither a vote nor a VIEW_CHANGE.
+        RemoteError: `raw` is malformed, forged, or neither a vote nor a VIEW_CHANGE.
     """
     envelope = cose.parse(raw, MAX_HEADER)
     cose.check(envelope, chain.federation_id, verify)

@@ -31,7 +31,7 @@ class Contradiction:
 
 @dataclass(slots=True)
 class _SlotVotes:
-    """The first vote of each voter in one slot."""
+    """The first vote received from each voter for one slot (phase, view and height)."""
 
     cores: dict[SwarmId, tuple[Core, bytes]] = field(default_factory=dict)  # swarm: (core, signature)
     by_digest: dict[Digest, dict[SwarmId, bytes]] = field(default_factory=dict)
@@ -73,7 +73,7 @@ class VoteBook:
         return [self._envelope(slot[0], voter, *self._slots[slot].cores[voter]) for slot in voted]
 
     def agreed(self, phase: Phase, view: int, height: int) -> tuple[Digest, Mapping[SwarmId, bytes]] | None:
-        """Return (block hash, signatures) if a quorum agrees in the slot."""
+        """Return (block hash, signatures) if a quorum voted for the same block in this phase, view and height."""
         slot_votes = self._slots.get((phase, view, height))
         for digest, signatures in slot_votes.by_digest.items() if slot_votes else ():
             if self.validators.is_quorum(signatures):

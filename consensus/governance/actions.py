@@ -101,7 +101,7 @@ class SetPriority:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Admit:
-    """Admit the swarm of a member certificate as a learner. `inviter` vouches for it.
+    """Admit the swarm that `certificate` identifies as a learner. `inviter` is the member that vouches for it.
 
     `fleet` is true if the swarm has proven that it knows the fleet's shared secret. Such a member can later be
     removed for being unreachable (see `consensus.governance.autopilot`).
@@ -347,7 +347,7 @@ ACTIONS: Mapping[str, Action] = {
 
 
 def take_effect(context: ActionContext, action: str, details: Details) -> Changed:
-    """Return the state after an approved action. Raises RemoteError with the reason why it is impossible."""
+    """Apply an approved action, and return the new state. Raises RemoteError if the action cannot be applied."""
     if isinstance(details, Custom):
         return context.membership, context.standing
     return ACTIONS[action].effect(context, details)
@@ -380,7 +380,10 @@ def _check_custom_name(action: str) -> None:
 
 
 def check_details(subject: Subject, action: str, details: Mapping[str, object]) -> Details:
-    """Validate an action's details, and return them as its dataclass. Raises UsageError that names the bad field."""
+    """Validate an action's details, and convert them to the action's dataclass.
+
+    Raises a UsageError that names the invalid field.
+    """
     if subject is Subject.CUSTOM:
         _check_custom_name(action)
         return Custom.of(details)

@@ -31,7 +31,7 @@ _Workers = Annotated[tuple[_SwarmHex, ...], Meta(min_length=1, max_length=MAX_WO
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ReplaceVoter:
-    """Give the vote of `old` to `new`. Without `old`, add `new` as a voter.
+    """Replace the voter `old` with `new`. If `old` is omitted, add `new` as an additional voter.
 
     `voters` is the `voters_digest` at the time of the proposal. The action has no effect if the voters have changed
     since then, so only one of several concurrent proposals takes effect.
@@ -86,7 +86,7 @@ def can_expire(member: Member) -> bool:
 
 
 def replace_voter(membership: Membership, details: ReplaceVoter, time_ms: int) -> Membership:
-    """Move the vote in one step, so that the number of voters and the quorum rule never change in between."""
+    """Replace a voter atomically, so that the number of voters and the quorum rule do not change temporarily."""
     _check_voters(membership, details.voters)
     new, weight = membership.member(SwarmId(bytes.fromhex(details.new))), 1
     if new is None or not can_take_vote(new, time_ms):

@@ -85,7 +85,7 @@ _NO_LIMITS = Policy()
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Directive:
-    """A decided allocation or pre-emption, which the affected swarms carry out."""
+    """An approved decision to allocate agents or pre-empt a lease, which the affected swarms carry out."""
 
     action: str
     details: bytes
@@ -139,7 +139,7 @@ class GovernanceState:
 
     @cached_property
     def unsupported_rules_reason(self) -> str:
-        """The reason why this code is too old for the federation's rules; empty if it is not."""
+        """A message explaining that this release is too old for the federation's rules, or "" if it supports them."""
         return unknown_rules(self.protocol_version, RULES)
 
     @property

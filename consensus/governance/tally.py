@@ -3,8 +3,8 @@
     APPROVED   approve > τ·W          REJECTED   approve + outstanding ≤ τ·W          else open, until the deadline
 
 FEDERATION_POLICY uses the epoch's quorum rule, and τ is one half for the other subjects. Voters and weights
-come from the epoch of the block that tallies, so the ballot of a departed member no longer counts. The target
-of an expulsion neither votes nor counts. ABSTAIN reduces the outstanding weight.
+come from the epoch of the block in which the ballots are counted, so the ballot of a departed member no longer
+counts. The target of an expulsion neither votes nor counts. ABSTAIN reduces the outstanding weight.
 """
 
 from __future__ import annotations

@@ -154,7 +154,7 @@ class Tree(Struct, frozen=True, array_like=True):
 
 
 class Credit(Struct, frozen=True, array_like=True):
-    """SYNC_CREDIT: the sender allows this many more data messages."""
+    """SYNC_CREDIT: flow-control credit. It allows the peer to send `messages` more data messages."""
 
     messages: Annotated[int, Meta(ge=1, le=CREDIT)]
 
@@ -178,7 +178,10 @@ class HeaderRequest(Struct, frozen=True, array_like=True):
 
 
 class HeaderReply(Struct, frozen=True, array_like=True):
-    """SYNC_HEADER: the signed header of batch `seq`, or None if it was dropped. `answered` is as in `Batches`."""
+    """SYNC_HEADER: the signed header of batch `seq`, or None if the sender no longer retains it.
+
+    `answered` is the number of `Want` requests that this message completes.
+    """
 
     swarm: Bytes16
     term: Natural

@@ -136,7 +136,7 @@ class Puller:
 
     @property
     def done(self) -> bool:
-        """Whether this node has nothing left to request from the peer, and awaits no answer."""
+        """Whether this node has nothing left to request from the peer, and is not waiting for a response."""
         return self._idle and not self._ahead and not self._outgoing
 
     @property

@@ -100,7 +100,10 @@ class Repair:
             raise ProtocolViolation("tree has more entries than its owner's quota allows", Offence.QUOTA)
 
     def on_entries(self, message: Entries) -> dict[bytes, bytes]:
-        """Return the received entries by path. Raises ProtocolViolation unless they match the tree."""
+        """Verify the received entries against the target trie, and return them keyed by path.
+
+        Raises ProtocolViolation if they do not match.
+        """
         prefixes, paths = self._asked
         taken: dict[bytes, bytes] = {}
         for entry in message.entries:

@@ -101,7 +101,7 @@ class Server:
                 self._wants.append(want)
 
     def request(self, request: TreeRequest | HeaderRequest) -> None:
-        """Queue a request; raises ProtocolViolation when there are too many."""
+        """Queue a tree or header request. Raises ProtocolViolation if too many requests are already queued."""
         if len(self._requests) >= MAX_REQUESTS:
             raise ProtocolViolation(
                 f"the peer exceeded the limit of {MAX_REQUESTS} concurrent sync requests", Offence.FLOOD
@@ -109,7 +109,7 @@ class Server:
         self._requests.append(request)
 
     def credit(self, credit: Credit) -> None:
-        """Add credit for the data messages that the peer has processed."""
+        """Add the flow-control credit that the peer has granted, which allows more data messages to be sent."""
         self._credit = min(self._credit + credit.messages, CREDIT)
 
     def next_message(self) -> bytes | None:
@@ -120,7 +120,7 @@ class Server:
         return self._ready.popleft()
 
     def _work(self) -> bool:
-        """Queue the next answer. Return False if no request or want is waiting."""
+        """Queue the next response for the peer. Return False if there is nothing left to respond to."""
         if self._stream is not None:
             self._stream_entries(self._stream)
         elif self._requests:

@@ -6,9 +6,9 @@
     session.finished                                                                  # both sides have what they want
 
 Both sides run the same state machine. HELLO carries the version vector. Each side then pulls what it lacks (`Puller`)
-and serves the other's requests (`Server`). BYE says that the sender has everything. A session needs no reliable
-ending: a HELLO with a new nonce restarts it on both sides. All data is verified against its owner's signatures, so a
-Byzantine peer causes a `RemoteError` and no other harm.
+and serves the other's requests (`Server`). BYE indicates that the sender has received everything it requested. A
+session does not have to end cleanly: a HELLO with a new nonce restarts it on both sides. All data is verified against
+its owner's signatures, so a Byzantine peer causes a `RemoteError` and no other harm.
 """
 
 from __future__ import annotations

@@ -5,7 +5,7 @@ sets are implemented in `crdt.shared`, and an owner log has a single writer, so 
 modules are kept for programs that import them.
 
 Each type is an immutable value in a join semilattice: `join` is commutative, associative and idempotent. So copies
-that saw the same changes are equal, in whatever order and however often those arrived.
+that saw the same changes are equal, even if the changes were reordered or duplicated.
 
     dots            the ID of a change: (actor, counter)
     version_vector  the changes seen, without gaps
@@ -13,12 +13,12 @@ that saw the same changes are equal, in whatever order and however often those a
     stores          the containers of live dots, and their common merge rule
     counters        GCounter, PNCounter, ORCounter
     registers       LWWRegister, MVRegister
-    orset, ormap    ORSet, ORMap: add wins, remove takes what it observed
+    orset, ormap    ORSet, ORMap: a removal affects only observed additions, so a concurrent add wins
 
-A mutator does not change its value. It returns a *delta*: a small value of the same type that holds the change. Join
-it into the local copy before making the next one, since the next dot depends on it. Then send it to the other
-replicas, which join it too. Joining any later full state repairs a lost delta (Almeida, Shoker, Baquero: "Delta state
-replicated data types", JPDC 2018).
+A mutator does not modify the value in place. It returns a *delta*: a small value of the same type that holds the
+change. Join each delta into the local copy before creating another, since the next dot depends on it. Then send the
+delta to the other replicas, which join it too. Joining any later full state repairs a lost delta (Almeida, Shoker,
+Baquero: "Delta state replicated data types", JPDC 2018).
 
     >>> from crdt.types.dots import Actor
     >>> from crdt.types.orset import ORSet
@@ -32,5 +32,5 @@ replicated data types", JPDC 2018).
     (True, [b'tea'])
 
 A state can contain changes of any actor, so the receiver must check that the sender may make them. Decoding checks
-size and form: it accepts only the canonical encoding of a value that keeps all invariants.
+size and structure: it accepts only the canonical encoding of a value that satisfies all invariants.
 """

@@ -22,7 +22,7 @@ from wire.errors import DecodeError
 
 @dataclass(frozen=True, slots=True)
 class CausalContext:
-    """An immutable set of dots, always compact, so that equal sets are equal values."""
+    """An immutable set of dots (change IDs). It is always kept compact, so that equal sets compare equal."""
 
     vector: VersionVector = field(default_factory=VersionVector)
     cloud: frozenset[ActorDot] = frozenset()

@@ -1,9 +1,9 @@
 """Replicated counters: one that only grows, one that goes up and down, and one that can also be reset.
 
-A `GCounter` keeps a total per actor and reads the sum; only the actor raises its own total, so of two totals the
-larger is the newer (Shapiro et al., "A comprehensive study of convergent and commutative replicated data types",
-INRIA RR-7506, 2011, §3.1.2, specification 6). A `PNCounter` is a pair of them (§3.1.3, specification 7). Neither can
-go back to zero: a concurrent addition would bring the old total back.
+A `GCounter` keeps a total per actor, and its value is their sum. Each actor increases only its own total, so a larger
+total is always newer (Shapiro et al., "A comprehensive study of convergent and commutative replicated data types",
+INRIA RR-7506, 2011, §3.1.2, specification 6). A `PNCounter` is a pair of `GCounter`s (§3.1.3, specification 7).
+Neither can be reset, because a concurrent addition would restore the old total.
 
 An `ORCounter` can be reset to zero. It remembers each addition by its dot, so a reset removes exactly the additions
 that it observed. That precision costs one dot per addition until the next reset. Per-actor totals would be smaller,
@@ -74,7 +74,10 @@ class PNCounter:
         return self.up.value - self.down.value
 
     def add(self, actor: Actor, amount: int) -> PNCounter:
-        """Return the delta that adds `amount`, which may be negative but not 0. Raises as `GCounter.add` does."""
+        """Return the delta that adds `amount`, which may be negative but not 0.
+
+        Raises UsageError if the actor's total of increments or decrements exceeds 63 bits.
+        """
         if amount < 0:
             return PNCounter(down=self.down.add(actor, -amount))
         return PNCounter(up=self.up.add(actor, amount))

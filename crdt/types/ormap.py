@@ -1,15 +1,14 @@
 """Observed-remove map: its values are counters, registers, sets or other maps.
 
-A map is a store of stores under one causal context (Almeida et al. 2018, the OR-map). A change of a nested value is a
-delta of that value, wrapped under its key; to remove a key is to reset its value:
+A map consists of nested dot stores that share one causal context (Almeida et al. 2018, the OR-map). A change to a
+nested value is a delta of that value, wrapped under its key. Removing a key resets its value:
 
     tags = board.at(b"tags", ORSet)                                        # a view: reads, and makes deltas
     board = board.join(board.update(b"tags", ORSet, lambda tags: tags.add(me, b"urgent")))
     board = board.join(board.remove(b"tags", ORSet))
 
-  remove ∥ update      the update wins, and only the update: what the remover had observed is gone, what was written
-                       concurrently remains, in an otherwise fresh value
-  remove, then update  the value starts from nothing: no earlier content comes back
+  remove ∥ update      only the concurrent update survives: everything that the remover had observed is deleted
+  remove, then update  the value starts empty: no earlier content is restored
   update ∥ update      the nested values merge by their own rules
 
 A key exists while its value is not empty. Values of different types under one key are different fields, so concurrent
@@ -59,7 +58,10 @@ class ORMap(Causal[DotMap[Field, DotStore]]):
         return sorted(self.store.entries)
 
     def at(self, key: bytes, type_: type[CausalT]) -> CausalT:
-        """Return the `type_` value at `key`, or an empty one. It is a view that shares this map's context."""
+        """Return the nested value of type `type_` at `key`, or an empty value if there is none.
+
+        The result is a view that shares this map's causal context.
+        """
         place = Field(key, type_.KIND)
         fit(place, Field)
         inner = self.store.entries.get(place)

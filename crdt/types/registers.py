@@ -2,8 +2,8 @@
 
 An `MVRegister` keeps concurrent writes, and the next write replaces those that it saw (Shapiro et al. 2011, §3.2.2,
 specification 10; the dots replace its version vectors). An `LWWRegister` shows the greatest write by (term, hlc, dot)
-(§3.2.1, specification 8, with a total order in place of a timestamp): the term comes first, so that a writer of a
-closed term cannot win by its clock, and the dot last, so that no two writes tie.
+(§3.2.1, specification 8, with a total order in place of a timestamp). The term is compared first, so that a writer
+from a closed term cannot win because its clock is ahead. The dot breaks ties.
 
 In an `LWWRegister`, a write removes only the smaller writes that it has observed. A concurrent write that loses is
 hidden rather than removed, until a greater write observes it. If a merge dropped the losing writes, the result of a
