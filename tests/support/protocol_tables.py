@@ -185,7 +185,7 @@ def _content_types() -> str:
         ContentType.RESIGN: ("the member's queen key", "ResignStatement"),
         ContentType.FAILOVER: ("the backup's key", "FailoverStatement"),
         ContentType.SUPPORT: ("the member's queen key", "SupportStatement"),
-        ContentType.TAKEOVER: ("root key of a member (RESTORE: or a queen key)", "Core"),
+        ContentType.TAKEOVER: ("a member's root key (or queen key, for RESTORE)", "Core"),
         ContentType.PROPOSAL: ("the proposer's queen key", "ProposalBody"),
         ContentType.BALLOT: ("the voter's queen key", "BallotBody"),
         ContentType.PRE_PREPARE: ("leader", "Core"),
