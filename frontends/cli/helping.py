@@ -92,7 +92,7 @@ class Command(TyperCommand):
         return super().parse_args(ctx, args)
 
     def collect_usage_pieces(self, ctx: Any) -> list[str]:
-        """Return the rest of the line that begins with `Usage:`."""
+        """Return the parts of the usage line that follow the command name."""
         arguments = [_spelled(one) for one in self.get_params(ctx) if one.param_type_name == "argument"]
         return [self.options_metavar or "", *arguments]
 

@@ -71,7 +71,7 @@ def main(order_text: str) -> int:
 
 
 def _crashed(error: Exception, home: Path) -> complaints.FailureReport:
-    """Save the traceback of an internal error in the home, and return a failure report that points to it."""
+    """Write an internal error's traceback to a file in the home, and return a failure report that names the file."""
     file = home / CRASH
     happened = "".join(traceback.format_exception(error))
     try:

@@ -13,7 +13,7 @@ from wire.errors import UsageError
 
 
 def _note_unused_url(context: typer.Context, home: str | None) -> str | None:
-    """Warn that $ZENMESH_URL is ignored if it is set. Used by commands that only work on a local home."""
+    """If $ZENMESH_URL is set, warn that it is ignored. Used by commands that only work on a local home."""
     if not home and os.environ.get("ZENMESH_URL") and not context.resilient_parsing:
         print("zenmesh: this command acts on the local home and ignores $ZENMESH_URL", file=sys.stderr)
     return home

@@ -85,7 +85,7 @@ def approve(
 ) -> int:
     """Vote for a policy change, first proposing it if no identical proposal is open.
 
-    This lets every voter run the same command, regardless of who runs it first.
+    Every voter can therefore run the same command, in any order.
     """
     client = node_of(home, credentials)
     rows = (row for row in client.proposals() if (row["action"], row["details"]) == (action, details))
@@ -146,11 +146,16 @@ def await_decision(asked: SubmittedProposal) -> dict[str, Any]:
 
 
 def print_decision(asked: SubmittedProposal, wait: bool, as_json: bool) -> int:
-    """Print the current or final outcome. Return 0 if the proposal is open, or was approved and took effect."""
+    """Print a proposal's status, first waiting for the decision if `wait` is true.
+
+    Return exit code 0 if the proposal is still open, or if it was approved and took effect.
+    """
     if not as_json and (note := adoption_text(asked.opened())):
         print(note, file=sys.stderr)
     result = await_decision(asked) if wait else asked.opened()
-    advice = f"Proposing does not cast your vote. To approve it, run `zenmesh vote {asked.proposal[:8]} approve`"
+    advice = (
+        f"Proposing does not cast your vote. To approve the proposal, run `zenmesh vote {asked.proposal[:8]} approve`"
+    )
     return _tell(asked, result, as_json, advice)
 
 

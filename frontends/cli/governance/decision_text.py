@@ -100,7 +100,7 @@ def details_text(details: Mapping[str, object], names: Names, short: bool) -> st
 
 
 def _named_in(certificate: str) -> str:
-    """Return the swarm and project names from a hex-encoded certificate, without verifying it.
+    """Return the swarm and project names from a hex-encoded certificate. The certificate is not verified.
 
     If the argument is not a certificate, it is returned unchanged.
     """

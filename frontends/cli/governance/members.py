@@ -283,7 +283,7 @@ def demote(
 
 
 def _warn_if_no_voter_may_fail(before: Result, home: str | None) -> None:
-    """Warn if giving up this swarm's vote has left the federation unable to tolerate a voter failure.
+    """Warn if the federation can no longer tolerate a voter failure now that this swarm has given up its vote.
 
     `before` is the node's status from before the vote was given up.
     """
@@ -325,8 +325,8 @@ def _confirm_leaving(status: Result) -> None:
     """Explain the consequences of leaving, and ask for confirmation. Raises Rejected."""
     say(f"{status['swarm']} will leave {status['federation_name']} permanently, and can rejoin only with a new home.")
     say(
-        "Other members will stop your tasks, and delete your workspaces and any of your changes awaiting their"
-        " review."
+        "Other members will stop your tasks. They will delete your workspaces, and any changes of yours that they"
+        " have not reviewed."
     )
     say("Their tasks on your agents will also stop. To go offline temporarily, just stop the node instead.")
     if not confirm("Leave permanently?"):

@@ -50,7 +50,7 @@ class Operations:
         return {"value": getattr(self._controller, method)(**arguments)}
 
     def lend(self, home: str, type_: str, given: dict[str, Any], cwd: str, search: list[str]) -> Lent:
-        """Add or update a pool, as `zenmesh lend` does in the directory `cwd`."""
+        """Add or update a pool. This is equivalent to running `zenmesh lend` in the directory `cwd`."""
         from chaos.live.local import problems_of, wait_for_pool
         from frontends.cli.asking import home_of
         from frontends.cli.lending.lend_change import change_pool

@@ -77,7 +77,7 @@ def _change(option: str | None, swarm: str, *, blocks: bool) -> Blocked:
 
 
 def _lift_inherited(option: str | None, swarm: str, members: Members) -> bool:
-    """Remove a block on `swarm` that this node inherited from the previous queen in a failover.
+    """Unblock `swarm` if this node inherited the block from the previous queen during a failover.
 
     Return True if there was such a block. An inherited block is stored in the node's state, so editing config.toml
     does not remove it.
@@ -97,7 +97,7 @@ def _show_blocked(result: Result) -> None:
         + (f". It can no longer borrow {types}, and its tasks on this node will stop" if types else "")
     )
     say(
-        "If the blocked swarm invites new members, they can use only the pools that list them by name. Check"
+        "Members that the blocked swarm invites from now on can use only the pools that list them by name. Check"
         " `zenmesh members` for members that it invited earlier"
     )
     say(

@@ -100,7 +100,9 @@ def change_pool(
     python: tuple[str, Sequence[str]] | None = None,
     trusted: bool = False,
 ) -> tuple[Pool, Lent]:
-    """Add a pool, or update its `given` fields and its borrowers. On error, config.toml is left unchanged.
+    """Add a pool, or update an existing pool's borrowers and the fields in `given`.
+
+    On error, config.toml is left unchanged.
 
     `python` is the interpreter and module search path for a `module:function` command, and defaults to those of the
     user's shell. `trusted` means that all borrowers are the user's own programs, so a new pool defaults to an open
@@ -340,7 +342,7 @@ def _key_warnings(home: Home, pools: Sequence[Pool]) -> Iterator[str]:
         if any(map(key.is_relative_to, seen)) and not key.is_relative_to(real(home.path)):
             yield (
                 f"{key} is in a directory that agents can read. If an editor or `mv` replaces the file, a running"
-                f" task could read the key: move the file to {home.path}"
+                f" task could read the key. To prevent this, move the file to {home.path}"
             )
 
 

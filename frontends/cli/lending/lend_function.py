@@ -32,7 +32,10 @@ def shell_python() -> tuple[str, list[str]]:
 
 
 def function_command(reference: str, python: str, search: Sequence[str]) -> list[str]:
-    """Return the command that runs `module:function` with this interpreter and search path. Raises UsageError."""
+    """Return the command that runs a `module:function` worker. Raises UsageError.
+
+    The command uses the interpreter `python` and the module search path `search`.
+    """
     module, _, function = reference.partition(":")
     if module.endswith(".py") and any(os.path.isfile(os.path.join(directory, module)) for directory in search):
         raise UsageError(f"specify a module name instead of a file name: {module.removesuffix('.py')}:{function}")

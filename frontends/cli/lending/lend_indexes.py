@@ -37,8 +37,8 @@ def token_entry(given: str, indexes: Iterable[str]) -> str:
 def allowed_indexes(hosts: Collection[str], indexes: Collection[str]) -> list[str]:
     """Return the package indexes that the user's package managers are configured for, as `KIND=URL` strings.
 
-    Only indexes whose host is in `hosts` are returned. An index is skipped if `indexes`, which has the same format,
-    already contains one of the same kind.
+    Only indexes whose host is in `hosts` are returned. `indexes` is also a list of `KIND=URL` strings. Any kind of
+    index that it already contains is skipped.
     """
     named = {index.partition("=")[0] for index in indexes}
     return [f"{kind}={url}" for kind, url in own_indexes().items() if kind not in named and allows_url(url, hosts)]

@@ -40,7 +40,10 @@ class Found:
 
 
 def find_preset(preset: Preset) -> Found:
-    """Locate the coding agent for a preset. Raises UsageError, with the command that installs whatever is missing."""
+    """Locate the coding agent for a preset.
+
+    Raises UsageError if a required program is missing. The error message explains how to install the program.
+    """
     if installed := installed_command(preset):
         return find_command(installed)
     program = shutil.which(preset.command[0])
@@ -79,8 +82,8 @@ def _install(preset: Preset, *options: str) -> str:
 def find_command(given: Sequence[str], *, scripts: Path | None = None) -> Found:
     """Resolve a command's program and script to absolute paths. Raises UsageError.
 
-    The script is looked up first in the current directory, and then in the directory given by `scripts`. Pass None
-    for `scripts` to skip the lookup if the borrower will send the script.
+    The script is looked up first in the current directory, and then in the directory given by `scripts`. If `scripts`
+    is None, the lookup is skipped. Use this when the borrower will send the script.
     """
     command = list(given)
     if scripts and (place := script_of(command)) is not None:

@@ -45,7 +45,7 @@ def project_fields(table: Mapping[str, Any], given: Mapping[str, Any]) -> dict[s
 
 
 def _base(pool: Pool, repository: OwnRepository) -> tuple[str, str]:
-    """Return the branch that a pool's agents read, and its commit. Raises DirectoryError."""
+    """Return the name and latest commit of the branch that a pool's agents read. Raises DirectoryError."""
     ref = pool.start_ref(branch := pool.base or repository.default_branch())
     if pool.follow and not repository.commit_of(ref):  # the node handles later fetches
         repository.fetch(branch, ref)
@@ -115,7 +115,7 @@ def name_warnings(pool: Pool, pools: Iterable[Pool]) -> list[str]:
 
 
 def _excluded_on_disk(top: Path, paths: list[bytes]) -> str:
-    """Return a short list, as text, of the `paths` that the working tree's ignore files exclude.
+    """Format an abbreviated list of the `paths` that are excluded by ignore files in the working tree.
 
     The list is used in a warning, because the owner may assume that these paths are private. In fact, borrowers can
     read them: a pool applies only the ignore files that are committed on its base branch.

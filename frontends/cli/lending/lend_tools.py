@@ -21,7 +21,10 @@ _TOKEN_FILES = ("credentials.toml", "credentials", ".npmrc", "etc/npmrc", ".pypi
 
 
 def try_tools(home: Home, config: Config, pool: Pool) -> Iterator[str]:
-    """Run each tool's version command in the sandbox, and yield warnings. Raises UsageError if one cannot start."""
+    """Run each tool's version command in the sandbox, and yield warnings.
+
+    Raises UsageError if a tool cannot start.
+    """
     for tool in map(os.path.expanduser, pool.tools if wants_closed(pool) else ()):
         name = os.path.basename(tool)
         found = run_in_sandbox(home, config, pool, ("/bin/sh", "-c", 'command -v "$0"', name), TRY_S).output.strip()

@@ -99,7 +99,7 @@ def footer_lines(row: Result, is_cut: bool) -> Iterator[str]:
         yield from (f"warning: {warning}" for warning in warnings_of(row))
         if row.get("commits"):
             yield f"run `zenmesh review show {short} --commits` to see the diff of each commit"
-        yield f"next, run `zenmesh review accept {short}`, or use `reject`, or `send-back` with --comment TEXT"
+        yield f"next, run `zenmesh review accept {short}`. Alternatively, use `reject` or `send-back --comment TEXT`"
 
 
 def state_text(row: Result) -> str:
@@ -109,7 +109,7 @@ def state_text(row: Result) -> str:
 
 
 def warnings_of(row: Result) -> list[str]:
-    """Return the warnings that the owner should read before trusting the diff and the check."""
+    """Return warnings that the project's owner should read before trusting a review's diff and check result."""
     warnings = []
     if row["project_file"]:
         warnings.append(

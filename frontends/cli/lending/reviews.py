@@ -187,7 +187,7 @@ def _show_accepted(row: Result) -> None:
     say(f"accepted review {row['id'][:8]} from {row['swarm']}")
     say(f"created branch {row['branch']} ({row['commit'][:8]}) in {row['repo']}")
     for one in row.get("builds_on", ()):
-        say(f"it includes {one['branch']} ({one['commit'][:8]}), which you accepted earlier")
+        say(f"the branch includes {one['branch']} ({one['commit'][:8]}), which you accepted earlier")
     for warning in review_text.warnings_of(row):
         warn(f"warning: {warning}")
     if "pull_request" in row:

@@ -87,7 +87,7 @@ def list_(home: NodeOption = None, as_json: JsonOption = False, credentials: Cre
 
 
 def _copies(node: Client) -> Result:
-    """Return each backup's replication lag, by peer ID. Only the queen reports this."""
+    """Return each backup's replication lag, keyed by peer ID. The result is empty unless the node is the queen."""
     copies: Result = node.call("status").get("backups", {})
     return copies
 

@@ -293,10 +293,11 @@ def _quorum(subject: _Subject) -> Iterator[Check]:
             name="quorum", state=State.WARNING, found="this swarm is not a member of its federation", advice=advice
         )
     elif "decide" not in status["quorum"]["can"]:
-        others = " and invite the others, who then run `zenmesh join --abandon -`"
+        others = " and invite the other members. They then run `zenmesh join --abandon -`"
         if "fleet" in status:
             others = (
-                ". Then run `zenmesh status` on each other machine to get the command for joining the new federation"
+                ". Then run `zenmesh status` on each remaining machine to get the command for joining the new"
+                " federation"
             )
         advice = (
             f"{quorum_remedy(status)}. If voters are permanently lost, have one member run"
@@ -369,7 +370,7 @@ def _pool(subject: _Subject, pool: Pool) -> Check:
 
 
 def _images(subject: _Subject) -> Iterator[Check]:
-    """Check that each pool that allows container images is able to run them.
+    """Check that container images can be run, for each pool that allows images.
 
     If the node is running, its status is used to tell whether the required programs are installed.
     """

@@ -23,13 +23,13 @@ from wire.errors import ZenmeshError
 from zenmesh.common import launch
 
 _RESTART = (
-    "the host is reachable from this shell, so the node is missing your proxy or CA certificate settings: run"
-    " `zenmesh down` and `zenmesh up` in this shell, or `zenmesh service install` for a service"
+    "the host is reachable from this shell, so the node is missing your proxy or CA certificate settings. In this"
+    " shell, run `zenmesh down` and `zenmesh up`, or `zenmesh service install` if the node is a service"
 )
 _EGRESS_ADVICE = (
-    "start the node from a shell where curl can reach it: the node uses HTTPS_PROXY, NO_PROXY and SSL_CERT_FILE. A"
-    " private address requires its own --add-host. If your proxy refuses the connection, contact its operator. If the"
-    " proxy accepts only host names, the server must use HTTPS"
+    "start the node from a shell where curl can reach the host. The node uses HTTPS_PROXY, NO_PROXY and"
+    " SSL_CERT_FILE. A private address requires its own --add-host. If your proxy refuses the connection, contact its"
+    " operator. If the proxy accepts only host names, the server must use HTTPS"
 )
 
 

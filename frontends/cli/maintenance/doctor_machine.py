@@ -51,8 +51,8 @@ def platform_findings(home: Path, root: Path = Path("/")) -> Iterator[Finding]:
         yield Finding("the home is on a Windows drive, where sockets and file permissions may not work", advice)
     if platform is Platform.CONTAINER:
         yield Finding(
-            "running in a container. If it has its own network, other machines cannot reach its addresses or find it"
-            " with mDNS",
+            "running in a container. If the container has its own network, other machines cannot reach the node's"
+            " addresses or find the node with mDNS",
             "use the host network, or publish the port and set `announce` to the host's address, or use a relay",
         )
         if point == "/" or file_system == "tmpfs":
@@ -72,7 +72,8 @@ def _wsl_findings(root: Path) -> Iterator[Finding]:
     mode = manage(["wslinfo", "--networking-mode"], check=False).stdout.strip()
     if mode == "mirrored":
         yield Finding(
-            "WSL shares the Windows network addresses. Other machines can reach it if the Hyper-V firewall allows it"
+            "WSL shares the Windows network addresses. Other machines can reach this node if the Hyper-V firewall"
+            " allows it"
         )
     else:
         yield Finding(

@@ -16,10 +16,10 @@ from zenmesh.common.coded_rows import field_code
 
 Row = Mapping[str, Any]
 
-_NEW_ADDRESS = "pass its new address to `zenmesh up --relay -`"
+_NEW_ADDRESS = "pass the relay's new address to `zenmesh up --relay -`"
 _ADVICE: Mapping[str, str] = {
     Code.RELAY_TOKEN_REFUSED: _NEW_ADDRESS,
-    Code.OTHER_PEER: f"the relay's key has changed. Start it with its previous --dir, or {_NEW_ADDRESS}",
+    Code.OTHER_PEER: f"the relay's key has changed. Start the relay with its previous --dir, or {_NEW_ADDRESS}",
     Code.RELAY_FULL: (
         "start the relay with a higher --max-nodes, or change its token if non-members are using up its slots"
     ),

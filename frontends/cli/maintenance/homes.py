@@ -168,10 +168,13 @@ def _show_recover(result: Result) -> None:
             " status`."
         )
         return
-    say("This home knows of no other voting member. If it is the only member, run this command again with --alone.")
     say(
-        f"Otherwise, start the node with {up} so that other voters can confirm the term. If there are none, wait"
-        " until"
+        "This home knows of no other voting member. If this swarm is the only member, run this command again with"
+        " --alone."
+    )
+    say(
+        f"Otherwise, start the node with {up} so that other voters can confirm the term. If there are no other"
+        " voters, wait until"
     )
     say("the members are online, since they have the newer blocks. Then stop the node and use --alone.")
 

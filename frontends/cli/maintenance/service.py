@@ -129,7 +129,7 @@ def up_as_service(home: Home, options: Mapping[str, object], as_json: bool) -> N
 
 
 def _located(option: str | None) -> Path:
-    """Return the home's path without opening it, because a service can outlive its home."""
+    """Return the home's path. The home is not opened, because a service can outlive its home."""
     from bootstrap.home.format import locate
 
     return locate(option)

@@ -230,8 +230,7 @@ def _vote_for(node: Client, fields: dict[str, Any]) -> Result:
 
 _ADMITTED = {
     "invited": (
-        "%s can now join. If the joining machine is prompting to confirm the pairing code, it will join once the code"
-        " is confirmed."
+        "%s can now join. If the joining machine shows a prompt, the pairing code must be confirmed there first."
     ),
     "admitted": "Admitted %s.",
     "approved": "you voted to approve; %s will be admitted once enough other voters approve: see `zenmesh proposals`",

@@ -78,8 +78,8 @@ def run(
 def _join_by_address(home: Home, addresses: list[str]) -> None:
     """Save a join request, which the node will send to one of `addresses` once it has started.
 
-    Like `join --peer`, this does not pair with the member to obtain a ticket. Pairing would delay the node's startup,
-    and a script may provide a ticket anyway once the node is running.
+    As with `join --peer`, no ticket is obtained by pairing, because pairing would delay the node's startup. If a
+    ticket is required, a script can provide one after the node has started.
     """
     from bootstrap.home.config import override
     from bootstrap.identity.founding import save_pending_join

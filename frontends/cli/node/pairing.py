@@ -69,7 +69,7 @@ def offer(members: Sequence[Found]) -> Found | None:
 
 
 def other_federations(home: Home, members: Sequence[Found]) -> list[str]:
-    """Return one line for each federation that `members` belong to, including the command that switches to it."""
+    """Return one line for each federation that `members` belong to, with the command to switch to that federation."""
     from bootstrap.client.lan_discover import switch_advice
 
     by_federation = {one.federation: one for one in sorted(members, key=lambda one: one.pairs)}
@@ -85,7 +85,7 @@ def agrees_to_switch(own: str, other: str) -> bool:
 
 
 def find_member(home: Home, whom: str) -> tuple[PeerId, tuple[str, ...]]:
-    """Return the peer ID and addresses of a member on the LAN, given its name or its federation's name."""
+    """Return the peer ID and addresses of a member on the LAN. `whom` is a swarm name or a federation name."""
     from bootstrap.identity.founding import genesis_of
 
     own = genesis_of(home)
@@ -152,7 +152,9 @@ def pair_at(home: Home, member: str, root_key: Path | None = None) -> Ticket:
 def pair(
     home: Home, peer: PeerId, addresses: Sequence[str], *, confirms: bool = True, root_key: Path | None = None
 ) -> Ticket:
-    """Pair with a member, and return the ticket that it issues once its operator has confirmed the pairing code.
+    """Pair with a member, and return the ticket that the member issues.
+
+    The ticket is issued once the member's operator has confirmed the pairing code.
 
     If `confirms` is true, the local user must confirm the code too.
 

@@ -162,7 +162,7 @@ def _show(result: Result, relays: list[RelayAddress]) -> None:
 
 
 def typed_relays(texts: list[str]) -> list[RelayAddress]:
-    """Parse the values of --relay; `-` reads one from standard input. Raises UsageError."""
+    """Parse the values of --relay. The value `-` reads an address from standard input. Raises UsageError."""
     from bootstrap.home.config import check_field
     from mesh.protocol.peers.relay_address import parse_relay
 
@@ -213,7 +213,10 @@ def _show_drop(result: Result) -> None:
 
 
 def keep_relays(home: Home, relays: list[RelayAddress]) -> None:
-    """Add relays to config.toml, replacing their previous addresses. A running node uses them immediately."""
+    """Save relays in config.toml, replacing any previous addresses of the same relays.
+
+    If the node is running, it starts using the relays immediately.
+    """
     from bootstrap.home.config_edit import editing
     from mesh.protocol.peers.relay_address import parse_relays
 

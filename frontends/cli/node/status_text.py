@@ -160,13 +160,13 @@ def pairing_text(request: Result) -> str:
     """Describe a pending pairing request, and how to approve it."""
     name, code = request["swarm"], request["code"]
     return (
-        f"{name} is requesting to join with the code {code_text(code)}. Contact {name}, and only if you both see this"
-        f" code, run `{admit_command(name, code)}`. {FOR_A_LAPTOP}"
+        f"{name} is requesting to join with the code {code_text(code)}. Contact {name} to compare codes. Only if you"
+        f" both see this code, run `{admit_command(name, code)}`. {FOR_A_LAPTOP}"
     )
 
 
 def _members(status: Result) -> list[str]:
-    """Return one line with the members that are online, then one line for each offline or inactive member.
+    """Return a line that lists the online members, followed by one line for each offline or inactive member.
 
     If many non-voting members are offline, they share one line.
     """

@@ -74,7 +74,7 @@ def _status_from_node(home: Home, genesis: Genesis, *, abandon: bool) -> Members
     if abandon and own and quorum and "decide" in quorum["can"] and 0 < own["weight"] < quorum["total"]:
         raise Rejected(
             f"{genesis.name} still has a quorum that includes this swarm's vote: run `zenmesh leave`, then use"
-            " --switch. To abandon it anyway, stop this node first"
+            " --switch. To abandon the federation anyway, stop this node first"
         )
     return MembershipStatus(
         genesis=genesis,
@@ -129,8 +129,8 @@ def announce_switch(home: Home, leaving: MembershipStatus) -> None:
         warn("this swarm's other nodes will not switch: stop them, and add new backups afterwards")
     if open_pools := [pool.type for pool in home.config().agents if "*" in pool.lend_to]:
         warn(
-            f"all members of the new federation will be able to use your {', '.join(open_pools)}: restrict this with"
-            " `zenmesh lend TYPE --to NAME`"
+            f"all members of the new federation will be able to use your {', '.join(open_pools)} agents. To restrict"
+            " access, run `zenmesh lend TYPE --to NAME`"
         )
 
 
@@ -206,7 +206,10 @@ def _carry_out(
 
 
 def _restart(home: Home, leaving: Genesis) -> None:
-    """Make the running node switch federations, and wait until it has. Raises NotRunning if there is no node."""
+    """Tell the node to switch federations, and wait for the switch to finish.
+
+    Raises NotRunning if the node is not running.
+    """
     try:
         client_of(home).call("join", {})  # the node reads the pending join from its home
     except Rejected:

@@ -148,7 +148,9 @@ def _warn_of_other_voters(config: Config) -> None:
     if config.hook.program or policy.default is not None:
         warn("voting.hook or voting.default in config.toml will cast the vote before the hive can")
     elif actions:
-        warn(f'the node votes on {", ".join(actions)} before the hive can: set them to "ask" in voting.rules')
+        warn(
+            f'the node votes on {", ".join(actions)} before the hive can: set these actions to "ask" in voting.rules'
+        )
 
 
 def _show(result: Result) -> None:

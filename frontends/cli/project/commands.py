@@ -124,8 +124,8 @@ def check(
         warn(f"{FILE} does not declare what the project needs. Try adding {lines}")
     if not (as_json or history) and has_version_from_git(Directory(top)):
         warn(
-            "the project derives its version from git tags, which are not sent by default. Add --history, both to"
-            " this command and to your tasks, to send the tags along with all commits"
+            "the project derives its version from git tags, which are not sent by default. Add --history to this"
+            " command and to your tasks. That option sends the tags and all commits"
         )
     return int(FailureKind.REJECTED)
 

@@ -296,7 +296,7 @@ def _show_released(row: Result) -> None:
 
 
 def has_failed(agent: Result) -> bool:
-    """Return True if an agent has a problem other than still starting up."""
+    """Return True if an agent reports a problem. Starting and restarting do not count as problems."""
     passing = Code.AGENT_STARTING, Code.AGENT_RESTARTING
     return bool(agent.get("problem")) and field_code(agent, "problem") not in passing
 

@@ -197,7 +197,7 @@ def _tell_reuse(plan: Result) -> None:
     new, causes = set(plan["new"]), dict[str, list[str]]()
     if kept := [step["name"] for step in plan["steps"] if step["name"] not in new]:
         count = f"{len(kept):,} of {len(plan['steps']):,}"
-        warn(f"reusing steps from the last run: {count} ({some(kept)}). They have the same {SAME_INPUTS}")
+        warn(f"reusing steps from the last run: {count} ({some(kept)}). Their {SAME_INPUTS} are unchanged")
     for name, why in plan.get("again", {}).items():
         causes.setdefault(why, []).append(name)
     for why, names in islice(causes.items(), MAX_PRINTED_REASONS):

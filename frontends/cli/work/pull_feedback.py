@@ -240,7 +240,7 @@ def _check_push(status: PullRequestStatus, publisher: pulls.Publisher | None) ->
         "hook": has_hook(status.to.top) and "your pre-push hook may run the agent's changes",
     }
     if reasons := {kind: why for kind, why in foreseen.items() if why and kind not in publisher.allowed}:
-        advice = "Push them first with `git push`, or" if list(reasons) == ["unpushed"] else "To allow that,"
+        advice = "Push those commits first with `git push`, or" if list(reasons) == ["unpushed"] else "To allow that,"
         raise OperationFailed(
             f"nothing was sent, because {' and '.join(reasons.values())}. {advice} add --pr-allow {','.join(reasons)}"
         )

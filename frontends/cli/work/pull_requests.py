@@ -95,7 +95,7 @@ class Publisher:
     def task(
         self, task: Task, repo: StrPath | None, source: str | None = None, include: Sequence[str] = ()
     ) -> Result:
-        """Create the branch and its pull request, and return both as JSON fields."""
+        """Create a branch and a pull request for a task's changes, and return their details as a JSON object."""
         from zenmesh.conversation.pulls import sources
         from zenmesh.conversation.pulls.pull import NothingNew, Pull
 

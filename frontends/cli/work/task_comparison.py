@@ -18,7 +18,7 @@ _VERDICTS = {
 
 
 def show_comparison(task: Result) -> None:
-    """Print a table of the attempts in a best-of-N task or a `task check`, and name the proposed attempt."""
+    """Print a table of the attempts in a best-of-N task or a `task check`, and show which attempt is recommended."""
     comparison = task["comparison"]
     candidates, winner = comparison["candidates"], comparison["winner"]
     if not candidates:

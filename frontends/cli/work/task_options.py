@@ -88,8 +88,8 @@ def annotation(name: str) -> Any:
 def with_task_options(command: Callable[..., int]) -> Callable[..., int]:
     """Decorate a command to replace its `options` parameter with one parameter per supported task setting.
 
-    Settings that the command already declares are skipped. This is needed because Typer has no reusable option
-    groups.
+    This decorator is needed because Typer has no reusable option groups. Settings that the command already declares
+    are skipped.
     """
     own = inspect.signature(command, eval_str=True).parameters
     group = {

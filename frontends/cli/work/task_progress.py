@@ -163,7 +163,7 @@ def _print_plain(rows: list[Row]) -> None:
 def has_live_output(task: Task) -> bool:
     """Return True if the node can stream task events.
 
-    Older nodes cannot. They are detected by the missing `attempts` field in their task rows.
+    Older nodes do not support streaming. Such a node is recognized by the absence of `attempts` in `task.info`.
     """
     return "attempts" in task.info
 

@@ -43,7 +43,7 @@ def chosen(field: QuestionField, typed: str) -> list[str]:
 
 
 def ask(task: Task) -> None:
-    """Prompt the user for the task's open question. Return when the user or another client has answered it."""
+    """Prompt the user to answer the task's open question. Return once the user or another client has answered."""
     if not (question := task.refresh().get("question")):
         return
     try:

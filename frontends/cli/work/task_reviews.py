@@ -25,5 +25,5 @@ def check_own_files(task: Task) -> None:
         short, owner = task.id[:8], task.info["swarm"] or "its lender"
         raise UsageError(
             f"task {short} changes a project owned by {owner}, not your files. Run `zenmesh task diff {short}` to"
-            f" see the change, or `zenmesh task wait {short} --review` for the decision"
+            f" see the change, or `zenmesh task wait {short} --review` to wait for the decision"
         )
