@@ -66,7 +66,10 @@ class DurableReads(Checker):
                 )
 
     def _sees(self, author: Author, seq: int, digest: bytes) -> bool:
-        """Record a batch. Return True if it is newly signed: it extends the log, or conflicts with a known batch."""
+        """Record a batch, and return True if it is newly signed.
+
+        A batch is newly signed if it extends the log or conflicts with a known batch.
+        """
         signed = self._signed.setdefault(author, {})
         known = signed.get(seq, b"")
         is_news = seq > max(signed, default=0) or (known != b"" and known != digest)

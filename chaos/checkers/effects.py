@@ -20,7 +20,10 @@ from mesh.protocol.work.lender.roster import borrower_of, task_in
 
 
 class ChargedOnce(Checker):
-    """Checks that no payment is made twice, using the simulated payment service's records, which no node can see."""
+    """Checks that no payment is made twice.
+
+    The check reads the records of the simulated payment service. Nodes cannot see those records.
+    """
 
     name = "charged-once"
     judges = (Instruct,)

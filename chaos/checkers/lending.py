@@ -78,8 +78,8 @@ def lenders_of(world: World, host: Host, core: Sequence[Host], task: Task | None
     """Return the hosts in `core` whose agents `host` may borrow for a task.
 
     Other members' agents are excluded if the federation's policy forbids `host` to borrow the task's agent type, or
-    to borrow at all. A conversation can use only its current lender if that lender is hostile or keeps the history
-    private, because other lenders may then be unable to obtain the history.
+    to borrow at all. If a conversation's current lender is hostile or keeps the history private, all other lenders
+    are excluded, because they may be unable to obtain the history.
     """
     assert host.process is not None, "the host must be running"
     scenario, type_ = world.scenario, POOL.type if task is None else task.type
@@ -112,7 +112,10 @@ def _waits_for_absent(lender: Host, core: Sequence[Host], agents: int) -> bool:
 
 
 def unfinished(world: World, core: Sequence[Host]) -> list[tuple[Host, str]]:
-    """Return the unfinished tasks that hosts in `core` submitted, if a lender in `core` is able to run them."""
+    """Return a (host, task ID) pair for each unfinished task that a host in `core` submitted.
+
+    A task is omitted if no lender in `core` can run it.
+    """
     return [
         (host, task.id)
         for host in core
@@ -127,7 +130,7 @@ def unfinished(world: World, core: Sequence[Host]) -> list[tuple[Host, str]]:
 
 
 def _awaits_others(store: TaskStore, task: Task) -> bool:
-    """Return True if `task` is blocked by a dependency that is unfinished, or whose change is awaiting review."""
+    """Return True if `task` is waiting for a dependency to finish, or for a dependency's change to be reviewed."""
     earlier = filter(None, map(store.get, task.after if task.blocked else ()))
     return any(turn.is_open for one in earlier for turn in store.with_next_turns(one))
 

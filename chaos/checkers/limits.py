@@ -61,8 +61,8 @@ class Confined(Checker):
 class Budgeted(Checker):
     """Checks that a task's actual token usage, summed over all agents, stays within the task's budget.
 
-    Each run of the task may overshoot the budget by the cost of one agent step. A task is skipped if a backup took
-    over as queen before it had received the latest count of the task's spent and reserved tokens.
+    Each run of the task may overshoot the budget by the cost of one agent step. A task is not checked if a backup
+    took over as queen without the latest count of the task's spent and reserved tokens.
     """
 
     name = "budgeted"

@@ -28,8 +28,8 @@ _PROMISES = (Propose, Vote, Leave, Resign)
 class MinorityRefuses(Checker):
     """Checks that a node without a quorum refuses to propose, vote or leave.
 
-    It records the requests sent to each process, and the time at which the process last heard from each peer. Times
-    are measured on that process's clock.
+    For each process, the checker records the requests that the process received and when it last heard from each
+    peer. Times are measured on the process's own clock.
     """
 
     name = "alone"

@@ -26,7 +26,7 @@ from wire.types import MessageType
 
 
 class Moved(Checker):
-    """Checks the invariants of moves, by recording each handoff of a run from one node to another."""
+    """Records each handoff of a run from one node to another, and checks the invariants of those moves."""
 
     name = "moved"
     judges = (Subscribe, Send, Instruct)  # Subscribe marks the start of a process
@@ -93,7 +93,7 @@ class Moved(Checker):
 
 
 def moving(world: World, core: Sequence[Host]) -> list[tuple[Host, str]]:
-    """Return a (host, description) for each unfinished move between the healed hosts in `core`."""
+    """Return a (host, description) pair for each unfinished move between the healed hosts in `core`."""
     peers = {host.peer for host in core}
     return [
         (host, what)

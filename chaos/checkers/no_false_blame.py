@@ -49,8 +49,8 @@ class NoFalseBlame(Checker):
 def _excused(world: World, process: Running, effect: Disconnect) -> bool:
     """Return True if a disconnect has a valid reason.
 
-    A disconnect is valid if the connection limit was reached. A timeout is also valid if it was caused by a network
-    fault, by a pause, or by this node leaving the federation.
+    There are two valid reasons. Either the connection limit was reached, or the connection timed out because of a
+    network fault, a paused process, or this node's departure from the federation.
     """
     if effect.excuse is Excuse.SILENCE:
         return _disturbed(world, process, effect.peer) or bool(process.inbox) or _was_out(world, process, effect.peer)

@@ -29,7 +29,10 @@ _WORDS = (MessageType.TASK, MessageType.MOVE_REQUEST, MessageType.MOVE_ANSWER, M
 
 
 class Authorized(Checker):
-    """Checks that only nodes involved in a task act on it, by recording which nodes each task was sent to."""
+    """Checks that a node acts on a task only if the node is involved in that task.
+
+    To determine which nodes are involved, the checker records where each task was sent.
+    """
 
     name = "authorized"
     judges = (Send, Instruct)

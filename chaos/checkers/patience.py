@@ -50,10 +50,10 @@ class Patience:
         return _views(core, failed, sum(voter.swarm not in able for voter in voters))
 
     def more(self, world: World, core: Sequence[Host], gone: int) -> int:
-        """Return how much longer the next decision may take because earlier failed views have increased the timeout.
+        """Return the extra time to allow for the next decision after views have failed.
 
-        This is `longest()` minus a baseline. The baseline is the time that view changes would take to skip the
-        stopped voters if no view had failed earlier. `gone` is the number of stopped voters.
+        Each failed view increases the view timeout. The result is `longest()` minus the time that it would take to
+        skip the stopped voters if no view had failed. `gone` is the number of stopped voters.
         """
         return max(0, self.longest(world, core) - _views(core, 0, gone))
 

@@ -22,7 +22,7 @@ from mesh.protocol.effects import Effect, Instruct
 class PaidOnce(Checker):
     """Checks that each question to a project is answered by only one task.
 
-    It counts the runs that the project's agents start, and does not rely on the borrower's records.
+    The checker counts the runs that the project's agents start. It does not rely on the borrower's records.
     """
 
     name = "paid-once"
@@ -44,4 +44,4 @@ class PaidOnce(Checker):
                         f" {first[:8]}"
                     )
                 if order.calls:
-                    yield f"the agent that answers task {order.task[:8]} is allowed to ask further projects"
+                    yield f"task {order.task[:8]} answers a question, but is allowed to query other projects"

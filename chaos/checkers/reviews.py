@@ -45,7 +45,10 @@ _COMMANDS = {
 
 
 class Reviewed(Checker):
-    """Checks that owners' and borrowers' review records match the owners' actual decisions and git branches."""
+    """Checks that review records match the project owner's actual decisions and git branches.
+
+    Both the owner's records and the borrower's records are checked.
+    """
 
     name = "reviewed"
 
@@ -119,7 +122,7 @@ class Reviewed(Checker):
             if needed := self._reviews.get((host.peer, id_)):
                 turns = (one.id for one in self._reviews.values() if one.draft.key == needed.draft.key)
                 if below.isdisjoint(turns) and not review.draft.lacks:
-                    yield f"is missing the change from task {id_[:8]} and does not report it"
+                    yield f"is missing the change from task {id_[:8]} and does not report the omission"
 
     def _is_unasked(self, review: bytes, state: ReviewState) -> bool:
         return state in _COMMANDS and (review.hex(), _COMMANDS[state]) not in self._asked
@@ -213,7 +216,7 @@ def _has_lapsed(task: Task) -> bool:
 
 
 def _outcome(task: Task) -> tuple[object, ...]:
-    """Return a task's result and review ID, which are compared to detect a task that has two different results.
+    """Return a task's result and review ID, so that the caller can detect a task with two different results.
 
     The review ID is included only for a task in state DONE. A cancelled task may still receive a review that the
     project's owner created before the cancellation arrived.

@@ -132,7 +132,8 @@ def core_in(raw: bytes) -> Core:
 def promised(world: World) -> bool:
     """Return True if consensus is guaranteed to be safe in this run.
 
-    The guarantee holds only if few enough voters are Byzantine, or have a disk that was lost or rolled back.
+    The guarantee no longer holds if too many voters are faulty. A voter is faulty if it is Byzantine, or if its disk
+    was lost or rolled back.
     """
     liars = [host.home.swarm for host in world.hosts.values() if not host.honest]
     return world.ledger.promised(liars)

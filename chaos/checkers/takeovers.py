@@ -33,7 +33,7 @@ _ALL = 1 << 62
 
 
 class Inherited(Checker):
-    """Checks that a new queen keeps the tasks and effects that it had stored while it was a backup."""
+    """Checks that a backup keeps its stored tasks and effects when it takes over as queen."""
 
     name = "inherited"
     judges = (Subscribe,)  # it marks the start of a process
@@ -67,7 +67,7 @@ class Inherited(Checker):
         if code_of(event.message) == MessageType.TASK and all(one.honest for one in world.instances(event.peer)):
             run = cbor.decode_as(unpack_message(event.message)[1], TaskOrder).run
             if any(one.order.run == run for one in process.node.services.find(Lending)._roster.runs.values()):
-                yield f"the node accepted run {run} from a queen, despite knowing that the queen had been replaced"
+                yield f"the node accepted run {run} from an old queen after learning that the queen had been replaced"
 
     def ended(self, world: World, core: Sequence[Host]) -> Iterator[str]:
         for host in core:

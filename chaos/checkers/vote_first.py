@@ -45,7 +45,10 @@ class _Kept:
 
 
 class VoteFirst(Checker):
-    """Checks each process's outgoing messages against the records that it read at startup or has persisted since."""
+    """Checks each process's outgoing messages against its durable records.
+
+    A record counts as durable if the process read it at startup or has persisted it since then.
+    """
 
     name = "vote-first"
     judges = (Subscribe, Send)  # Subscribe marks the start of a process

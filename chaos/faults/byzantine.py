@@ -158,7 +158,7 @@ def changed_ballot(message: bytes, key: SigningKey, change: Callable[[BallotBody
 
 
 def opposite(body: BallotBody) -> BallotBody:
-    """Turn an approval into a rejection, and any other choice into an approval."""
+    """Invert a ballot: an approval becomes a rejection, and any other choice becomes an approval."""
     return replace(body, choice=Choice.REJECT if body.choice is Choice.APPROVE else Choice.APPROVE)
 
 
@@ -324,7 +324,7 @@ def _long_chain(liar: ByzantineQueen, kind: MessageType, message: bytes, rng: Rn
 
 
 def _long_log(liar: ByzantineQueen, kind: MessageType, message: bytes, rng: Rng) -> Iterator[bytes]:
-    """Byzantine fault: claim to have stored more of the recipient's log than the recipient has written."""
+    """Byzantine fault: claim to have batches of the recipient's log that the recipient has not written yet."""
     said = cbor.decode_as(unpack_message(message)[1], Hello)
     held = said.yours
     yield message if held is None else _packed(kind, replace(said, yours=replace(held, seq=held.seq + 100)))

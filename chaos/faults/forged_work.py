@@ -56,7 +56,7 @@ def false_result(swarm: str) -> bytes:
 
 
 def cheat(world: World, action: Cheat) -> None:
-    """Repeatedly forge messages about a recent task for the duration of the action."""
+    """Keep forging messages about a recent task until `action` ends."""
     host = world.hosts.get(action.host)
     if host is None or host in world.core or world.now >= (action.at_ms + action.for_ms) * MILLISECOND:
         return
@@ -89,7 +89,7 @@ def _stolen_effects(host: Host, victim: _Victim, rng: Rng) -> _Forged:
 
 
 def _foreign_leases(host: Host, victim: _Victim, rng: Rng) -> _Forged:
-    """Send the lender forged messages that only the real holder of the run's lease is allowed to send."""
+    """Impersonate the holder of the run's lease, by sending the lender messages that only the holder may send."""
     order = victim.order
     yield victim.lender, MessageType.EFFECT_ANSWER, work.EffectAnswer(order.run, ONCE, 1, granted=True)
     yield victim.lender, MessageType.TASK_CANCEL, work.TaskCancel(order.run)

@@ -30,7 +30,7 @@ def restore(world: World, source: Host, target: Host) -> None:
 
 
 def cut(world: World, action: Cut) -> None:
-    """Block traffic from the action's sources to its targets, for its duration."""
+    """Block traffic from the action's source hosts to its target hosts until the action ends."""
     _close(world, _breakable(world, action.sources, action.targets, action.both), "cuts", action.for_ms)
 
 

@@ -39,8 +39,8 @@ def hunt(canary: Canary) -> Catch | None:
 def noticed(canary: Canary, scenario: Scenario) -> Violation | None:
     """Run `scenario` with the injected bug, and return the violation that a checker reports.
 
-    An unexpected exception does not count as detection, because it may only mean that the injected bug no longer
-    matches the node's code.
+    An unexpected exception does not count as detecting the bug. Its cause could simply be that the code that injects
+    the bug is out of date with the node's code.
     """
     violation = run(scenario, rules=canary.rules).violation
     return violation if violation is not None and violation.checker in _WITNESSES else None

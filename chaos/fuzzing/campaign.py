@@ -129,7 +129,10 @@ def chase_all(names: Sequence[str], *, jobs: int = 1) -> Iterator[tuple[str, Cat
 
 @contextmanager
 def _pool(jobs: int) -> Iterator[ProcessPoolExecutor]:
-    """Create a worker pool with PYTHONSAFEPATH set: `python -c` would otherwise import from the current directory."""
+    """Create a pool of worker processes.
+
+    PYTHONSAFEPATH is set to prevent the workers from importing modules from the current directory.
+    """
     before, os.environ["PYTHONSAFEPATH"] = os.environ.get("PYTHONSAFEPATH", ""), "1"
     try:
         with ProcessPoolExecutor(jobs, mp_context=get_context("spawn"), initializer=_init_worker) as pool:

@@ -155,7 +155,7 @@ def _checker(violation: Violation | None) -> str:
 
 
 def without(scenario: Scenario, number: int) -> dict[str, object]:
-    """Return the new values of the scenario's fields after removing swarm `number` and renumbering the other swarms.
+    """Return the field changes that remove swarm `number` from `scenario` and renumber the remaining swarms.
 
     If the hosts that remain in the scenario's `core` are no longer a majority, `core` is unset, so that the run
     chooses new hosts to heal.

@@ -83,7 +83,7 @@ class Evidence:
 
 
 def caught(status: Status) -> set[str]:
-    """Return the swarms that this node has penalized so much that their scores are negative."""
+    """Return the swarms that have a negative peer score in a node's `status`."""
     return {row["swarm"] for row in status["peers"] if row["score"] < 0 and row["swarm"]}
 
 
@@ -210,7 +210,7 @@ def alone(evidence: Evidence) -> Iterator[Finding]:
 
 
 def unblamed(evidence: Evidence) -> Iterator[Finding]:
-    """Check that no honest node's trace blames an honest node or reports disk damage."""
+    """Check in the traces that honest nodes never blamed one another and never reported disk damage."""
     liars = {*evidence.hostile, *_peers(evidence, evidence.hostile)}
     for swarm in evidence.honest:
         for line in evidence.traced.get(swarm, ()):

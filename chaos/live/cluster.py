@@ -283,7 +283,7 @@ class LiveCluster:
         return [swarm for swarm in self.swarms if swarm.process is not None and swarm.name not in self.paused]
 
     def finish_writing(self) -> None:
-        """Stop the writers, after their current writes have been answered."""
+        """Stop the writers, and wait for their in-flight writes to complete."""
         for writer in self.writers:
             writer.stop()
         if self._began_writing is not None:

@@ -98,7 +98,7 @@ class Controller:
     def leader(self) -> str | None:
         """Return the leader that most nodes report.
 
-        Return None if there is no such leader, or if it is down or paused.
+        Return None if no majority agrees on a leader, or if the leader is down or paused.
         """
         looks = self._cluster.look()
         named = (status["consensus"]["leader"] for status in looks.values() if status.get("consensus"))
@@ -106,7 +106,7 @@ class Controller:
         return leader if leader in looks else None
 
     def is_busy(self, swarm: str, agent: str) -> bool:
-        """Return True if a swarm's node confirms that one of its agents is running a task."""
+        """Return True if the node of `swarm` reports that `agent` is running a task."""
         rows = (
             row for node in self._cluster.awake if node.name == swarm for row in node.ask("agents").get("agents", ())
         )

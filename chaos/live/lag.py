@@ -28,7 +28,10 @@ class Lag:
 
 
 def lags(traced: Mapping[str, Sequence[Line]], swarms: Sequence[str], only: Batches | None = None) -> dict[str, Lag]:
-    """Return each writer's median and longest lag. A writer is omitted if none of its batches fully replicated."""
+    """Return the median and maximum replication lag of each writer.
+
+    A writer is omitted if none of its batches reached all other nodes.
+    """
     found = waits(traced, swarms, only)
     return {writer: Lag(median=round(median(took)), longest=max(took)) for writer, took in found.items() if took}
 

@@ -59,7 +59,7 @@ class Board:
             return CLEAR if self._is_closed else self._network.between(one, other)
 
     def hold(self, one: int, other: int, way: LinkConditions, seconds: float) -> None:
-        """Wait for `seconds`, but return early if the link's conditions change from those in `way`."""
+        """Wait for `seconds`, but return early if the link's conditions no longer equal `way`."""
         with self._changed:
             self._changed.wait_for(
                 lambda: self._is_closed or self._network.between(one, other) != way, max(0.0, seconds)
@@ -76,7 +76,10 @@ class Link:
         self._directions = ((dialer, target), (target, dialer))
 
     def carry(self) -> None:
-        """Forward bytes in both directions until either socket closes or the link resets, then shut down both."""
+        """Forward bytes in both directions until either socket closes or the link resets.
+
+        Both sockets are then shut down.
+        """
         threads = []
         for (one, source), (other, sink) in self._directions:
             in_transit: Queue = queue.Queue(MOST_CHUNKS)

@@ -62,7 +62,7 @@ def problems_of(cluster: LiveCluster, lender: str, type_: str) -> set[str]:
 
 
 def wait_for_pool(cluster: LiveCluster, lender: str, pool: Pool, earlier_problems: set[str]) -> None:
-    """Wait until a pool's agents have started, and all swarms that may borrow them have received the lender's offer.
+    """Wait until a pool's agents have started, and every permitted borrower has received the lender's offer.
 
     `earlier_problems` contains the errors that the agents reported before the pool was changed. The function first
     waits for those errors to clear, so that they are not mistaken for new failures. Raises Stuck if an agent cannot

@@ -1,4 +1,4 @@
-"""Finds the faults of a live run that were injected, but missed the tasks that they were meant to disturb."""
+"""Finds the faults in a live run that were meant to disturb a task, but did not affect any task."""
 
 from __future__ import annotations
 

@@ -175,8 +175,8 @@ class Player:
     def _running(self) -> Iterator[tuple[tuple[bool, bool], int, str]]:
         """Yield a tuple (sort key, submission time, lender) for each running task.
 
-        The sort key puts user-defined tasks before built-in tasks, and then remote tasks before tasks that run on the
-        borrower's own swarm.
+        The sort key orders user-defined tasks before built-in tasks. Within each group, remote tasks come before
+        tasks that run on the borrower's own swarm.
 
         A task is included only if its lender confirms that the agent is busy. The borrower's view is not enough,
         because a borrower does not immediately notice that a lender has died.

@@ -131,9 +131,10 @@ def _open_files(pid: int) -> list[str]:
 def free_port(host: str = "127.0.0.1") -> int:
     """Return a free TCP port, for a server that sets SO_REUSEADDR.
 
-    The port is below the ephemeral range, so that no outgoing connection takes it while a node restarts. The port is
-    also left in the TIME_WAIT state. This reserves it until the server starts: other calls to this function cannot
-    bind it, even from another process.
+    The port is below the ephemeral range, so an outgoing connection cannot take it while a node restarts.
+
+    To reserve the port until the server starts, this function leaves it in the TIME_WAIT state. Other calls to this
+    function then cannot bind the port, even from another process.
     """
     while True:
         port = SystemRandom().randrange(10_000, 32_000)

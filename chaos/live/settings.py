@@ -89,7 +89,10 @@ def built_in_pool(count: int) -> dict[str, Any]:
 
 
 def merged(fields: Mapping[str, Any], changes: Mapping[str, Any]) -> dict[str, Any]:
-    """Merge `changes` into the fields of a config.toml. Table fields that `changes` omits are preserved."""
+    """Return the `fields` of a config.toml with `changes` applied.
+
+    If both contain the same TOML table, the two tables are merged key by key.
+    """
     tables = (name for name in changes if isinstance(fields.get(name), dict) and isinstance(changes[name], dict))
     return {**fields, **changes, **{name: fields[name] | changes[name] for name in tables}}
 

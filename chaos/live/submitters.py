@@ -25,7 +25,10 @@ AGAIN_S = 0.1  # the pause before a retry
 
 
 class Submitter:
-    """Submits a task to one swarm every `pause_s`, and collects the results. Each task takes a few seconds."""
+    """Submits a task to one swarm every `pause_s` seconds, and collects the results.
+
+    Each task takes a few seconds.
+    """
 
     def __init__(self, swarm: Swarm, pause_s: float) -> None:
         self.name = swarm.name
@@ -76,7 +79,7 @@ class Submitter:
     def _insist(self, operation: str, **fields: object) -> dict[str, Any]:
         """Retry an API call until the node responds.
 
-        Return {} if the `finish()` method stops waiting before that happens.
+        Return {} if the node has still not responded when `finish()` stops waiting for tasks.
         """
         while not self._over.is_set():
             try:

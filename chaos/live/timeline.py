@@ -100,7 +100,7 @@ def disturbed_tasks(
 ) -> list[tuple[StoryStep, dict[str, bool]]]:
     """Return each fault in `steps`, paired with the tasks that the fault disturbed.
 
-    The tasks are given as a mapping from task ID to a flag that is True if the task was retried after the fault.
+    The tasks are returned as a dictionary keyed by task ID. A value is True if the task was retried after the fault.
     """
     faults = [step for step in steps if step.is_fault]
     end_ms = max(

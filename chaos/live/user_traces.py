@@ -36,9 +36,11 @@ def lines_of(file: Path) -> Iterator[Line]:
 
 
 def read_traces(files: Sequence[Path], last_ms: int) -> tuple[Traces, dict[str, int]]:
-    """Return the last `last_ms` of each node's trace, shifted to a common clock, and each node's clock offset.
+    """Read the last `last_ms` milliseconds of each node's trace, and return the traces and the clock offsets.
 
-    If one node has several files, for example after log rotation, they are merged into one timeline lane.
+    Each node's timestamps are corrected by its clock offset, so that all traces use the same clock.
+
+    If a node has several trace files, for example after log rotation, the files are merged into one trace.
     """
     by_node: dict[tuple[str, str], list[Line]] = {}
     for file in dict.fromkeys(files):

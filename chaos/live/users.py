@@ -160,7 +160,7 @@ class Users:
         self._submitted += [_Submitted(action, id_, one) for id_, one in zip(ids, inputs, strict=True)]
 
     def _outcome(self, task: _Submitted, end: float) -> dict[str, Any]:
-        """Wait for a task to finish and return its status. At the deadline `end`, return its current status."""
+        """Wait until a task finishes or the deadline `end` passes, and return the task's status."""
         swarm, row = self._cluster.swarm(task.action.host), {"id": task.id}
         for _ in self._polls(end - time.monotonic()):
             row = swarm.ask("task/wait", task=task.id, wait_s=WAIT_S if time.monotonic() < end else 0) or row

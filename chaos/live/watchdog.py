@@ -50,7 +50,7 @@ def clean_up(directory: Path, run: int, *, keep: bool) -> None:
 
 
 def _processes_naming(directory: Path) -> list[int]:
-    """Return this user's other processes whose command lines contain the path of `directory`."""
+    """Return the current user's processes whose command lines contain `directory`, excluding the calling process."""
     found = []
     name = str(directory).encode()
     for folder in Path("/proc").glob("[0-9]*"):

@@ -29,7 +29,10 @@ class Pace:
 
 
 class Writer(threading.Thread):
-    """Writes a numbered key to the memory of `swarm` every `pause_s`. It keeps trying while the node is down."""
+    """Writes a numbered key to the memory of `swarm` every `pause_s` seconds.
+
+    The writer keeps trying while the node is down.
+    """
 
     def __init__(self, swarm: Swarm, pause_s: float) -> None:
         super().__init__(daemon=True)

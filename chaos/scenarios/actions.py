@@ -265,7 +265,10 @@ class Publish(Action, frozen=True, kw_only=True, tag="publish"):
 
 
 class Subscribe(Action, frozen=True, kw_only=True, tag="subscribe"):
-    """A program reads all messages on the topics with `prefix`. It pauses for `pause_ms` after each response."""
+    """A program reads all messages on the topics that start with `prefix`.
+
+    The program pauses for `pause_ms` milliseconds after each response from the node.
+    """
 
     host: str
     prefix: str = ""
@@ -388,8 +391,8 @@ class Judge(Action, frozen=True, kw_only=True, tag="judge"):
 class Book(Action, frozen=True, kw_only=True, tag="book"):
     """A user books agents for a time window.
 
-    The window starts `in_ms` milliseconds from now, or up to `within_s` seconds after that. If `other` is set, the
-    agents must be booked on that host.
+    The window starts `in_ms` milliseconds from now, or up to `within_s` seconds after that. If `other` is set, it
+    names the host that must provide the agents.
     """
 
     host: str
@@ -420,7 +423,7 @@ class Propose(Action, frozen=True, kw_only=True, tag="propose"):
     """An operator proposes the governance action `action`.
 
     `other` is the swarm that the proposal concerns, if any. `details` contains the proposal's remaining fields. If
-    `subject` is omitted, it is derived from `action`, in which a custom action is written as `custom:NAME`.
+    `subject` is omitted, it is derived from `action`. To propose a custom action, set `action` to `custom:NAME`.
     """
 
     host: str

@@ -118,7 +118,10 @@ def work_in_flight(
 
 
 def _failure(rng: Rng, host: str, hosts: list[str], spares: tuple[str, ...], at: int) -> list[AnyAction]:
-    """Kill, pause or partition the queen. A partition may also cut off some of its backups."""
+    """Return actions that kill, pause or partition the queen on `host`.
+
+    A partition may also cut off some of the queen's backups.
+    """
     gone = FAILS_MS[0] + rng.randbelow(FAILS_MS[1])
     others = tuple(other for other in hosts if other != host)
     match rng.randbelow(5):

@@ -234,8 +234,10 @@ def few(rng: Rng, hosts: list[str], members: int) -> dict[str, list[str]]:
     - "robbed" hosts may lose their disks.
 
     The groups are kept small, so that the other members still form a quorum and a lost disk cannot lead to
-    conflicting decisions. In a small federation, the "hostile" and "robbed" groups are empty. Two quorums may overlap
-    in only one queen there, so a single queen that lies or forgets its votes could break consensus.
+    conflicting decisions.
+
+    In a small federation, two quorums may have just one queen in common, so a single queen that lies or forgets its
+    votes could break consensus. The "hostile" and "robbed" groups are therefore empty in a small federation.
     """
     small = members <= SMALL_FEDERATION
     spare = (members - 1) // 2 if small else (members - 1) // _HOSTILE_SHARE
@@ -301,7 +303,10 @@ def demanding_tasks(rng: Rng, hosts: list[str], lenders: Sequence[str], faults_s
 def batches(
     rng: Rng, hosts: list[str], lenders: Sequence[str], faults: Sequence[AnyAction], faults_s: int
 ) -> list[AnyAction]:
-    """Generate batches of tasks. Each starts just before a fault, so that it is still running when the fault hits."""
+    """Generate batches of tasks.
+
+    Each batch starts just before a fault, so that its tasks are still running when the fault occurs.
+    """
     times = [fault.at_ms for fault in faults if fault.at_ms < faults_s * 1_000]
     return [
         Batch(
@@ -353,7 +358,9 @@ def limited(rng: Rng, actions: list[AnyAction]) -> list[AnyAction]:
 
 
 def steered(rng: Rng, actions: list[AnyAction], hostile: list[str], faults_s: int) -> list[AnyAction]:
-    """Add steering messages and answers to some turns, often just as the turn ends.
+    """Return `actions`, with steering messages and answers added to some of the conversation turns.
+
+    Many of these messages are sent just as the turn ends.
 
     Hostile members also send forged steering messages.
     """
@@ -388,7 +395,10 @@ def cheats(rng: Rng, hostile: list[str], faults_s: int) -> list[AnyAction]:
 
 
 def moves(rng: Rng, lenders: Sequence[str], faults_s: int) -> list[AnyAction]:
-    """Generate moves of busy agents. The number of moves varies by seed, and some specify a destination."""
+    """Generate actions that move busy agents to other hosts.
+
+    The number of actions depends on the seed. Some of the actions specify a destination.
+    """
     return [
         Move(
             at_ms=rng.randbelow(faults_s * 1_000),

@@ -118,7 +118,10 @@ def _motion(rng: Rng, hosts: list[str], name: str, at: int) -> Propose:
 
 
 def _departure(rng: Rng, hosts: list[str], length: int, failures: Sequence[int]) -> list[AnyAction]:
-    """Generate a swarm's departure: it either leaves, or is proposed for expulsion and later for reinstatement."""
+    """Generate the actions for a random swarm's departure from the federation.
+
+    Either the swarm leaves voluntarily, or other members propose to expel it and later to reinstate it.
+    """
     gone, at = rng.choice(hosts), rng.randbelow(length)
     if failures:
         at = min(length - 1, failures[at % len(failures)] + at % _MEANWHILE_MS)

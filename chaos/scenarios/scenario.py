@@ -124,13 +124,16 @@ class Scenario(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
         return tuple(f"s{number}" for number in range(1, self.swarms + 1))
 
     def has_host(self, name: str) -> bool:
-        """Return True if `name` is one of `hosts`, a twin of one, or a backup."""
+        """Return True if `name` refers to an original queen's host, a twin of such a host, or a backup."""
         if queen := re.fullmatch(r"s([1-9][0-9]{0,8})'?", name):
             return int(queen[1]) <= self.swarms
         return any(name in spares for spares in spares_of(self.backups).values())
 
     def unknown_host(self, name: str, roles: Sequence[str] = ()) -> str:
-        """Return the error message for an unknown host name. `roles` are the roles that are valid in its place."""
+        """Return the error message for an unknown host name.
+
+        The message lists the valid host names and the given `roles` as choices.
+        """
         queens = self.hosts if self.swarms <= _LISTED else (f"s1 to s{self.swarms}",)
         spares = [spare for spares in spares_of(self.backups).values() for spare in spares]
         return unknown("host", name, [*queens, *spares, *roles])

@@ -64,7 +64,7 @@ class Summary:
         self._skipped.pop(id(action), None)
 
     def aimed(self, action: AnyAction, copy: AnyAction) -> None:
-        """Record that `copy` is `action` with its roles, such as "leader", replaced by host names.
+        """Record that `copy` was derived from `action` by replacing roles, such as "leader", with host names.
 
         Any problem with the copy is then reported against the original action.
         """

@@ -82,7 +82,7 @@ class SimulatedChunks:
             return None
 
     def missing(self, root: bytes) -> list[bytes]:
-        """Return the hashes of the chunks that are missing from the directory whose root hash is `root`.
+        """Return the hashes of a directory's chunks that are not in the store. `root` is the directory's root hash.
 
         If no chunk is missing, the stored chunks are synced to disk.
         """

@@ -58,8 +58,8 @@ class Inode:
     def settle(self) -> None:
         """Write the file's unsynced data to durable storage.
 
-        If an earlier sync failed, the data that it should have written is not retried, and becomes a hole of zero
-        bytes.
+        Data that an earlier sync failed to write is not written again. That part of the file is filled with zeros in
+        durable storage.
         """
         if self.emptied:
             self.platter = bytearray()

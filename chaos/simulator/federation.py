@@ -79,10 +79,10 @@ class SimulatedFederation:
     verified: Chain  # the chain built from these records; each node extends its own copy
 
     def chain_of(self, found: Recovered) -> Chain | None:
-        """Return the already verified initial chain, if a host's disk contains exactly the blocks of that chain.
+        """Return the verified initial chain if the blocks on a host's disk match it exactly.
 
-        `found` is the data on the host's disk. Returns None if the blocks differ, in which case the node must verify
-        them itself.
+        `found` is the data on the host's disk. Returns None if the blocks differ. The node must then verify its own
+        blocks.
         """
         blocks = tuple(record for record in found.records if record.kind == RecordKind.BLOCK)
         return self.verified if blocks == self.chain and CHAIN_FILE not in found.snapshots else None

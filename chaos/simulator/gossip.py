@@ -173,6 +173,9 @@ class Gossip:
                     self._pass(subscriber.host, other, letter)
 
     def _listeners(self, subscriber: _Subscriber) -> Iterator[Host]:
-        """Return a few connected hosts outside the subscriber's mesh, to which it announces its recent messages."""
+        """Choose a few hosts to notify about the subscriber's recent messages.
+
+        The hosts are connected to the subscriber, but are not in its gossip mesh.
+        """
         drawn = self._links.some_ends(subscriber.host, self._rng, LAZY + len(subscriber.mesh))
         return islice((other for other in drawn if other.name not in subscriber.mesh), LAZY)

@@ -361,7 +361,7 @@ class Links:
             self._broken(host, connection, reason)
 
     def attach(self, host: Host, relay: PeerId) -> None:
-        """Register `host` with `relay`, so that the relay can forward connections for it.
+        """Register `host` with `relay`, so that the relay can forward the host's connections.
 
         The messages that a real host would exchange with the relay are not simulated.
         """
@@ -370,7 +370,7 @@ class Links:
         )
 
     def detach(self, host: Host, relay: PeerId) -> None:
-        """Close the connection between `host` and `relay`, along with every connection that is relayed over it."""
+        """Close the connection between `host` and `relay`, and all relayed connections that use that path."""
         if connection := self._to_relays.pop((host.name, relay), None):
             connection.dead = True
             for carried in connection.above:
@@ -453,9 +453,9 @@ class Links:
             self._world.later(conditions.delay, lambda: self._end(target, connection, reason))
 
     def _close_relayed(self, carrier: Host, carried: Connection, end: Host) -> None:
-        """Notify the host `end` that its relayed connection has closed.
+        """Notify one endpoint of a relayed connection, the host `end`, that the connection has closed.
 
-        The cause is that the relaying member, `carrier`, lost its connection to the other host.
+        This is called when the relaying member, `carrier`, loses its connection to the other endpoint.
         """
         conditions, link = self.conditions(carrier, end), self.of(carrier).get(end.peer)
         if conditions.open and link in carried.below and link.other(carrier) is end:

@@ -99,7 +99,10 @@ def obstacle(world: World, action: AnyAction) -> str:
 
 
 def refusals(world: World) -> Iterator[tuple[AnyAction, str]]:
-    """Yield (action, reason) for each action whose requests were all refused, or whose task never got an agent."""
+    """Yield (action, reason) for each action that had no effect.
+
+    This covers actions whose requests were all refused, and tasks that were never assigned an agent.
+    """
     answers = [(action, host.replies.get(request)) for action, host, request in world.requests]
     accepted = {id(action) for action, answer in answers if isinstance(answer, Success)}
     for action, answer in answers:

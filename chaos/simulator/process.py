@@ -265,7 +265,7 @@ class Process:
     def attempt(self, act: Callable[[], None]) -> None:
         """Call the function `act` if the process is alive.
 
-        If it raises a simulated crash or disk failure, the process ends.
+        If `act` raises a simulated crash or disk failure, the process ends.
         """
         if self.alive:
             try:
@@ -392,7 +392,8 @@ class Process:
     def _archive(self, write: WriteArchive) -> None:
         """Write to the task archive.
 
-        The acknowledgement comes in a later step, so that a crash can occur before it.
+        The write is acknowledged in a later simulation step, so that the process can crash between the write and the
+        acknowledgement.
         """
         disk = self.host.disk
         fails = disk.failing or disk.capacity is not None

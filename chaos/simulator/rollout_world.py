@@ -42,8 +42,8 @@ Pair = tuple[SwarmId, SwarmId]
 class RolloutWorld(FleetWorld):
     """The simulated world for a scenario in which a deployment tool replaces the voters.
 
-    For each pair of swarms, `outages` records how long the two could not communicate, and `last_outage` records when
-    that was last the case. `writes` lists each replicated write as (key, host, request).
+    For each pair of swarms, `outages` records how long the two swarms were unable to communicate, and `last_outage`
+    records the time of their most recent outage. `writes` lists each replicated write as (key, host, request).
     """
 
     def _found(self, scenario: Scenario) -> None:

@@ -46,7 +46,7 @@ class Chances:
         self._times: dict[bytes, int] = {}
 
     def of(self, speaker: str, to: str, message: bytes) -> Rng:
-        """Return the generator for this transmission of `message`."""
+        """Return the random number generator for this transmission of `message`."""
         digest = sha256(f"{speaker}>{to}/".encode() + message)
         times = self._times[digest] = self._times.pop(digest, 0) + 1
         if len(self._times) > _MOST_COUNTED:

@@ -122,7 +122,7 @@ def _world_and_panel(scenario: Scenario, checkers: Sequence[type[Checker]]) -> t
 
 
 def rules_of(canary: str | None) -> Callable[[Rng], Rules]:
-    """Return the rules with the named injected bug, or the correct rules for None."""
+    """Return the `Rules` class that injects the bug named `canary`, or the bug-free `Rules` if `canary` is None."""
     if canary is None:
         return Rules
     if canary not in CANARIES:
