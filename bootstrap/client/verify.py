@@ -2,8 +2,8 @@
 
 A decision file contains a description of the decision, and the blocks that prove it. The blocks are replayed from the
 genesis, and each is checked against the rules and voters at its height. The file is then regenerated from the
-replayed chain, and must match the original byte for byte. Without this comparison, someone could edit a part of the
-file that the blocks do not cover.
+replayed chain, and must match the original byte for byte. This comparison detects edits to the parts of the file that
+the blocks do not prove.
 """
 
 from __future__ import annotations

@@ -160,7 +160,7 @@ async def _ask(
     redials: bool = True,
     channel: Channel = Channel.JOIN,
 ) -> None:
-    """Send `next_request()` repeatedly until it returns None. `hear` is called with the body of each response."""
+    """Send `next_request()` repeatedly until it returns None. Pass each response body to the `hear` callback."""
     linked, dialing, trouble = False, False, _SILENT
     heard = started = trio.current_time()
     while (request := next_request()) is not None:

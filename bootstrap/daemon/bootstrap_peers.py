@@ -1,4 +1,4 @@
-"""Periodically passes the bootstrap addresses to the node, since an offline member may return at any time.
+"""Periodically passes the bootstrap addresses to the node, because an offline member may come back online.
 
 The node's address book then dials these addresses, stores them and shares them with other peers. `/dnsaddr` names are
 resolved again each time, so that a federation can move without a configuration change. Failed lookups are retried

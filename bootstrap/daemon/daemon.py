@@ -459,8 +459,8 @@ class Daemon:
     def _mdns_interfaces(self) -> tuple[InterfaceAddress, ...]:
         """Return the network interfaces to use for mDNS.
 
-        If the node listens only on loopback, this returns only the loopback interfaces. The exception is a node that
-        has been told to join a federation on the LAN, which needs all interfaces to find a member.
+        If the node listens only on loopback, this returns only the loopback interfaces. However, a node that has been
+        told to join a federation on the LAN uses all interfaces, so that it can find a member.
         """
         assert self._network is not None, "the network must be open while mDNS is running"
         addresses = self._network.interfaces.addresses()

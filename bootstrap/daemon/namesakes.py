@@ -3,8 +3,8 @@
 Machines that start simultaneously may each create a federation before they discover each other. A node therefore
 keeps looking for such a duplicate while it is the only member of its federation.
 
-The node stops looking once other members have joined. From then on it can no longer switch federations, and
-continuing to look would let any non-member flood the node's status with warnings.
+The node stops looking once other members have joined. At that point the node can no longer switch federations, so a
+warning would be of no use. Any non-member could also flood the node's status with such warnings.
 """
 
 from __future__ import annotations

@@ -18,7 +18,10 @@ _LOGGER = logging.getLogger("zenmesh")
 
 
 def allow_open_files(config: Config) -> None:
-    """Raise the open file limit to cover the connections and agents in `config`. Log a warning on failure."""
+    """Raise the open file limit enough for the connections and agents that `config` allows.
+
+    Logs a warning if the limit cannot be raised.
+    """
     agents = sum(pool.count for pool in config.agents)
     raise_limit(_OWN + config.limits.max_links + _OF_AN_AGENT * agents, "limits.max_links")
 

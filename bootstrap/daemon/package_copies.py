@@ -17,7 +17,7 @@ from wire.errors import ConfigError
 
 
 def update_copies(type_: str, paths: Iterable[str], store: Path) -> tuple[tuple[str, str], ...]:
-    """Copy the directories among `paths` into `store`, and return (original, copy) pairs.
+    """Copy each directory in `paths` into `store`, and return the (original, copy) pairs.
 
     Files that have not changed since the last call are not copied again. Raises ConfigError, which names the pool
     `type_`, if a copy cannot be written.

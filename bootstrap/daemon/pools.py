@@ -89,7 +89,10 @@ class Pools:
         return self._config.blocked
 
     async def serve(self) -> None:
-        """Start the built-in pool for local project checks, when the node first needs to check a task's result."""
+        """Start the built-in pool that runs project checks locally.
+
+        This is called the first time that the node needs to check a task's result.
+        """
         async for _ in self._asked:
             async with self._reloading:
                 problem = await self._start_checker()
@@ -311,7 +314,7 @@ def pools_of(home: Home, config: Config, sandbox: Sandbox, copies: Path | None =
 
 
 def _located(word: str, home: Home, *, needed: bool) -> str:
-    """Convert a command argument that may be a file name to that file's path. Other arguments are unchanged.
+    """If the command argument `word` names a file, return that file's path. Otherwise, return `word` unchanged.
 
     If `needed` is true, a relative name is resolved in the home's `agents/` directory even if no such file exists.
     """

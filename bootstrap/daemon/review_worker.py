@@ -116,7 +116,7 @@ class ReviewWorker:
         self._report(BasesCompared(request=order.request, moved={one: tip for one, tip in moved.items() if tip}))
 
     def _notify_review(self, order: NotifyReview) -> None:
-        """Run the notify command of the review's pool, or the node's if the pool has none."""
+        """Run the notify command of the review's pool. If the pool has none, run the node's notify command."""
         review = msgspec.json.decode(order.review)
         title = f"a change from {review['swarm']} is waiting for your review"
         notice = notification("review", title, f"To view it, run: zenmesh review show {review['id'][:8]}", review)

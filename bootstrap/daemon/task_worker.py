@@ -35,7 +35,7 @@ Order = WriteArchive | ExecuteCall | CombineResults | MeasureResult | FindUnreso
 
 
 class TaskWorker:
-    """Performs the task-related I/O that the node requests, and reports each outcome back to the node.
+    """Performs task-related I/O at the node's request, and reports each outcome back to the node.
 
     The worker has no concurrency limit of its own, because the node limits the number of outstanding requests.
     """
@@ -103,7 +103,7 @@ class TaskWorker:
         except BadRequest as error:
             outcome = Failure(kind=FailureKind.USAGE, message=error.coded_message)
         except Exception:  # the call comes from another swarm, and must not crash the node
-            LOGGER.exception("operation %r, called by a task, failed", call.operation)
+            LOGGER.exception("a task's call to operation %r failed", call.operation)
             outcome = Failure(kind=FailureKind.FAILED, message="the call failed: see the borrower's log for details")
         self._report(CallExecuted(call=call, failure=outcome))
 

@@ -1,4 +1,7 @@
-"""Finds the source files of a pool's program, to expose them to its sandbox and to detect edits."""
+"""Finds the source files of a pool's program.
+
+The node exposes these files in the pool's sandbox, and checks them for edits.
+"""
 
 from __future__ import annotations
 
@@ -122,7 +125,10 @@ def _stamps(path: Path, *, is_named: bool = False) -> Iterable[str]:
 
 
 def _without_secrets(path: Path) -> list[Path]:
-    """Return `[path]` if it contains no secrets or hidden files. Otherwise, return the safe paths inside it."""
+    """Return the parts of `path` that are safe to expose to an agent, excluding secrets and hidden files.
+
+    If nothing needs to be excluded, the result is `[path]`.
+    """
     from zenmesh.files.borrower.secret_files import looks_secret
 
     if path.name.startswith(".") or os.path.exists(path / "keys/node.key"):  # the home of any node

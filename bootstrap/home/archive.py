@@ -113,8 +113,8 @@ def _fit_to_config(unpacked: Home, home: Home) -> None:
 def _move_up(unpacked: Home, home: Home) -> None:
     """Move the extracted and verified files, except the `format` file, from `unpacked` into `home`.
 
-    config.toml is moved last. The cleanup after an interrupted restore never deletes a config.toml, so moving it
-    earlier could leave it behind.
+    config.toml is moved last. The cleanup after an interrupted restore never deletes a config.toml. If the file were
+    moved earlier, a failed restore could leave it in `home`.
     """
     with disk_errors(home.path):
         names = sorted(set(os.listdir(unpacked.path)) - {FILE, LOCK, CONFIG})

@@ -75,7 +75,7 @@ def read(path: Path, kind: str, remedy: str) -> dict[str, str]:
 
 
 def _as_written(raw: bytes) -> bytes:
-    """Undo any change of encoding that an editor or shell made to a file, restoring the bytes that `render` wrote."""
+    """Return the file's bytes as `render` wrote them, even if an editor or shell has changed the encoding."""
     try:
         return saved_text(raw).encode()
     except UnicodeError:

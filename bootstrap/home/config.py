@@ -346,7 +346,7 @@ def _rules(value: object) -> dict[str, Choice | None]:
     try:
         return {action: _choice(choice) for action, choice in value.items()}
     except ValueError as error:
-        raise ValueError(f"invalid choice for an action, {error}") from None
+        raise ValueError(f"invalid vote for an action: {error}") from None
 
 
 def _program(value: object) -> tuple[str, ...]:
@@ -379,7 +379,7 @@ def _cost(value: object) -> int:
 
 
 def _optional(check: Callable[[list[str]], object], what: str) -> Callable[[object], str]:
-    """Return a validator for an optional string, built from `check`, which validates a list of such strings."""
+    """Convert `check`, a validator for a list of strings, into a validator for a single optional string."""
 
     def checked(value: object) -> str:
         if not isinstance(value, str):
@@ -705,7 +705,7 @@ def _implied(table: Mapping[str, object]) -> dict[str, object]:
 
 
 def _conflicts(pool: Pool) -> Iterator[tuple[str, str]]:
-    """Yield a (field, rule) pair for each field of the pool that conflicts with another of the pool's fields."""
+    """Check a pool for conflicting settings, and yield a (field name, error message) pair for each conflict."""
     confined = pool.mode is Mode.ACP or pool.model_api or pool.allow_hosts or pool.knows or pool.works_on
     if pool.standby and (pool.mode is not Mode.LINES or pool.runs_code):
         yield (
@@ -736,7 +736,7 @@ def _conflicts(pool: Pool) -> Iterator[tuple[str, str]]:
     if pool.works_on and pool.move_to:
         yield "move_to", "cannot be used with works_on: tasks on your repository are never migrated to another swarm"
     if pool.standby and confined:
-        yield "standby", "cannot be used with a model, allow_hosts or knows"
+        yield "standby", "cannot be used in a pool that sets a model, allow_hosts or knows"
     if (pool.runs_code or pool.mode is Mode.ACP) and ANY_SWARM in pool.lend_to:
         yield "lend_to", 'agents that execute code from borrowers cannot be lent to "*": list the swarms by name'
     if confined and not pool.closed:
@@ -916,7 +916,10 @@ def read_fields(path: Path) -> dict[str, Any]:
 
 
 def _where(error: str, text: str) -> str:
-    """Return the line that `error` refers to, with invisible characters escaped, and a hint at the likely cause."""
+    """Return the config line that caused `error`, followed by a hint about the likely cause.
+
+    Invisible characters in the line are escaped.
+    """
     found = re.search(r"at line (\d+)", error)
     if found is None:
         return ""
@@ -985,12 +988,15 @@ def check_field(name: str, value: object) -> Any:
 
 
 def override(config: Config, **values: object) -> Config:
-    """Override top-level fields with command-line values, ignoring those that are None. Raises ConfigError."""
+    """Override top-level fields with command-line values. A value of None is ignored. Raises ConfigError."""
     return replace(config, **{name: check_field(name, value) for name, value in values.items() if value is not None})
 
 
 def render_config(values: Mapping[str, object]) -> str:
-    """Return the text of a config.toml: every field with its comment, and its value from `values` or its default."""
+    """Return the text of a config.toml that lists every field with its comment.
+
+    Fields that are not in `values` are set to their defaults.
+    """
     given = _flatten(values)
     lines, table = [], ""
     pools = given.pop("agents", ())

@@ -102,7 +102,7 @@ class ConfigFile:
             except OSError as error:
                 if error.errno not in _READ_ONLY:
                     raise
-                rule = "make this change wherever the file is generated or mounted from, then restart the node"
+                rule = "edit the source that this file is generated or mounted from, then restart the node"
                 raise ConfigError(str(self._path), "read-only", rule) from None
         self._path.chmod(before.st_mode)
         if os.geteuid() == 0:  # the node may run as another user

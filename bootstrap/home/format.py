@@ -1,6 +1,6 @@
 """Finds a home and checks its format.
 
-Commands that only call the node's API import this module, and can skip the rest of `bootstrap.home`.
+Commands that only call the node's API need just this module, so they do not import the rest of `bootstrap.home`.
 """
 
 from __future__ import annotations
@@ -94,7 +94,7 @@ def occupied(path: Path) -> ConfigError:
 
 
 def check_format(home: Path) -> int:
-    """Return the home's format version. Raises ConfigError if it is missing or unsupported."""
+    """Return the home's format version. Raises ConfigError if the version is missing or unsupported."""
     if not (home / FILE).exists():
         rule = f"not a zenmesh home yet; create one with `zenmesh up --home {home}`"
         rule += ", and add `--join -` if a teammate has invited you"
@@ -102,7 +102,7 @@ def check_format(home: Path) -> int:
         if (home / "keys").exists():
             rule = f"its `{FILE}` file is missing; {RESTORE}"
         elif callers is not None:
-            rule = f"sudo uses a different default home than your user: add --home {callers}"
+            rule = f"the default home is different when running under sudo: add --home {callers}"
         elif home.is_file() or (home.is_dir() and os.access(home, os.R_OK) and occupants(home)):
             rule = f"not a zenmesh home; {occupied(home).rule}"
         raise ConfigError("home", str(home), rule)

@@ -161,7 +161,7 @@ class Home:
 
     @classmethod
     def find(cls, path: Path) -> Home:
-        """Return the home at `path` without migrating it, since a node of an older version may be running.
+        """Return the home at `path`. The home is not migrated, because an older zenmesh version may be using it.
 
         Raises:
             ConfigError: there is no home at `path`, its format is too new, or its format file is damaged.
@@ -185,9 +185,9 @@ class Home:
         return home
 
     def is_free(self) -> bool:
-        """Roll back any interrupted creation, and return True if a home can be created at this path.
+        """Return True if a home can be created at this path, after cleaning up any partially created home.
 
-        Raises HomeInUse if another process is creating one.
+        Raises HomeInUse if another process is currently creating a home here.
         """
         if not self.path.is_dir():
             return not self.path.exists()
@@ -239,7 +239,7 @@ class Home:
                 POSIX.sync_directory(self.path.parent)
         if not os.access(self.path, os.W_OK | os.X_OK):
             command = f"sudo chown {os.geteuid()} {shlex.quote(str(self.path))}"
-            rule = f"mount it read-write and make this user its owner, with `{command}` or `fsGroup` in Kubernetes"
+            rule = f"mount it read-write, then run `{command}` to take ownership (in Kubernetes, set `fsGroup`)"
             raise ConfigError(str(self.path), "not writable", rule)
         with self.lock():
             if occupants(self.path):  # another process was faster
@@ -284,7 +284,7 @@ class Home:
         return format_of(self.path)
 
     def check_format(self) -> int:
-        """Return the home's format version. Raises ConfigError if it is missing or unsupported."""
+        """Return the home's format version. Raises ConfigError if the version is missing or unsupported."""
         return check_format(self.path)
 
     def mark_format(self, version: int) -> None:
@@ -316,7 +316,7 @@ class Home:
         checksummed_file.write(self.certificate_file, "member certificate", {"data": checksummed_file.to_text(raw)})
 
     def anchor(self) -> Anchor | None:
-        """Return the anchor, which identifies the block of the chain that this swarm's ticket referred to.
+        """Return the anchor: a reference to a block of the federation's chain, taken from this swarm's join ticket.
 
         Return None if the swarm joined without an anchor. Raises ConfigError.
         """
@@ -436,11 +436,16 @@ class Home:
         return self._beside(version)
 
     def _migrate(self) -> None:
-        """Migrate the home one format at a time: copy it, run the step, then record the new format."""
+        """Migrate the home to the current format, one version at a time.
+
+        For each version, back up the home, run the migration, and record the new version.
+        """
         with self.lock():
             for version in range(self.format, FORMAT):
                 if version not in MIGRATIONS:
-                    rule = f"this zenmesh cannot migrate format {version}; use an older version first"
+                    rule = (
+                        f"this version cannot migrate format {version}: migrate the home with an older version first"
+                    )
                     raise ConfigError(str(self.format_file), version, rule)
                 copy = self._copy_of(version)
                 copy_home(self.path, copy)
@@ -492,7 +497,7 @@ def private_directory(path: Path) -> Path:
 def _copy_file(source: str, target: str) -> None:
     """Copy a file, unless it contains the root key.
 
-    The copy is accessible only to its owner until the original's permissions are applied to it.
+    The copy is created with owner-only permissions. The original file's permissions are applied afterwards.
     """
     with open(source, "rb") as old:
         if holds_root_key(old.read(MAX_KEY_FILE)):

@@ -150,7 +150,10 @@ def _permissions_advice(path: Path) -> str:
 
 
 def _supports_chmod(path: Path) -> bool:
-    """Return True if `chmod 600` would make the file private. The test changes the mode and then restores it."""
+    """Return True if `chmod 600` would make the file private.
+
+    To find out, this function temporarily changes the file's mode.
+    """
     found = path.stat()
     if os.geteuid() not in (0, found.st_uid):
         return True

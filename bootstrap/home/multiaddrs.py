@@ -37,7 +37,10 @@ class TypedAddress:
 
 
 def parse_typed(text: str) -> TypedAddress:
-    """Parse a multiaddr. Raises ValueError, whose message omits the address so that the caller can prepend it."""
+    """Parse a multiaddr. Raises ValueError if it is invalid.
+
+    The error message does not include the address, because the caller adds it.
+    """
     if not text.startswith("/") or "%" in text:
         raise ValueError("expected a multiaddr, such as /ip4/192.0.2.1/tcp/4150")
     parts = text[1:].split("/")

@@ -1,10 +1,11 @@
 """Ensures that a home's files are owned by the node's user and are inaccessible to other users.
 
-Users run `sudo zenmesh recover` to repair a service, or try `sudo zenmesh run` after a failure. A key or journal that
-only root can read would then prevent the node from starting as its own user.
+Commands such as `sudo zenmesh recover` and `sudo zenmesh run` create files as root. If a key or journal were left
+readable only by root, the node could no longer start as its usual user.
 
-A volume is often owned by root, with the node writing to it through its group. On every mount, Kubernetes grants that
-group read and write permission on all files (`fsGroup`). The node revokes these permissions again.
+A mounted volume is often owned by root, and the node relies on group permissions to write to it. On every mount,
+Kubernetes grants that group read and write permission on all files (`fsGroup`). The node revokes these permissions
+again.
 """
 
 from __future__ import annotations
@@ -38,9 +39,9 @@ def owner_of(home: Path) -> os.stat_result:
 def make_private(home: Path, keys: Path) -> None:
     """Remove group and other permissions from `home` and from the key files in `keys`.
 
-    Prints a warning if a key was accessible to other users. If the mode of `home` itself cannot be changed, this
-    restricts the top-level files and directories that the node's user owns, which also protects their contents.
-    Errors are ignored, because `read_key` later rejects any key that other users can still access.
+    Prints a warning if a key was accessible to other users. If the mode of `home` itself cannot be changed, the
+    permissions are removed from each top-level file and directory that the node's user owns instead. Errors are
+    ignored, because `read_key` later rejects any key that other users can still access.
     """
     with suppress(OSError):
         user = owner_of(home).st_uid
@@ -72,7 +73,7 @@ def _close(paths: Iterable[Path], user: int) -> list[Path]:
 
 
 def chown_to_node_user(home: Path) -> None:
-    """Change the owner of root's files in `home` to the node's user. Does nothing unless run as root."""
+    """Transfer all root-owned files in `home` to the user that the node runs as. Does nothing unless run as root."""
     if os.geteuid() != 0 or not home.exists():  # it may have been moved while its node ran
         return
     owner = owner_of(home)

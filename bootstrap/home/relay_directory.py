@@ -1,4 +1,4 @@
-"""A relay's data directory. It is created on the first start, and keeps the relay's address stable.
+"""A relay's data directory, which keeps the relay's address stable across restarts. Created on the first start.
 
 node.key      its identity, which the address pins
 token         the token that nodes must present; generated if missing

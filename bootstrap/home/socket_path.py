@@ -1,9 +1,9 @@
 """Locates the control socket: in the home, or in a short private directory if the home's path is too long.
 
-A Unix socket path is limited to 107 bytes. If home/control.sock would exceed 100, the daemon uses
-`zenmesh-<uid>-<hash of the home's path>/control.sock` under $XDG_RUNTIME_DIR or /tmp, and records that path in the
-home for clients with a different environment. Anyone could have created the directory under /tmp first, so it is only
-used if it is a real directory, owned by this user, with mode 0700.
+A Unix socket path is limited to 107 bytes. If home/control.sock would exceed 100 bytes, the daemon uses
+`zenmesh-<uid>-<hash of the home's path>/control.sock` under $XDG_RUNTIME_DIR or /tmp. The daemon records that path in
+the home, so that clients with different environment variables can find the socket. Anyone could have created the
+directory under /tmp first, so it is only used if it is a real directory, owned by this user, with mode 0700.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ def socket_directory(home: Path) -> Path:
 
 
 def prepare_socket(home: Path, place: Path | None = None) -> Path:
-    """Prepare and return the control socket's path for the daemon of `home`, which must be an absolute path.
+    """Prepare the directory for the control socket, and return the socket's path. `home` must be absolute.
 
     `place` is the directory that `socket_directory` returned when the daemon started. The socket must be created
     there, because that is the directory that the sandbox hides from agents. Only the node's user can access it.
@@ -51,7 +51,7 @@ def prepare_socket(home: Path, place: Path | None = None) -> Path:
 
 
 def find_socket(home: Path) -> Path:
-    """Return the socket path for a client of `home` (absolute), without checking for a listener.
+    """Return the path of the control socket, without checking that a node is listening. `home` must be absolute.
 
     Raises:
         NotRunning: no daemon has recorded its socket path.

@@ -65,7 +65,7 @@ def _keep(home: Home, request: Request, ticket: Ticket) -> None:
 
 
 def named(row: Row, federation: str, request: Request, rank: int | None, until_ms: int) -> list[Backup]:
-    """Return the list of backup nodes of the member `row`, after adding or updating the backup in `request`.
+    """Return a member's backup list, with the backup from `request` added or updated. `row` describes the member.
 
     `rank` is the backup's position in the order of succession. If it is None, an existing backup keeps its rank and a
     new one is ranked last.
@@ -90,7 +90,7 @@ def named(row: Row, federation: str, request: Request, rank: int | None, until_m
 
 
 def without(row: Row, peer: str) -> list[Backup]:
-    """Return the list of backup nodes of the member `row`, with one backup removed.
+    """Return a member's backup list, with one backup removed. `row` describes the member.
 
     `peer` is a prefix or suffix of that backup's peer ID. Raises UsageError unless exactly one backup matches.
     """

@@ -31,7 +31,7 @@ from wire.errors import ConfigError, RemoteError
 from wire.ids import FederationId, peer_id_of
 from wire.keys import SigningKey
 
-_ONCE = "this operation requires the root key: put it back temporarily, or specify it with --root-key FILE"
+_ONCE = "this operation requires the root key: copy it to the home temporarily, or specify it with --root-key FILE"
 JOINING = (
     "joining requires the root key to sign this swarm's certificate: put the key back in the home until the join is"
     " complete"
@@ -73,7 +73,7 @@ def certify(
     """Return this home's certificate for `federation`, signing a new one with the root key if necessary.
 
     The stored certificate is replaced if it has expired as of `known_ms`, or if it has a swarm name other than
-    `name`. Without the root key, such a certificate is returned unchanged.
+    `name`. If the root key is not available, the stored certificate is returned unchanged in both cases.
 
     `member` is this swarm's entry in the chain, if the swarm has one. If that entry lists a different queen than the
     stored certificate does, a certificate for the next term is signed.

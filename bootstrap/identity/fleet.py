@@ -24,7 +24,8 @@ DEFAULT_NAME = "fleet"
 def uses_secret(outsider: Outsider, wall_ms: int) -> bool:
     """Return whether the node should join using the fleet secret.
 
-    The secret is not used by a backup, which is admitted by its queen, or by a node that has an unexpired ticket.
+    A node that has an unexpired ticket does not use the secret. Neither does a backup node, because its queen admits
+    it.
     """
     ticket = outsider.intent.ticket if outsider.intent else None
     return not outsider.applicant.backup and (ticket is None or ticket.expires_ms <= wall_ms)

@@ -152,9 +152,9 @@ def save_pending_join(home: Home, operation: Join, wall_ms: int, implied: bool =
 def begin_new_term(home: Home, root_file: Path | None, wall_ms: int, *, alone: bool = False) -> NewTerm:
     """Prepare this swarm's next term: create a new queen key, and sign a certificate for it.
 
-    The term begins once the federation has recorded it on the chain. Until then, calling this again has no effect. No
-    acknowledged record is lost, because the federation closes the old term at the last record that its members have
-    stored.
+    The term begins once the federation has recorded it on the chain. Until then, calling this function again has no
+    effect. No acknowledged record is lost, because the federation closes the old term at the last record that its
+    members have stored.
 
     Set `alone` to assert that there are no other voters. The root key then starts the term immediately. If the home
     is new and has no federation, it adopts the key in `root_file` as its root key.
@@ -205,7 +205,7 @@ def begin_new_term(home: Home, root_file: Path | None, wall_ms: int, *, alone: b
 
 
 def _adopt_root_key(home: Home, file: Path) -> NewTerm:
-    """Make a new home use an existing swarm's root key, read from `file`. The home's own root key is set aside.
+    """Replace a new home's root key with an existing swarm's root key from `file`. The replaced key is set aside.
 
     When the new home joins the federation, it starts that swarm's next term.
     """

@@ -184,7 +184,7 @@ def _applicant(home: Home, peer: PeerId, wall_ms: Callable[[], int]) -> Applican
 
 
 def _swarm(home: Home) -> SwarmId:
-    """Return the home's swarm ID, derived from the root key, or from the certificate if the key is offline."""
+    """Return the home's swarm ID. It is derived from the root key, or from the certificate if the key is absent."""
     raw = None if has_key(home.keys, ROOT) else home.certificate()
     if raw is None:
         return swarm_id_of(root_of(home, rule=JOINING).public)

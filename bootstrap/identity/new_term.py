@@ -3,8 +3,9 @@
 The old queen key is lost, and there is no other voter to confirm the new key. The root key therefore signs the block,
 which is saved before the node starts. The block closes the old term at this home's last record.
 
-Only the operator can know that there are no other voters, because the home may have been restored from an archive
-that predates them. If another voter does exist, its chain continues without this block, and the nodes report a fork.
+The operator must confirm that there are no other voters. The node cannot tell, because its home may have been
+restored from an archive that was created before other voters joined. If another voter does exist, its chain continues
+without this block, and the nodes report a fork.
 """
 
 from __future__ import annotations

@@ -74,8 +74,8 @@ class MembershipStatus:
                 " the quorum is permanently lost, pass --abandon to `zenmesh join` or `zenmesh federation create`"
             )
         if self.is_member and self.has_backups:
-            remedy = "remove each one with `zenmesh backup rm`, or add --abandon"
-            raise Rejected(f"{belongs}, and its backups cannot be moved with it: {remedy}")
+            remedy = "remove each backup with `zenmesh backup rm`, or add --abandon"
+            raise Rejected(f"{belongs}, and its backups cannot switch federations: {remedy}")
 
 
 def read_membership_status(home: Home, genesis: Genesis, *, abandon: bool = False) -> MembershipStatus:
@@ -113,9 +113,9 @@ def next_certificate(
 
     The certificate is not saved, because the current one remains in use until the switch.
 
-    If the old federation has other members, the certificate is for a new term with a new queen key. This is necessary
-    because the switch deletes the swarm's record of its past votes, so the old key could otherwise sign a conflicting
-    vote.
+    If the old federation has other members, the certificate is for a new term with a new queen key. The switch
+    deletes the swarm's record of its past votes. If the swarm kept its old key, it could later sign a vote that
+    conflicts with one of those votes.
     """
     term = max([*queen_terms(home.keys), leaving.term + (not leaving.is_alone)])
     if not has_key(home.keys, queen(term)):
@@ -136,8 +136,8 @@ def save_pending_switch(home: Home, leaving: MembershipStatus, to: Ticket | Gene
 def carries_entries(leaving: MembershipStatus, to: Ticket | Genesis) -> bool:
     """Return True if the swarm's shared memory entries should be copied to the new federation.
 
-    They are copied unless the swarm was the only member of the old federation and is joining an existing one. In that
-    case, the entries were never meant to be read by other swarms.
+    The entries are normally copied. The exception is a swarm that was alone in its old federation and is joining an
+    existing federation, because its entries were never meant to be read by other swarms.
     """
     return not leaving.is_alone or isinstance(to, Genesis)
 

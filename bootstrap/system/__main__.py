@@ -3,8 +3,8 @@
     python -m bootstrap.system refresh|keep|remove [ENVIRONMENT]
 
 After an upgrade, `refresh` restarts the nodes, and `keep` leaves them running. `remove` stops the nodes and removes
-their services. ENVIRONMENT is the Python environment that the install scripts of zenmesh 0.5 and 0.6 used. Those
-older scripts also call this module, but without that argument.
+their services. ENVIRONMENT is the path of the Python environment in which zenmesh 0.5 and 0.6 were installed. The
+argument is optional, because the install scripts of those versions call this module without it.
 """
 
 from __future__ import annotations

@@ -18,8 +18,8 @@ _NAMES = ("XDG_CONFIG_HOME", "GIT_CONFIG_GLOBAL", "GIT_CONFIG_SYSTEM")
 def save(home: Path, *, from_shell: bool) -> None:
     """Save this process's values of the git environment variables to `git.json` in `home`.
 
-    If `from_shell` is true, the saved values are replaced, so variables that are now unset are dropped. Otherwise
-    those variables are kept, because a service does not inherit all of the user's environment.
+    If `from_shell` is true, the saved values are replaced, so variables that are now unset are dropped. Otherwise,
+    unset variables keep their saved values, because a service does not inherit all of the user's environment.
     """
     old = _saved(home)
     new = {name: os.path.abspath(value) for name in _NAMES if (value := os.environ.get(name))}

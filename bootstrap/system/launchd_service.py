@@ -44,7 +44,7 @@ class LaunchdService(Service):
     def command(self) -> list[str]:
         """The command, with ZENMESH_LAUNCHD_PID set so that the node can tell that launchd started it.
 
-        The node needs to know, because launchd restarts it after any non-zero exit code.
+        This affects the node's exit code, because launchd restarts a service after any non-zero exit code.
         """
         shell, option, script, *arguments = super().command
         return [shell, option, f"export ZENMESH_LAUNCHD_PID=$$; {script}", *arguments]

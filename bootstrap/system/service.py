@@ -1,7 +1,7 @@
 """Runs a node as a user service. This module contains what systemd and launchd have in common.
 
-A service only runs `zenmesh run` on a home. Its settings come from config.toml and its environment from
-`service.env`, so an upgrade can rewrite the service file without losing anything.
+The service file contains no user settings: it just runs `zenmesh run` for a home. Settings come from config.toml, and
+environment variables from `service.env`. An upgrade can therefore rewrite the service file safely.
 """
 
 from __future__ import annotations
@@ -29,7 +29,10 @@ _START = 'set -a; [ ! -e "$0" ] || . "$0"; exec "$@"'
 
 @dataclass(frozen=True, slots=True)
 class ServiceState:
-    """A service's state: running, starting, restarting, stopped or failed. `exit_code` is from its last process."""
+    """A service's state: running, starting, restarting, stopped or failed.
+
+    `exit_code` is the exit code of the service's most recent process.
+    """
 
     state: str
     pid: int | None = None

@@ -38,7 +38,7 @@ def saved_names(home: Path) -> list[str]:
 
 
 def variables_differing_in_service(home: Path, key_env: str) -> list[str]:
-    """Return the variables that affect model access and differ between the service and this process."""
+    """Compare the service's environment with this process's, and return the model access variables that differ."""
     saved = {_name(line): line.partition("=")[2] for line in _lines(home)}
     names = filter(None, (*_NETWORK, key_env) if saved else ())
     return [

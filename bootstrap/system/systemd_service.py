@@ -49,8 +49,8 @@ _NO_MANAGER = {
         "WSL 1 does not support systemd: switch to WSL 2 by running `wsl --set-version DISTRIBUTION 2` in Windows"
     ),
     Platform.WSL2: (
-        "add systemd=true under [boot] in /etc/wsl.conf, then run `wsl --shutdown` in Windows. If it is already set,"
-        " try `sudo systemctl restart user@$UID`"
+        "add systemd=true under [boot] in /etc/wsl.conf, then run `wsl --shutdown` in Windows. If the setting is"
+        " already there, try `sudo systemctl restart user@$UID`"
     ),
     Platform.CONTAINER: "in a container, use `zenmesh up` as the container's command and set a restart policy",
     None: "log in as this user (ssh works, but su and sudo do not), or run `zenmesh up` in a terminal",

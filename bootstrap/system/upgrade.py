@@ -38,7 +38,7 @@ class Installation:
         self.failures: list[str] = []
 
     def rewrite_services(self) -> None:
-        """Update each service to run this version from its next start."""
+        """Update each service so that it runs this version the next time that it starts."""
         for service in self._services:
             with self._attempt(service.home):
                 service.rewrite()
@@ -129,7 +129,7 @@ class Installation:
 
 
 def _name(running: Running) -> str:
-    """Return a display name for a process: a node's home, or otherwise the process's command.
+    """Return a display name for a process. A node is identified by its home, and any other process by its command.
 
     Arguments that may be secret are omitted from the command.
     """

@@ -36,7 +36,10 @@ def environments() -> list[Path]:
 
 
 def environment_of(program: str) -> Path:
-    """Return the real path of the environment whose bin/ contains `program`, which itself may be a symlink."""
+    """Return the real path of the Python environment whose bin/ directory contains `program`.
+
+    If `program` is itself a symlink, that symlink is not followed.
+    """
     return Path(os.path.realpath(os.path.dirname(program))).parent
 
 

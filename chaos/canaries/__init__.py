@@ -218,8 +218,8 @@ class Canary:
     def scenario(self, seed: int) -> Scenario | None:
         """Return the scenario that tests this bug with the given seed, or None if the seed is unusable.
 
-        A seed is unusable if it makes a host in `self.core` hostile, because those hosts must converge at the end of
-        the run.
+        The hosts in `self.core` must converge at the end of the run, so a seed that makes one of them hostile is
+        unusable.
         """
         if self.autopilot:
             return replace(rollout.rollout(seed, self.swarms), canary=self.name)

@@ -1,4 +1,4 @@
-"""An injected bug that makes a node keep a former member's work."""
+"""An injected bug that makes a node keep a former member's data instead of deleting it."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 
 class ReviewOutlivesMembership(Rules):
-    """Injected bug: a lender deletes a former member's other work, but keeps that member's reviews."""
+    """Injected bug: when a member leaves, a lender deletes all of that member's data except its reviews."""
 
     def booted(self, process: Running) -> None:
         def close_all(reviews: Reviews, covers: Covers, now: Instant, out: Outbox) -> list[bytes]:

@@ -13,7 +13,7 @@ from wire.ids import PeerId
 
 
 def _is_silent(election: Election, heard: Mapping[PeerId, Heard]) -> bool:
-    """Injected bug: a machine stops supporting a candidate founder once it no longer hears from that candidate."""
+    """Injected bug: a machine withdraws its support for a candidate founder when the candidate stops responding."""
     pledge = election.chosen.pledge
     is_silent = pledge is not None and not election.stands and pledge.peer not in heard
     return is_silent or Election.is_released(election, heard)

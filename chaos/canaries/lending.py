@@ -40,7 +40,7 @@ class GrantedAgain(Rules):
 
 
 class RetryIgnoresHolder(Rules):
-    """Injected bug: a retry is allowed to perform a once-only effect before the previous attempt has finished it."""
+    """Injected bug: a retry may start a once-only effect while the previous attempt is still performing it."""
 
     def booted(self, process: Running) -> None:
         plant(process.node.services.find(Reports)._grants._may_take_over, lambda grants, effect, asking, now: True)
@@ -64,7 +64,7 @@ class WaitsForDeadLender(Rules):
 
 
 class LateCheckpointWins(Rules):
-    """Injected bug: a borrower uses whichever checkpoint arrives last, even from a lender it has declared lost."""
+    """Injected bug: a borrower uses the last checkpoint to arrive, even if the sender was already declared lost."""
 
     def booted(self, process: Running) -> None:
         def finish(tasks: Tasks, task: Task, attempt: Attempt, result: TaskResult, now: Instant, out: Outbox) -> None:

@@ -24,9 +24,7 @@ class TurnForgetsLenders(Rules):
 
 
 class NothingReserved(Rules):
-    """Injected bug: when a lender is lost, the borrower assumes that it spent no tokens after its last usage
-    report.
-    """
+    """Injected bug: a borrower assumes that a lost lender spent no tokens after the lender's last usage report."""
 
     def booted(self, process: Running) -> None:
         def give_up(tasks: Tasks, task: Task, why: str, now: Instant, out: Outbox) -> None:

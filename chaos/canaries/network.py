@@ -64,7 +64,7 @@ def _unshared(shares: Shares, author: Author, session: object = None) -> bool:
 
 
 class OneStagingArea(Rules):
-    """Injected bug: entries that several peers send for the same log are staged as if they all came from one peer."""
+    """Injected bug: when several peers send entries for the same log, the node mixes them in one staging area."""
 
     def booted(self, process: Running) -> None:
         plant(process.node.services.find(AntiEntropy)._staging.add, _add_to_one_area)

@@ -3,8 +3,8 @@
     def never_due(pacemaker: Pacemaker, now: Instant) -> bool: ...
     plant(pacemaker.due, never_due)
 
-A bug calls the original method through the class: `Pacemaker.due(pacemaker, now)`. The type checker compares the bug
-with the method's signature, so an outdated bug is an error and does not silently do nothing.
+The replacement function can call the original method through the class: `Pacemaker.due(pacemaker, now)`. The type
+checker verifies that both have the same signature, so an outdated replacement causes a type error.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ class _Planted(partial[Any]):
 
 
 def plant(method: Callable[Arguments, Result], bug: Callable[Concatenate[Any, Arguments], Result]) -> None:
-    """Replace the bound `method` with `bug` on its object. `bug` gets the object as its first argument."""
+    """Replace one object's `method` with the function `bug`, which receives the object as its first argument."""
     assert isinstance(method, MethodType), "only one bug can be injected into a method"
     setattr(method.__self__, method.__name__, _Planted(bug, method.__self__))
 

@@ -14,7 +14,7 @@ def _nobody(places: Places, now_ms: int) -> list[PeerId]:
 
 
 class PlaceOutlivesMembership(Rules):
-    """Injected bug: the relay checks a node's membership only when that node sends a request."""
+    """Injected bug: the relay checks membership only when a node sends a request, so former members keep access."""
 
     def relay_started(self, places: Places) -> None:
         plant(places._review, _nobody)

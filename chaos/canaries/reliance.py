@@ -18,7 +18,7 @@ from wire.time import Instant
 
 
 def _never_forget(check: OwnLogCheck, now: Instant) -> None:
-    """Injected bug: a peer's claim about the length of this queen's log never expires, even if it is not proven."""
+    """Injected bug: never expire a peer's unproven claim about the length of this queen's log."""
 
 
 class ClaimsBindForever(Rules):

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 
 class SentBackCounts(Rules):
-    """Injected bug: a step starts even if the change that it depends on was only sent back for revision."""
+    """Injected bug: a plan step starts even though the change that it depends on was sent back, not accepted."""
 
     def booted(self, process: Running) -> None:
         def outcomes(dependencies: Dependencies, task: Task) -> list[Task]:

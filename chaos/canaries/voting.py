@@ -54,7 +54,7 @@ def _begin_epoch(views: Views) -> None:
 
 
 class NewViewIgnoresPrepared(Rules):
-    """Injected bug: a new view's leader and voters ignore a prepared block that an earlier view may have decided."""
+    """Injected bug: a view change ignores the prepared block, although that block may already have been decided."""
 
     def booted(self, process: Running) -> None:
         views = process.node.services.find(ReplicaDriver).replica._views

@@ -1,8 +1,8 @@
 """Property S10: nodes with identical copies of a log have the same state, and an honest owner has only one log.
 
 An honest owner has one batch hash for each (term, seq), on all nodes and at all times. An owner counts as honest if
-it is not Byzantine and its disk was not rolled back. Each hash has one state root. An honest log is never marked as
-forked.
+it is not Byzantine and its disk was not rolled back. Each batch hash corresponds to exactly one state root. An honest
+log is never marked as forked.
 """
 
 from __future__ import annotations

@@ -59,7 +59,8 @@ class Booked(Checker):
     def stepped(self, world: World, process: Running, event: InEvent) -> Iterator[str]:
         """Check that a lender still has enough free agents for its active bookings after it grants a lease.
 
-        The check is skipped if the borrower holds one of those bookings, because it may use the booked agents.
+        The check is skipped if the borrower holds one of those bookings, because that borrower is entitled to the
+        booked agents.
         """
         if not (isinstance(event, MessageReceived) and code_of(event.message) == MessageType.LEASE_REQUEST):
             return

@@ -1,8 +1,8 @@
 """Properties L3, L6: after the faults end, the healed hosts (the core) converge.
 
 These hosts must all be OPERATIONAL and connected, with the same chain and the same state root. A host is exempt if it
-has left or was expelled, or if it is banned for a forked log. A log forks if two nodes run with its owner's keys, or
-if the owner has forgotten what it signed.
+has left, was expelled, or is banned because its log has forked. A swarm's log forks if two nodes run with the swarm's
+keys, or if the swarm loses batches that it has already signed.
 """
 
 from __future__ import annotations

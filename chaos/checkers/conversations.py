@@ -86,8 +86,8 @@ def _parts(world: World, checkpoint: Checkpoint | None) -> dict[str, Lines]:
 def _is_older(new: dict[str, Lines], old: dict[str, Lines]) -> bool:
     """Return True if the checkpoint `new` is missing work that the checkpoint `old` contains.
 
-    A checkpoint that has no conversation history at all is compared by its edits only, because a lender is allowed to
-    keep the history private.
+    A lender is allowed to keep the conversation history private. If a checkpoint contains no history, only the edits
+    are compared.
     """
     new = {EDITS: (), **new}
     return any(new[part][: len(lines)] != lines for part, lines in old.items() if part in new)

@@ -20,9 +20,7 @@ from mesh.protocol.trace import TraceKind
 
 
 class Convicted(Checker):
-    """Checks that swarms are convicted when an honest node has seen them equivocate, and that honest swarms never
-    are.
-    """
+    """Checks that a swarm is convicted if an honest node saw it equivocate, and that no honest swarm is convicted."""
 
     name = "convicted"
     judges = (Trace,)

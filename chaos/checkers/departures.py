@@ -1,8 +1,8 @@
 """Checks that a node retains no data for a swarm once the node's chain shows that the swarm left or was expelled.
 
 The node must end the swarm's leases immediately. Other data may remain only while the node is deleting it, and all
-deletions must finish by the end of the run. As an exception, a node that has itself left keeps the changes that are
-still waiting for its review.
+deletions must finish by the end of the run. There is one exception: if the node's own swarm has left the federation,
+the node keeps the changes that are still waiting for review.
 
 Hosts that are Byzantine, or have a lost or corrupted disk, are exempt.
 """
@@ -93,8 +93,8 @@ def _is_own_to_review(node: Node, kind: RecordKind, body: bytes) -> bool:
 def _borrower_of(review: Review) -> str:
     """Return the peer ID of a review's borrower.
 
-    Return "" if the review is closed and its contents have been deleted, because it then holds none of the borrower's
-    data.
+    Return "" if the review is closed and its contents have been deleted, because such a review holds none of the
+    borrower's data.
     """
     texts = review.draft.requests, review.change.diff, review.answer, review.result and review.result.value
     return review.draft.borrower if review.is_open or review.draft.changes or any(texts) else ""

@@ -64,8 +64,9 @@ _Place = tuple[str, str]  # a host and a key
 class DurableFirst(Checker):
     """Checks that a node sends its own batches only once they are durable.
 
-    A batch counts as durable once it is persisted, or if it is found on disk at startup. The second case arises when
-    a crash occurs between a write and its confirmation, and is safe because the store syncs its files at startup.
+    A batch counts as durable once it is persisted, or if it is found on disk at startup. The second case arises if
+    the node crashes after a write but before the write is confirmed. Such a batch is durable, because the store syncs
+    its files at startup.
     """
 
     name = "durable-first"

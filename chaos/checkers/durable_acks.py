@@ -1,8 +1,9 @@
 """Property S4: a node acknowledges another node's batches only once they are durable on its own disk.
 
 A log's owner relies on these acknowledgements (HELD, and `yours` in HELLO) to decide that a write is replicated, that
-startup is safe, and that old batches may be pruned. The acknowledged data must therefore survive a power cut.
-Anti-entropy vectors are exempt: no node relies on them, and a later round corrects a claim that was too high.
+startup is safe, and that old batches may be pruned. The acknowledged data must therefore survive a power cut. The
+version vectors used for anti-entropy are not checked. No node treats them as acknowledgements, and the next round
+corrects a vector that lists batches that were lost.
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
 """A NAT-PMP client (RFC 6886).
 
-It does not listen for the router's restart announcements. The node renews the mapping every minute instead.
+A router that restarts loses its mappings. Instead of listening for restart announcements, the node renews its mapping
+every minute.
 """
 
 from __future__ import annotations

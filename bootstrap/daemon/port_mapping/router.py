@@ -37,7 +37,7 @@ class Route:
 
 @dataclass(frozen=True, slots=True)
 class Mapping:
-    """A port mapped on the router's external address, and the seconds until the mapping must be renewed."""
+    """A port mapping: the router's external port, and the number of seconds until the mapping must be renewed."""
 
     port: int
     renew_s: float

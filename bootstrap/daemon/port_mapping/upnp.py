@@ -1,8 +1,9 @@
 """A client for UPnP Internet Gateway Device versions 1 and 2: SSDP discovery, device description and SOAP.
 
-Any host on the LAN can respond to a search, and responses contain URLs. So only the gateway's responses are accepted,
-and only URLs at its address are fetched, without proxies or redirects. Existing UPnP libraries block or require
-asyncio.
+Any host on the LAN can respond to a search, and responses contain URLs. The client therefore accepts responses only
+from the gateway, and fetches only URLs that point to the gateway. It does not use proxies or follow redirects.
+
+Existing UPnP libraries are not used, because they either block or require asyncio.
 """
 
 from __future__ import annotations
