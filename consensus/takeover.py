@@ -1,6 +1,7 @@
-"""Determines who must sign a block, including when a lost queen makes a normal quorum impossible.
+"""Determines who must sign a block, both normally and when a lost queen makes a quorum impossible.
 
-Recovery covers three losses: the creator before the governance transfer, one of two voters, and the only voter.
+A federation can recover in three cases: it lost its creator before the governance transfer, it lost one of its two
+voters, or it lost its only voter.
 
 | the block | is certified by |
 |---|---|
@@ -16,10 +17,10 @@ Recovery covers three losses: the creator before the governance transfer, one of
     certificate = roots(chain).certify(core, {swarm: sign_core(core, root_key, ContentType.TAKEOVER)})
     chain.append(block, certificate)
 
-The signatures cover the block's hash. The block contains its height, its parent and the members that are ready to
-govern. It has the earliest valid time, and its supporters are sorted. So two takeovers at one height are either
-identical, or they conflict and more than a third of the members signed both. The signatures are in the certificate,
-so the block does not depend on which signatures were collected.
+The signatures cover the block's hash. The block contains its height, its parent and a sorted list of the members that
+are ready to govern. Its timestamp is the earliest valid one. So two takeovers at one height are either identical, or
+they conflict and more than a third of the members signed both. The signatures are stored in the certificate, so the
+block does not depend on which signatures were collected.
 
 Signatures by root keys are not recorded in a vote journal, so each key's holder must avoid signing conflicting
 blocks. In a takeover, each member has one vote, because weights apply only to queens. Nothing can prove that the

@@ -105,7 +105,9 @@ def make_ticket(
 
 
 def parse_ticket(text: str) -> Ticket:
-    """Parse a ticket. Only letters and digits are read, since a pasted ticket may be wrapped or quoted.
+    """Parse a ticket.
+
+    Characters other than letters and digits are ignored, since a pasted ticket may be wrapped or quoted.
 
     The grant is not verified here, because that requires the federation's chain.
 

@@ -1,4 +1,6 @@
-"""The rules and effects of transactions. Each kind has one function, which checks its rules and makes one change."""
+"""The rules and effects of transactions. Each kind of transaction has one function, which validates the transaction
+and applies it.
+"""
 
 from __future__ import annotations
 
@@ -136,7 +138,7 @@ def withholds_vote(membership: Membership, grant: bytes | None) -> bool:
 def _voucher(view: View, tx: JoinTx) -> tuple[SwarmId | None, bytes | None]:
     """Check that a swarm is allowed to join, and return its (inviter, ticket ID).
 
-    The swarm needs a valid ticket, an open admission policy, or the creator's approval.
+    A swarm may join if it has a valid ticket, if the admission policy is open, or if the creator has approved it.
     """
     if tx.grant is None or tx.join is None:
         approved = tx.approved and not view.standing.governed
@@ -164,9 +166,10 @@ def _voucher(view: View, tx: JoinTx) -> tuple[SwarmId | None, bytes | None]:
 
 
 def _check_allowance(view: View, inviter: Member, *, approved: bool) -> None:
-    """Enforce the limit on invited members per inviter.
+    """Enforce the limit on the number of members that one member may invite.
 
-    Above the limit, a join requires a vote, or the creator's approval while the creator governs.
+    Once the limit is reached, the members must vote on each further join. If the creator still governs alone, the
+    creator must approve the join instead.
     """
     creator = view.genesis.creator
     if not view.standing.governed and (approved or inviter.swarm == creator):

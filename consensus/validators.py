@@ -90,7 +90,11 @@ class ValidatorSet:
         return self.rule.reached(self.weight(swarms), self.total)
 
     def is_weak(self, swarms: Iterable[SwarmId]) -> bool:
-        """Whether `swarms` form a weak quorum, which includes an honest member if less than a third is Byzantine."""
+        """Whether `swarms` form a weak quorum.
+
+        A weak quorum includes at least one honest member, as long as less than a third of the total weight is
+        Byzantine.
+        """
         return reaches_weak_quorum(self.weight(swarms), self.total)
 
     def is_majority(self, swarms: Iterable[SwarmId]) -> bool:

@@ -1,4 +1,7 @@
-"""The inputs for validating a transaction: the previous state, and its block's time. This is not a PBFT view."""
+"""The inputs for validating a transaction: the previous state, and the timestamp of the transaction's block.
+
+Despite the name, this is unrelated to a PBFT view.
+"""
 
 from __future__ import annotations
 

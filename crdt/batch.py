@@ -97,7 +97,7 @@ def encode_ops(ops: Sequence[bytes]) -> bytes:
 def parse(raw: bytes) -> Batch:
     """Parse a batch without verifying it. Raises DecodeError.
 
-    Recent small batches are cached, since gossip parses each one twice: to relay it and to apply it.
+    Recent small batches are cached, because a gossiped batch is parsed twice: once to relay it and once to apply it.
     """
     return _parse_once(raw) if len(raw) <= _SMALL else _parse(raw)
 

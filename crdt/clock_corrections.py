@@ -4,7 +4,7 @@ A log's hybrid logical clock (HLC) stamps never decrease. So when a clock that r
 in the future until the wall clock catches up. To compensate, the author records a clock correction with three fields:
 
 - `end`: the last stamp issued by the wrong clock.
-- `showed_ms`: the time that `end` stood for before this correction.
+- `showed_ms`: the time that `end` represented before this correction.
 - `wall_ms`: the correct time.
 
 From then on, stamps increase by one per millisecond until the wall clock catches up. Each correction applies on top

@@ -1,4 +1,7 @@
-"""One owner log's share of a shared counter: what its swarm added, and what it observed and removed.
+"""One swarm's contribution to a shared counter, as stored in that swarm's log.
+
+A contribution consists of the amounts that the swarm has added, and the amounts that it has removed by deleting the
+counter.
 
 A swarm writes only its own totals, so it cannot change another swarm's. The counter's value is the sum over all logs.
 Deleting the counter subtracts the amounts that the deleting swarm had seen, so concurrent additions survive.
@@ -111,7 +114,10 @@ def _left(added: GCounter, taken: GCounter) -> int:
 
 
 def _covers(added: PNCounter, taken: PNCounter, actor: Actor) -> bool:
-    """Return True if the amounts removed from `actor`'s totals (`taken`) do not exceed what it added (`added`)."""
+    """Return True if no more has been removed from `actor`'s totals than the actor has added.
+
+    `taken` contains the removed amounts, and `added` contains the added amounts.
+    """
     sides = (added.up, taken.up), (added.down, taken.down)
     return all(took.totals[actor] <= own.totals[actor] for own, took in sides)
 

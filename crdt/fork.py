@@ -2,8 +2,9 @@
 
     proof = CBOR [header envelope a, header envelope b]     a < b bytewise, so that a fork has one proof
 
-Anyone can verify a proof. The log is then cut at the last common batch and its row is marked FORKED. No batch after
-the cut is accepted until the federation reinstates the swarm. The data before the cut stays readable.
+Anyone can verify a proof. A node that has verified one cuts the log after the last common batch, and marks the log
+FORKED in its version vector. No batch after the cut is accepted until the federation reinstates the swarm. The data
+before the cut stays readable.
 """
 
 from __future__ import annotations
@@ -35,7 +36,7 @@ class ForkProof:
 
     @property
     def seq(self) -> int:
-        """The sequence number with two conflicting batches. All earlier batches are common to both versions."""
+        """The sequence number at which the log forks. Both versions of the log share all earlier batches."""
         return self.first.header.seq
 
 

@@ -77,7 +77,9 @@ class Namespace:
     def observed(
         self, author: Author, collection: str, key: str, element: bytes | None = None
     ) -> tuple[tuple[int, int, int], ...]:
-        """Return the dots (write IDs) with which `author`'s swarm wrote a key or set element in earlier terms.
+        """Return the dots (write IDs) of earlier terms' writes to a key or set element.
+
+        Only writes by `author`'s swarm are considered.
 
         An op by `author` that removes the key or element must list these dots.
         """

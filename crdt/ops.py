@@ -50,7 +50,10 @@ class Author(NamedTuple):
 
 
 class Dot(NamedTuple):
-    """The ID of one op of a swarm: (term, batch, index in the batch). It orders writes with equal timestamps."""
+    """The ID of an op within a swarm's logs: (term, batch, index in the batch).
+
+    Dots break ties between writes that have equal timestamps.
+    """
 
     term: int
     seq: int
@@ -119,8 +122,8 @@ def encode_op(op: Op) -> bytes:
 def decode_op(raw: bytes) -> Op:
     """Decode an op. Raises DecodeError if it is malformed or not in canonical form.
 
-    This does less work than `cbor.decode_as`: a full sync decodes tens of thousands of ops, and the types of `Op`
-    already bound the values.
+    For speed, this does fewer checks than `cbor.decode_as`, because a full sync decodes tens of thousands of ops.
+    That is safe because the field types of `Op` already limit the values.
     """
     if len(raw) > MAX_ENTRY:
         raise DecodeError("operation exceeds the size limit", Offence.OVERSIZE)
@@ -184,7 +187,7 @@ def decode_entry(raw: bytes, term: int) -> Entry:
 
 
 def op_of(entry: bytes) -> bytes:
-    """Return the op's bytes from an entry, without decoding the op. Raises DecodeError."""
+    """Extract the encoded op from an entry, without decoding the op. Raises DecodeError."""
     return _fields(entry).op
 
 

@@ -4,8 +4,8 @@ The state (entries by path, and their trie) is a pure function of the log prefix
 a lagging peer can fetch them instead of a snapshot. Each has an undo record, so that the state can be rewound after a
 fork or at the end of a term. Older batches are dropped, and only their entries remain.
 
-A batch is fully validated before anything changes, except for its state root, which is known only after applying it.
-If the root does not match, the change is undone and the batch is refused.
+A batch is validated before it is applied. Only its state root is checked afterwards, since the root is computed from
+the new state. If the root does not match, the change is undone and the batch is refused.
 """
 
 from __future__ import annotations
@@ -207,8 +207,8 @@ class OwnerLog:
     def forget(self, keep_bytes: int, acked: int = 0) -> None:
         """Drop old batches from memory.
 
-        Batches up to the sequence number `acked` are always dropped. More are then dropped, oldest first, until at
-        most `keep_bytes` bytes remain.
+        Batches up to the sequence number `acked` are always dropped. If the remaining batches exceed `keep_bytes`
+        bytes, the oldest are dropped until the rest fit.
         """
         while self._retained and (self.retained_bytes > keep_bytes or self.first_retained <= acked):
             first = self._retained.popleft()

@@ -38,7 +38,7 @@ class KeyRing(Protocol):
         ...
 
     def close_of(self, swarm: SwarmId, term: int) -> tuple[int, bytes] | None:
-        """Return the (seq, hash) of a closed term's last valid batch; None while the term is open."""
+        """Return the (seq, hash) of the term's last valid batch, or None if the term is still open."""
         ...
 
 
@@ -186,7 +186,7 @@ class Replica(Namespace):
         return Receipt(ReceiptStatus.APPLIED, author, seq)
 
     def _obstacle(self, log: OwnerLog | None, batch: Batch, held: int) -> ReceiptStatus | None:
-        """Return the reason why a newer, verified batch cannot be applied now; None if it can."""
+        """Return the reason why a new, verified batch cannot be applied now, or None if it can be applied."""
         header = batch.signed.header
         close = self.key_ring.close_of(*batch.signed.author)
         if log is not None and log.flag is Flag.FORKED and log.cut is not None and header.seq > log.cut:
@@ -200,7 +200,10 @@ class Replica(Namespace):
         return None
 
     def _compare(self, log: OwnerLog | None, signed: batches.SignedHeader) -> Receipt:
-        """Compare a verified header with ours at the same seq, and report a duplicate or a fork."""
+        """Compare a verified header with the local header that has the same sequence number.
+
+        The batch is reported as a duplicate if the headers match, and as a fork if they differ.
+        """
         assert log is not None, "the log must exist if one of its sequence numbers is already stored"
         author, seq = signed.author, signed.header.seq
         mine = log.head_at(seq)
@@ -238,7 +241,7 @@ class Replica(Namespace):
     # where logs end
 
     def cut_of(self, author: Author) -> int | None:
-        """Return the sequence number of the last valid batch of a forked or closed log, or None if it is neither."""
+        """Return the sequence number of the last valid batch, or None if the log is neither forked nor closed."""
         proof, close = self.proofs.get(author), self.key_ring.close_of(*author)
         ends = [] if proof is None else [fork.parse(proof).seq - 1]
         return min(ends if close is None else [*ends, close[0]], default=None)
@@ -287,7 +290,7 @@ class Replica(Namespace):
     def advances(self, author: Author, seq: int) -> bool:
         """Return True if a snapshot of `author`'s log at `seq` should be installed.
 
-        The snapshot must be newer than the local copy, unless the local copy is stranded, meaning that it includes
+        The snapshot must be newer than the local copy, unless the local copy is stranded. A stranded copy includes
         batches that are no longer valid. If the log has forked or closed, the snapshot must not extend past the last
         valid batch.
 
@@ -310,8 +313,8 @@ class Replica(Namespace):
     def room_for(self, author: Author) -> OwnerLog:
         """Create an empty log for `author`, without adding it to `logs`.
 
-        Raises ProtocolViolation only if two limits are both reached: the total number of logs on this node, and the
-        number of logs of `author`'s swarm.
+        Raises ProtocolViolation only if this node has reached its total log limit and `author`'s swarm has also
+        reached the per-swarm log limit.
         """
         if author not in self.logs and len(self.logs) >= self.limits.owners:
             terms = sum(1 for known in self.logs if known.swarm == author.swarm)

@@ -59,7 +59,7 @@ class Kind(StrEnum):
 
 
 class Stamp(NamedTuple):
-    """The time and origin of a write. It orders the writes of all logs."""
+    """The time and origin of a write. Stamps define a total order over the writes in all logs."""
 
     hlc: int
     swarm: SwarmId
@@ -131,7 +131,10 @@ class Shared:
                 self._note(log.author, decode_op(op_of(entry)), entry)
 
     def _note(self, author: Author, op: Op, entry: bytes | None) -> None:
-        """Index `entry`, the current entry at the path that `op` wrote. `entry` is None if the op removed it."""
+        """Update the index after `op` has been applied.
+
+        `entry` is the entry that is now stored at the op's path, or None if the op removed the entry.
+        """
         if op.collection == CLOCK:
             self._corrections[author] = read_corrections(op)
         if op.collection not in _COLLECTIONS:
@@ -221,7 +224,7 @@ class Shared:
                 yield element
 
     def _clears(self, key: str, latest: int) -> list[SlotEntry]:
-        """Return the entries that record a clearing of the whole set at `key`."""
+        """Return the log entries that cleared the whole set at `key`."""
         return [one for one in self._entries_at(key, (SETS, None)).values() if one.stamp.hlc <= latest]
 
     # writing
@@ -372,7 +375,10 @@ def _is_member(entries: Words, clears: Sequence[SlotEntry], latest: int) -> bool
 
 
 def _cleared(stamp: Stamp, clears: Iterable[SlotEntry]) -> bool:
-    """Whether any of `clears` removed the write at `stamp`. A clear never removes a write with a later stamp."""
+    """Whether the write at `stamp` was removed by one of `clears`, the operations that cleared the set.
+
+    Clearing a set never removes a write that has a later stamp.
+    """
     return any(
         stamp < clear.stamp and (stamp.seq, stamp.place) <= clear.value.get((stamp.swarm, stamp.term), (0, 0))
         for clear in clears

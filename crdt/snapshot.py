@@ -103,7 +103,9 @@ def trie_of(entries: dict[bytes, bytes]) -> Trie:
 
 
 def install_state(replica: Replica, signed: SignedHeader, entries: dict[bytes, bytes], trie: Trie) -> None:
-    """Install `entries`, which are keyed by path, and their `trie` as the state of the verified header `signed`.
+    """Install the log state that the verified header `signed` describes.
+
+    `entries` maps paths to entries, and `trie` is the Merkle trie of those entries.
 
     Raises:
         RemoteError: the entries do not match the header's state root, or exceed the owner's quota.

@@ -111,7 +111,7 @@ def consensus(context: Context, deciding: ReplicaDriver, handover: Wait | None) 
 def warnings(context: Context) -> list[str]:
     """Return the `status` warnings about outdated protocol rules, forks and clocks.
 
-    These warnings do not depend on the current time, so the node's start time is passed wherever a time is required.
+    These warnings do not depend on the current time, so the node's start time is used as a placeholder for it.
     """
     chain, now = context.chain, context.started
     rules = [old_rules(context)] if chain.governed and not chain.standing.bounds_invitations else []

@@ -14,7 +14,10 @@ from crdt.owner_log import OwnerLog
 
 
 class ForkSearch:
-    """A binary search for the first differing batch, below a batch that is known to differ."""
+    """A binary search for the first batch at which two versions of a log differ.
+
+    A batch that is already known to differ is the upper bound of the search.
+    """
 
     def __init__(self, log: OwnerLog, differing: SignedHeader) -> None:
         self.author = log.author
@@ -23,7 +26,7 @@ class ForkSearch:
         self._found = differing
 
     def next_seq(self) -> int | None:
-        """Return the seq of the next header to request from the peer; None once the fork is found."""
+        """Return the sequence number of the next header to request from the peer, or None once the fork is found."""
         while self._low < self._found.header.seq:
             middle = (self._low + self._found.header.seq) // 2
             if self._log.head_at(middle) is not None:

@@ -81,7 +81,7 @@ class Want(Struct, frozen=True, array_like=True):
 
 
 class Wants(Struct, frozen=True, array_like=True):
-    """SYNC_WANT: requests for the logs in which the receiver is ahead."""
+    """SYNC_WANT: requests the logs for which the receiver has newer batches than the sender."""
 
     wants: Annotated[tuple[Want, ...], Meta(max_length=MAX_ROWS)]
 
@@ -102,7 +102,10 @@ class Snapshot(Struct, frozen=True, array_like=True):
 
 
 class Entries(Struct, frozen=True, array_like=True):
-    """SYNC_ENTRIES: entries of a log at `seq`, sorted by path when streamed. `last` marks the end of a response."""
+    """SYNC_ENTRIES: entries from a log's state as of batch `seq`.
+
+    Streamed entries are sorted by path. `last` is true in the final message of a response.
+    """
 
     swarm: Bytes16
     term: Natural
@@ -116,7 +119,9 @@ class Entries(Struct, frozen=True, array_like=True):
 
 
 class TreeRequest(Struct, frozen=True, array_like=True):
-    """SYNC_TREE_REQUEST: asks for the trie nodes at `prefixes` and the entries at `paths` of a log at `seq`.
+    """SYNC_TREE_REQUEST: requests parts of a log's state as of batch `seq`.
+
+    `prefixes` selects trie nodes, and `paths` selects entries.
 
     If the log has grown past `seq`, the peer answers with its new head in a SYNC_SNAPSHOT.
     """

@@ -12,8 +12,8 @@ A header that conflicts with ours starts a search for the fork (`crdt.sync.fork_
 session, so an interrupted full sync can resume.
 
 Concurrent sessions divide the work (`crdt.sync.shares`). A session requests only logs that no other session is
-fetching. Of those, it requests every log that this node has in part, and a fraction of the logs that are missing
-entirely. When they arrive, it requests more.
+fetching. Of those, it requests all logs of which this node has a partial copy, but only some of the logs that are
+missing entirely. When the requested logs arrive, it requests more.
 """
 
 from __future__ import annotations
@@ -147,7 +147,7 @@ class Puller:
 
     @property
     def asked(self) -> bool:
-        """Whether the peer had any log data that this node needed, even if another session is the one fetching it."""
+        """Whether the peer had any data that this node needed, including data that another session is fetching."""
         return bool(self._wanted or self.left)
 
     def next_message(self) -> bytes | None:
@@ -254,7 +254,8 @@ class Puller:
     def on_snapshot(self, message: Snapshot) -> list[SyncEvent]:
         """Handle a log's signed head.
 
-        The peer sends a head when it does not answer with batches, or when the log has grown during a repair.
+        The peer sends a head in two cases: when it responds with a snapshot instead of batches, and when the log has
+        grown during a repair.
         """
         signed = self._replica.verify_head(message.head)
         if signed is None or signed.author not in self._wanted:
@@ -286,7 +287,7 @@ class Puller:
         return self._repair(signed, ({} if log is None else log.entries) | staged, trie)
 
     def on_entries(self, message: Entries) -> list[SyncEvent]:
-        """Handle entries that are part of a stream or that a repair requested."""
+        """Handle received entries. They are either part of a stream, or the response to a repair request."""
         repair = self._repairs.get(message.author)
         if repair is not None:
             self._staging.add(message.author, repair.on_entries(message), self._replica.limits)

@@ -1,9 +1,9 @@
-"""Merkle repair: updates an old or damaged state to a signed one, and transfers little more than the difference.
+"""Merkle repair: updates an outdated or damaged copy of a log by fetching little more than the entries that differ.
 
-The target is a head that the owner signed, and thus a state root. Trie nodes are fetched breadth-first from the root.
-Each is checked against the hash in its parent (for the root, in the signed head), so the first false node is
-detected. Subtrees with the same hash as ours are skipped. The result is a set of entries to fetch and a set to drop.
-Ten differences among 10,000 entries cost four round trips and about 11 KB.
+The target is the state root in a head that the log's owner signed. Trie nodes are fetched breadth-first from the
+root. Each is checked against the hash in its parent (for the root, in the signed head), so an invalid node is
+detected immediately. Subtrees with the same hash as ours are skipped. The result is a set of entries to fetch and a
+set to drop. Ten differences among 10,000 entries cost four round trips and about 11 KB.
 """
 
 from __future__ import annotations

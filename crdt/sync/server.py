@@ -1,8 +1,10 @@
-"""The responding half of a sync session: it sends batches if they are still retained, and otherwise the log's state.
+"""The responding half of a sync session.
 
-Wants are answered in order, within the flow-control credit that the peer granted, so a slow reader costs no memory
-beyond its list of wants. Batches are preferred unless they are much larger than the state. A state is streamed from a
-pinned copy of the entries, so it stays consistent while the log grows.
+It sends the requested batches if they are still retained. Otherwise, it sends a snapshot of the log's state.
+
+`Want` requests are answered in order, within the flow-control credit that the peer granted. A slow peer therefore
+uses no memory beyond its queued requests. Batches are preferred unless they are much larger than the state. A state
+is streamed from a pinned copy of the entries, so it stays consistent while the log grows.
 
 Tree requests are answered from the live trie. If the log has grown since the peer's request, the response is the new
 head. If the log keeps growing, the server falls back to the copy that it pinned when it last announced the head, so
@@ -57,7 +59,7 @@ class _Stream:
 
 @dataclass
 class _State:
-    """A copy of a log, pinned when its head was announced."""
+    """A copy of a log's state, taken when the log's head was sent to the peer."""
 
     seq: int
     entries: dict[bytes, bytes]
@@ -165,7 +167,7 @@ class Server:
             self._answer_otherwise(self._wants.popleft())
 
     def _batches_answer(self, log: OwnerLog, want: Want) -> bool:
-        """Whether `want` is answered with batches rather than with a header or the state."""
+        """Whether the response to `want` should be batches, rather than a header or a snapshot."""
         if want.anew or want.seq > log.seq:
             return want.seq > log.seq
         if want.seq + 1 < log.first_retained:
@@ -261,9 +263,11 @@ class Server:
 
 
 def _take(log: OwnerLog, first: int, room: int) -> tuple[list[bytes], bool]:
-    """Return the batches from `first` on that fit into `room` bytes, and whether they reach the end of the log.
+    """Return as many batches as fit into `room` bytes, starting at sequence number `first`.
 
-    An oversized first batch is still returned.
+    The second return value is True if the batches reach the end of the log.
+
+    The first batch is returned even if it is larger than `room`.
     """
     taken: list[bytes] = []
     for batch in log.batches_from(first):

@@ -114,7 +114,7 @@ class SyncSession:
     def left(self) -> Mapping[Author, int]:
         """The logs that this session skipped because other sessions are fetching them.
 
-        Each log is mapped to the sequence number that this session's peer has reached in it.
+        The result maps each log's author to the latest sequence number in the peer's copy of that log.
         """
         return self._puller.left
 

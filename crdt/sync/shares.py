@@ -68,8 +68,9 @@ class Shares:
     # progress
 
     def miss(self, author: Author, held: int, seq: int) -> None:
-        """Record that this node is missing part of a log: its own copy ends at batch `held`, and a peer's copy at
-        `seq`.
+        """Record that this node is missing part of a log.
+
+        The local copy ends at batch `held`, and a peer's copy ends at batch `seq`.
         """
         self._goals.setdefault(author, _Goal(held, max(held, seq)))
 
@@ -80,7 +81,10 @@ class Shares:
             goal.staged = max(goal.staged, (goal.seq - goal.begun) * entries // expected)
 
     def progress(self, replica: Replica) -> tuple[int, int]:
-        """Return (batches received, batches that were missing). The ratio never decreases between calls."""
+        """Return the number of batches received so far, and the total number expected.
+
+        The ratio of the two numbers never decreases between calls.
+        """
         received = expected = 0
         for author, goal in self._goals.items():
             log = replica.logs.get(author)

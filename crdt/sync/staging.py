@@ -37,9 +37,10 @@ class Staging:
         self._staged: dict[Author, _Staged] = {}
 
     def last_path(self, author: Author) -> bytes | None:
-        """Return the last trie path received for `author`'s log, after which an interrupted stream can resume.
+        """Return the last trie path received for `author`'s log.
 
-        Return None if the stream must start from the beginning.
+        An interrupted stream can resume after that path. Return None if the stream must start from the
+        beginning.
         """
         staged = self._staged.get(author)
         return staged.last_path or None if staged else None

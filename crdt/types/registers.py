@@ -5,9 +5,9 @@ specification 10; the dots replace its version vectors). An `LWWRegister` shows 
 (§3.2.1, specification 8, with a total order in place of a timestamp). The term is compared first, so that a writer
 from a closed term cannot win because its clock is ahead. The dot breaks ties.
 
-In an `LWWRegister`, a write removes only the smaller writes that it has observed. A concurrent write that loses is
-hidden rather than removed, until a greater write observes it. If a merge dropped the losing writes, the result of a
-later reset would depend on the order of merges.
+In an `LWWRegister`, a write removes only the writes that it has observed and that sort before it. A concurrent write
+that loses is only hidden. It is removed once a write that sorts after it has observed it. If a merge dropped the
+losing writes, the result of a later reset would depend on the order of merges.
 
     MVRegister  = CBOR [7, vector rows, cloud rows, [[[actor, counter], value], …]]
     LWWRegister = CBOR [6, vector rows, cloud rows, [[[actor, counter], [term, hlc, value]], …]]
@@ -64,7 +64,10 @@ class LWWRegister(Causal[DotFun[Write]]):
 
 @dataclass(frozen=True, slots=True)
 class MVRegister(Causal[DotFun[bytes]]):
-    """A multi-value register: it keeps concurrent writes until a write that observed them replaces them."""
+    """A multi-value register.
+
+    The values of concurrent writes are all kept. A later write replaces the values that it has observed.
+    """
 
     KIND = Kind.MV_REGISTER
 

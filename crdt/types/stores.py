@@ -1,8 +1,10 @@
-"""Dot stores, which hold live dots, and `Causal`, the base of every type that is a store with a causal context.
+"""Dot stores, and the `Causal` base class.
 
-One rule merges them all. At each place in a store, a dot is *unknown* (not in the context), *present* (in the store)
-or *removed* (in the context but not in the store). It only moves forward through these states, and `join` takes the
-later state for each place and dot:
+A dot store holds the dots (change IDs) that have not been removed. `Causal` combines a store with a causal context.
+
+All stores merge by the same rule. At each place in a store, a dot is *unknown* (not in the context), *present* (in
+the store) or *removed* (in the context but not in the store). It only moves forward through these states, and `join`
+takes the later state for each place and dot:
 
     kept = (mine ∩ theirs) ∪ (mine ∖ seen by them) ∪ (theirs ∖ seen by me)
 
@@ -198,5 +200,8 @@ class Causal(ABC, Generic[StoreT]):
         """Build a store from decoded CBOR rows. Raises DecodeError."""
 
     def _delta(self, store: StoreT, dots: Iterable[ActorDot]) -> Self:
-        """Return a delta that adds the contents of `store`, and removes each of `dots` that is not in `store`."""
+        """Return a delta that adds the contents of `store`.
+
+        The delta also removes every dot that is in `dots` but not in `store`.
+        """
         return type(self)(store, CausalContext.of(dots))

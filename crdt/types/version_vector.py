@@ -47,7 +47,7 @@ class VersionVector:
         return dot.counter <= self[dot.actor]
 
     def __le__(self, other: VersionVector) -> bool:
-        """True iff `other` has seen everything that this one has."""
+        """Whether `other` includes every change that this vector includes."""
         return all(counter <= other[actor] for actor, counter in self.counters.items())
 
     def relation(self, other: VersionVector) -> Relation:

@@ -1,4 +1,4 @@
-"""One session's interface to the editor: sends ordered updates and asks the user questions.
+"""Communicates with the editor for one session: sends updates in order, and asks the user questions.
 
 This is the only module that uses the ACP connection. It never accesses the editor's files, terminals or MCP servers.
 """

@@ -30,7 +30,7 @@ class Message:
         self._begun = ""  # the part of the next line that the editor already has
 
     def begin(self, text: str) -> str:
-        """Process an incomplete line, and return the next part of it that is safe to show."""
+        """Process an incomplete line, and return any new text from that line that is already safe to show."""
         found = None if self._fence else _SETTLED.match(escaped(text))
         words = _inline(found[0]) if found and any(map(str.isalpha, found[0])) else ""
         if not words.startswith(self._begun):

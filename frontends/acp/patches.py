@@ -55,7 +55,11 @@ def review_of(work: Task, directory: Path, paths: Sequence[str] = ()) -> Review:
             room -= 2 * size * fits
     if rest := list(preview.writes)[MAX_FILES:]:
         names = ", ".join(_code(os.fsdecode(path)) for path in rest[:MAX_NAMED]) + " …" * (len(rest) > MAX_NAMED)
-        diffs.append(text_content(f"{len(rest):,} more files: `zenmesh task diff {work.id}`. Not shown: {names}"))
+        diffs.append(
+            text_content(
+                f"{len(rest):,} more files are not shown: {names}. To see them, run `zenmesh task diff {work.id}`"
+            )
+        )
     return Review(preview.changes, preview.conflicts, diffs, preview.warnings)
 
 

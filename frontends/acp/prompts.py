@@ -133,7 +133,7 @@ def _file_of(uri: str) -> Path | None:
 
 
 def _name(uri: str, path: Path | None, directory: Path) -> str:
-    """Return a display name for a resource that does not reveal the user's absolute paths to the lender."""
+    """Return a display name for a resource. The name does not reveal the user's absolute paths to the lender."""
     if path is None:
         return uri if uri.startswith(("http://", "https://")) else "context"
     lines = uri.partition("#")[2] if not uri.startswith("/") else ""

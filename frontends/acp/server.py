@@ -146,8 +146,8 @@ class Agent:
     async def ext_method(self, method: str, params: dict[str, Any]) -> dict[str, Any]:
         """Handle `session/steering`, an ACP extension for sending a message to a running turn.
 
-        Claude Code and Codex use the same extension. If no turn is running, the message starts a new turn, unless the
-        editor has indicated that it will resend the message as a prompt in that case.
+        Claude Code and Codex use the same extension. If no turn is running, the message normally starts a new turn.
+        The editor can opt out of this, and resend the message as a prompt itself.
         """
         if method != "session/steering":
             raise acp.RequestError.method_not_found(f"_{method}")

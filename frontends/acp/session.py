@@ -121,7 +121,7 @@ class Session:
             self._stopping = asyncio.create_task(self._stop(set(self._prompts)))
 
     def close(self) -> None:
-        """Stop polling for updates on the change requests that the agent has sent to other projects."""
+        """Stop polling the status of the agent's change requests to other projects."""
         if self._watching is not None:
             self._watching.cancel()
 
@@ -161,7 +161,7 @@ class Session:
             self.editor.note("The agent's changes have not been applied. Use `/diff`, `/apply` or `/branch`.")
 
     def _request_standby(self) -> None:
-        """Ask the next turn's lender to start its agent in advance."""
+        """Ask the lender to start the agent in advance for the next turn."""
         if (type_ := self.options.type) and self.options.matching() and not self.is_busy:
             last, lenders = self._conversation.task, {"to": self.options.defaults.get("to")}
             options = cast(TaskOptions, ({} if last else lenders) | self.options.for_turn())
@@ -281,7 +281,7 @@ class Session:
             turn = later
 
     async def _show_requests(self, turn: str) -> None:
-        """Show updates on the changes that the agent requested from other projects.
+        """Show status updates for the agent's change requests to other projects.
 
         Polling continues in the background while any request is still open.
         """

@@ -1,4 +1,4 @@
-"""Presents the output and questions of slash commands in the editor. The commands are shared with the chat."""
+"""Presents the output and questions of slash commands in the editor. The terminal chat uses the same commands."""
 
 from __future__ import annotations
 

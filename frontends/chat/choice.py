@@ -26,7 +26,7 @@ class Choice:
     """A selection menu.
 
     `answer` is a future that resolves to the selected indexes or to the typed text. If `other` is set, the menu also
-    accepts free text, and `other` is the hint that invites the user to type it.
+    accepts free text, and shows `other` as the hint for the text input.
 
     If `of_agent` is true, the user can run slash commands while the menu is open. For example, the user can look at
     the diff before answering an agent's question or approving its plan.

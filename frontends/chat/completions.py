@@ -30,7 +30,10 @@ _OF_PROJECT = {
 
 
 class Completions(Completer):
-    """Completes commands and paths in the repository `directory`. `here` returns the agent's working directory."""
+    """Completes slash commands and file paths.
+
+    `directory` is the repository root. `here` is a function that returns the agent's working directory.
+    """
 
     def __init__(
         self, directory: Path, here: Callable[[], Path] | None = None, personal: Named | None = None

@@ -135,7 +135,8 @@ def _row(title: str, of: Turn | ConversationInfo) -> tuple[str, str, str, str, s
 def _table(rows: Iterable[Sequence[str]], numbers: int = 0) -> Marked:
     """Build a table in which each row starts with a name.
 
-    The name is followed by one text column or, if `numbers` is not zero, by that many numeric columns.
+    `numbers` is the number of numeric columns that follow the name. If it is zero, a single text column follows
+    instead.
     """
     table = Table.grid(padding=(0, 2))
     table.add_column(style="dim", overflow="fold")

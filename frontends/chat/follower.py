@@ -103,7 +103,7 @@ class Follower:
             self._stop_asking()
 
     async def _follow_requests(self) -> None:
-        """Show updates on the changes that the agent requested from other projects, even while a turn is running."""
+        """Show status updates for the agent's change requests to other projects, even while a turn is running."""
         watch, seen, is_old = RequestWatch(self._client), None, self._resumes
         while True:
             await asyncio.sleep(LOOK_S)
@@ -194,7 +194,9 @@ class Follower:
 
     def _show_earlier(self, turns: list[Turn]) -> None:
         if (hidden := len(turns) - EARLIER_TURNS) > 0:
-            self._view.tell(f"… {hidden:,} earlier turns: `zenmesh conversation show {turns[0]['id'][:8]}`")
+            self._view.tell(
+                f"… {hidden:,} earlier turns: run `zenmesh conversation show {turns[0]['id'][:8]}` to see them"
+            )
         for turn in turns[-EARLIER_TURNS:]:
             self._show_prompt(turn)
             self._show_end(turn, with_result=True, ran=has_own_check(turn))
@@ -237,7 +239,8 @@ class Follower:
         is_kept = task.info.get("repo") and "start_in" in task.info and task.info["summary"] != "/check"
         if is_kept and not (is_done or transcript.has_begun or transcript.has_check):
             self._view.tell(
-                "This prompt will be resent with your next message, such as “try again”. Use /rewind to discard it"
+                "This prompt will be resent with your next message, so you can simply type “try again”. Use /rewind"
+                " to discard the prompt"
             )
         if not is_done and (lost := transcript.unread(task.info)):
             self._view.give_back(escape_as_message("\n".join(lost)))  # another client may have sent them
@@ -292,8 +295,8 @@ class Follower:
     def _show_end(self, turn: TaskInfo, *, with_result: bool, ran: bool = True) -> None:
         """Show a finished turn's outcome: its result, its check, its review and any error.
 
-        Pass `ran=False` if the check was skipped because it had already passed on the same files. The line that
-        reports a passed check is then omitted.
+        Pass `ran=False` to omit the "passed" line for a check that was skipped. A check is skipped if it has already
+        passed on the same files.
         """
         view, result, check = self._view, turn["result"], turn.get("check")
         if is_rewind(turn):  # the result comes from the node, and the check from an earlier turn

@@ -1,4 +1,7 @@
-"""The status lines of the chat: the current activity above the input, and the lender and the cost below it."""
+"""The status lines of the chat.
+
+The current activity is shown above the input field. The lender and the cost are shown below the field.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""Renders the events of one turn, split into final scrollback output and parts that are still changing.
+"""Renders the events of one turn.
+
+Finished output is added to the scrollback, and is kept separate from output that is still changing.
 
 `EventView` renders tool calls, to-do lists and waits, as it does for `task wait`. This module adds Markdown
 rendering, and the questions, plans and messages exchanged with the user.

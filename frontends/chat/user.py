@@ -1,4 +1,4 @@
-"""Presents the output and questions of slash commands in the terminal. The commands are shared with editors."""
+"""Presents the output and questions of slash commands in the terminal. Editors use the same commands."""
 
 from __future__ import annotations
 

@@ -66,7 +66,7 @@ class View:
         self.print(BLANK, note(text, style))
 
     def warn(self, warning: Coded) -> None:
-        """Show a client warning, unless it was already shown."""
+        """Show a warning from the client, unless the same warning has already been shown."""
         if warning.code == Code.WORDS_LOST:  # the message is back in the input field
             return
         if warning in self._of_files or (warning.task, warning) in self._of_turns:

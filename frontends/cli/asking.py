@@ -94,7 +94,7 @@ def client_of(home: Home, timeout_s: float = TIMEOUT_S) -> zenmesh.Client:
 
 
 def client_to(option: str | None) -> zenmesh.Client:
-    """Return a client for a local home, for operations that are not allowed remotely.
+    """Return a client for a local home. Use this for operations that remote clients may not perform.
 
     Raises the same errors as `home_of`.
     """
@@ -148,7 +148,10 @@ def typed_text(text: str) -> str:
 
 
 def print_json(value: object) -> None:
-    """Print one line of JSON, escaping control characters and those that the terminal's encoding cannot represent."""
+    """Print `value` as one line of JSON.
+
+    Control characters are escaped. If standard output is not UTF-8, all non-ASCII characters are escaped too.
+    """
     encoding = getattr(sys.stdout, "encoding", None) or "utf-8"
     print(dump_json(value, ascii_only=codecs.lookup(encoding).name != "utf-8"))
 

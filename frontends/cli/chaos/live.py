@@ -271,7 +271,10 @@ def _disturbed(tasks: list[dict[str, Any]]) -> str:
 
 
 def _cores(statuses: Sequence[Mapping[str, Any]]) -> float | None:
-    """Return the average CPU usage of a node's most recent process, in cores, excluding its startup."""
+    """Return the average number of CPU cores that a node has used since it last started.
+
+    CPU time spent on startup is not counted.
+    """
     seen = [status for status in statuses if status["pid"] == statuses[-1]["pid"]]
     if not seen or not (seconds := seen[-1]["uptime_s"] - seen[0]["uptime_s"]):
         return None

@@ -34,7 +34,7 @@ def _leaders(leaders: Sequence[Mapping[str, Any]]) -> str | None:
 
 
 def _skipped(actions: Sequence[Mapping[str, Any]]) -> list[str]:
-    """Return one line for each group of actions of the same kind that were skipped for the same reason."""
+    """Group the skipped actions by kind and reason, and return one line per group."""
     times: dict[tuple[str, str], list[int]] = {}
     for action in actions:
         times.setdefault((action["do"], action["why"]), []).append(action["at_ms"])

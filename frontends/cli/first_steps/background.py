@@ -56,7 +56,10 @@ def up_in_background(home: Home, options: Mapping[str, object], as_json: bool) -
 
 
 def show_running(home: Home, status: Result, summary: str, as_json: bool) -> None:
-    """Print the result of `zenmesh up` when the node runs in another process, and so cannot show its start screen."""
+    """Print the result of `zenmesh up` for a node that is running in another process.
+
+    The result replaces the start screen, which such a node cannot show in this terminal.
+    """
     result = {name: status[name] for name in ("pid", "swarm", "peer_id", "addresses", "lifecycle")}
     print_result({"home": str(home.path), **result}, as_json, lambda _: say(summary))
 

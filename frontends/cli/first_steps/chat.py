@@ -38,7 +38,7 @@ def chat(
     words: Annotated[
         list[str] | None,
         typer.Argument(
-            metavar="TEXT", help="The first prompt. With --resume, it may be preceded by a conversation ID."
+            metavar="TEXT", help="The first prompt. With --resume, you can put a conversation ID before the prompt."
         ),
     ] = None,
     last: Annotated[
@@ -188,7 +188,8 @@ def _takes_only_words(home: str | None, credentials: str | None, type_: str, to:
 def directory_of(repo: str | None, *, needed: bool) -> Path:
     """Return `repo` if given, otherwise the root of the current git repository.
 
-    If `needed` is false, as for a resumed conversation, the current directory does not have to be in a repository.
+    If `needed` is false, the current directory does not have to be in a repository. This is the case when a
+    conversation is resumed.
     """
     from zenmesh.files import DirectoryError
     from zenmesh.files.git import git

@@ -43,8 +43,8 @@ def demo(
 def _show_links(result: Result) -> None:
     if "review_link" in result:
         print("\nOpen both login links. Each can be used once.")
-        print(f"  As bob, watch the plan under Plans:       {result['link']}")
-        print(f"  As alice, review it under Reviews:        {result['review_link']}")
+        print(f"  As bob, watch the plan under Plans:        {result['link']}")
+        print(f"  As alice, review the change under Reviews: {result['review_link']}")
     else:
         print(f"\nOpen this one-time login link: {result['link']}")
     print("Press Ctrl-C to stop the demo.")

@@ -37,8 +37,8 @@ def offer_node(option: str | None) -> None:
     is_new = not ((home := locate(option)) / FILE).exists()
     if is_new:
         say(
-            "Chatting requires a running node. It stores your conversations and accepts connections from teammates"
-            " you admit."
+            "Chatting requires a running node. The node stores your conversations and accepts connections from"
+            " teammates you admit."
         )
         say("If you have a ticket from a teammate, answer no and run `zenmesh up --background --join -`.")
     if holder_of(home) is not None or _agrees("Start your node in the background?"):
@@ -82,7 +82,7 @@ def offer_agent(option: str | None, type_: str | None) -> None:
 
     if (sandbox := find_sandbox()).problem:
         raise UsageError(
-            f"no agent is available to borrow, and running your own requires a sandbox ({sandbox.problem}):"
+            f"no agent is available to borrow, and running your own agent requires a sandbox ({sandbox.problem}):"
             f" {sandbox.remedy}"
         )
     say("No coding agent is available yet. You can run one locally, in a sandbox, with your own API key.")
@@ -105,7 +105,7 @@ def offer_agent(option: str | None, type_: str | None) -> None:
 
 
 def _other_port() -> list[str] | None:
-    """Return listen addresses with a free port if the default port is already in use, otherwise None."""
+    """Return listen addresses that use a free port, or None if the default port is available."""
     from bootstrap.home.config import DEFAULT_LISTEN, DEFAULT_PORT
 
     with suppress(OSError), socket.create_server(("", DEFAULT_PORT)):

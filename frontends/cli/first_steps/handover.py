@@ -58,8 +58,8 @@ def agreed(node: Client, outbound: Outbound, options: ConversationOptions, *, as
 def _offers(node: Client, outbound: Outbound, chat_options: ConversationOptions) -> list[Offer]:
     """Return the available agents that can continue the imported conversation.
 
-    All returned agents have the same type and preset. If possible, they are the same coding agent that the user ran
-    locally.
+    All returned agents have the same type and preset. The preset of the coding agent that the user ran locally is
+    preferred.
     """
     offered = coding_offers(node, chat_options.type, as_list(chat_options.options.get("to")))
     for preset in (outbound.program.preset, *MOVABLE):
@@ -91,7 +91,7 @@ def _summary(outbound: Outbound) -> Iterator[str]:
     size = counted(sum(len(text) for _, text in messages), "character")
     yield f"To be sent: {counted(len(messages), 'message')} with {size}"
     if any(role is Role.SUMMARY for role, _ in messages):
-        yield "This includes the agent's summary of earlier messages, which may quote files that it read"
+        yield "This includes the agent's summary of earlier messages. The summary may quote files that the agent read"
     older = f", the {counted(outbound.older, 'oldest message')}" * bool(outbound.older)
     yield f"Not sent: tool calls and results, images, instructions, settings, account data{older}"
     if kinds := Counter(kind for kind, _ in outbound.kept):

@@ -40,8 +40,8 @@ if TYPE_CHECKING:
 Tell = Callable[[str], None]
 _KEEPS_OPTIONS = (
     "--bootstrap, --listen, --mdns, --map-port, --secret-file, --expect and --autopilot have no effect on a"
-    " running node. To change them, stop the node and run this command again. If it runs as a service, add --service"
-    " instead"
+    " running node. To change these options, stop the node and run this command again. If the node runs as a"
+    " service, add --service to the command instead of stopping the node"
 )
 _MAX_NAME = 40
 
@@ -144,8 +144,8 @@ def up(
     if relays:
         keep_relays(found, relays)
         tell(
-            f"Saved the relay {', '.join(one.name for one in relays)}. Once it is connected, new tickets will"
-            " include it."
+            f"Saved the relay {', '.join(one.name for one in relays)}. New tickets will include the relay once"
+            " your node has connected to it."
         )
     if line is not None:
         pass  # the node creates or joins the federation on its own
@@ -175,8 +175,8 @@ def up(
             warn(_KEEPS_OPTIONS)
         elif secret_file is not None and "fleet" not in status and not joining:
             warn(
-                "this node is running without a secret. To set one, stop it with `zenmesh down` and run this command"
-                " again"
+                "this node is running without a secret. To set a secret, stop the node with `zenmesh down` and run"
+                " this command again"
             )
         return
     if background:
@@ -276,8 +276,8 @@ def _home(
 ) -> Home:
     """Open the home, creating it if necessary.
 
-    For a new home, `listen` and `mdns` are saved in config.toml. Otherwise, starting the node later without these
-    options could expose it to more of the network than the user intended.
+    For a new home, `listen` and `mdns` are saved in config.toml. If they were not saved, a later start without these
+    options could expose the node to more of the network than the user intended.
     """
     from bootstrap.home.home import Home
     from bootstrap.identity.founding import found_home, rename_swarm
@@ -310,7 +310,10 @@ def _look(home: Home, listen: list[str] | None, mdns: bool | None) -> list[Found
 
 
 def _join(home: Home, ticket: Ticket, member: str | None, as_json: bool) -> None:
-    """Join a federation with `ticket`. If the swarm already has a federation that it can leave, offer to switch."""
+    """Join a federation with `ticket`.
+
+    If the swarm already belongs to another federation and is able to leave, offer to switch federations.
+    """
     from bootstrap.identity.founding import genesis_of
     from frontends.cli.node.switching import membership_status, offer_switch, switch_refusal
 
