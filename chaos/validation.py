@@ -3,7 +3,7 @@
 Tasks and proposals are checked by the client's own code and the node's request parser, without a running node.
 
 These checks apply only to the actions that a person wrote. In a generated or minimized scenario, an action may refer
-to something that does not exist, and is then skipped.
+to something that does not exist. Such an action is skipped.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ _Mistake = tuple[str, Sequence[str | int]]  # the message, and its path within t
 
 
 def written_actions(scenario: Scenario) -> list[AnyAction] | None:
-    """Return the actions of a scenario file that a person wrote, or None if zenmesh generated the whole file.
+    """Return the hand-written actions in a scenario file, or None if zenmesh generated the whole file.
 
     If the file is an edited copy of a built-in scenario, only the added and changed actions are returned.
     """
@@ -51,7 +51,10 @@ def written_actions(scenario: Scenario) -> list[AnyAction] | None:
 
 
 def validate(scenario: Scenario, folder: Path) -> None:
-    """Raise UsageError for the first mistake, marked with its path. The scenario's files are in `folder`."""
+    """Validate a scenario. `folder` is the directory that contains the scenario's files.
+
+    Raises UsageError for the first mistake. The error includes the path of the invalid field.
+    """
     if scenario.canary is not None and scenario.canary not in CANARIES:
         raise UsageError(at(unknown("injected bug", scenario.canary, list(CANARIES)), "canary"))
     if (written := written_actions(scenario)) is None:

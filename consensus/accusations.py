@@ -5,12 +5,12 @@
 
 A single accusation proves little, because the link between two nodes may be down, or the accuser may be lying. A
 certificate confirms that a swarm has failed, and Byzantine voters with less than a third of the weight cannot create
-one. A certificate is valid only in its epoch, so old accusations do not count against a swarm that has returned. A
-certificate also has a time limit, because the accused may have recovered.
+a certificate. A certificate is valid only in its epoch, so old accusations do not count against a swarm that has
+returned. A certificate also has a time limit, because the accused may have recovered.
 
-`incarnation` counts how often the accused has refuted accusations in this term. A new incarnation voids all earlier
-accusations (SWIM, Das et al. 2002, §4.2). `seq` and `head` identify the end of the accuser's copy of the accused's
-log. A backup that takes over continues the log from that point.
+`incarnation` is the number of times that the accused has refuted accusations in this term. A new incarnation voids
+all earlier accusations (SWIM, Das et al. 2002, §4.2). `seq` and `head` identify the last entry of the accused's log
+that the accuser has received. A backup that takes over continues the log from that point.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ class Accusation(Statement, frozen=True):
     def charge(self) -> tuple[SwarmId, int, int]:
         """The failure being alleged, as (accused, term, incarnation).
 
-        Accusations count towards the same certificate only if this value is equal.
+        Accusations count towards the same certificate only if they have the same charge.
         """
         return SwarmId(self.accused), self.term, self.incarnation
 
@@ -57,8 +57,8 @@ def open_accusation(raw: bytes, voters: ValidatorSet, federation: bytes, verify:
     """Verify and return an accusation by one voter against another.
 
     Raises:
-        Stale: its epoch is not that of `voters`.
-        RemoteError: it is malformed or forged, or the accused is not a voter.
+        Stale: the accusation and `voters` belong to different epochs.
+        RemoteError: the accusation is malformed or forged, or the accused is not a voter.
     """
     body, key = open_statement(raw, ContentType.ACCUSE, Accusation, federation, MAX_ACCUSATION, verify)
     if body.epoch != voters.epoch:

@@ -1,6 +1,6 @@
 """The messages between a joining node and a member: JOIN_REQUEST and JOIN_RESPONSE.
 
-A joining node without a ticket does not know which federation it has reached. It therefore starts with an empty
+A joining node without a ticket does not know which federation it has reached. The node therefore starts with an empty
 request, and the member responds with the genesis. The node then sends a second request with a member certificate for
 that federation.
 """

@@ -5,9 +5,10 @@
     certificate = [core bytes, signer bitmap, [signature…]]    each signature a COSE one over core, by a validator
     tx          = [kind, body]
 
-A block does not contain its view, so it keeps its hash when it is proposed again. A COMMIT_CERT decides a block and a
-PREPARE_CERT locks it. They differ only in the signed content type. While the creator governs, it is the only
-validator and a certificate holds one signature. `consensus.validators` defines the later validator sets.
+A block does not contain its view, so its hash stays the same if it is proposed again in a later view. A COMMIT_CERT
+decides a block and a PREPARE_CERT locks it. The two kinds of certificate differ only in the signed content type.
+While the creator governs, the creator is the only validator and a certificate holds one signature.
+`consensus.validators` defines the later validator sets.
 """
 
 from __future__ import annotations
@@ -105,7 +106,7 @@ class PromoteTx(Struct, frozen=True, array_like=True, forbid_unknown_fields=True
 
 
 class PromoteStatement(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """A learner's signed proof of liveness, which refers to a recent block."""
+    """A statement in which a learner proves its liveness by referring to a recent block."""
 
     federation: Bytes32
     swarm: Bytes16
@@ -116,7 +117,8 @@ class PromoteStatement(Struct, frozen=True, array_like=True, forbid_unknown_fiel
 class TermBumpTx(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
     """Start a swarm's next term.
 
-    The new queen signs a statement that contains its certificate and the position at which the old term's log ends.
+    The new queen signs `statement`, which contains the queen's certificate and the position at which the old term's
+    log ends.
     """
 
     statement: Sealed
@@ -132,7 +134,7 @@ class TermBumpStatement(Struct, frozen=True, array_like=True, forbid_unknown_fie
 
 
 class RestoreTx(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """Start a new term for a swarm that has lost its queen, when no quorum is possible without that queen.
+    """Replace a swarm's lost queen by starting a new term. Used when no quorum is possible without the lost queen.
 
     See `consensus.takeover`.
     """
@@ -201,7 +203,7 @@ class BallotTx(Struct, frozen=True, array_like=True, forbid_unknown_fields=True)
 
 
 class QuarantineTx(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """Quarantine a queen that signed two conflicting statements, which removes its voting weight."""
+    """Quarantine a queen that signed two conflicting statements. A quarantined queen has no voting weight."""
 
     first: Sealed
     second: Sealed
@@ -224,7 +226,7 @@ class FailoverTx(Struct, frozen=True, array_like=True, forbid_unknown_fields=Tru
 
 
 class FailoverStatement(Statement, frozen=True):
-    """A backup's statement: the term that it starts, and the last valid batch of the previous term."""
+    """A backup queen's statement, which identifies the new term and the last valid batch of the previous term."""
 
     swarm: Bytes16
     term: Natural

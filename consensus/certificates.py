@@ -6,8 +6,8 @@
 `swarm` is derived from the root key, so nobody can claim another swarm's ID. The transport authenticates a node's
 peer ID, and the certificate maps that peer ID to a swarm and term.
 
-A certificate inside the genesis cannot contain the federation ID, which is the hash of the genesis. Its `fed` is 32
-zero bytes, and its signature is valid only in a genesis.
+A certificate inside the genesis cannot contain the federation ID, which is the hash of the genesis. In such a
+certificate, `fed` is 32 zero bytes, and the signature is valid only in a genesis.
 """
 
 from __future__ import annotations
@@ -58,9 +58,10 @@ class CertBody(Struct, frozen=True, array_like=True, forbid_unknown_fields=True)
 def year_from(wall_ms: int, known_ms: int = 0) -> int:
     """Return the expiry time of a new certificate, normally one year from now.
 
-    `known_ms` is a timestamp from the federation, whose time determines when certificates expire. If `known_ms` is
-    more than about 11 months ahead of the local time `wall_ms`, the result is one year after `known_ms`. A year
-    counted from the local time would give a certificate that has already expired, or is about to.
+    Certificates expire according to the federation's clock, and `known_ms` is a timestamp from that clock. If
+    `known_ms` is more than about 11 months ahead of the local time `wall_ms`, the result is one year after
+    `known_ms`. In that case, counting the year from the local time would give a certificate that has already expired,
+    or is about to.
     """
     return (known_ms if known_ms > wall_ms + YEAR_MS - 30 * DAY_MS else wall_ms) + YEAR_MS
 
@@ -107,7 +108,7 @@ def make_member_cert(
     weight: int = 1,
     backups: tuple[Backup, ...] = (),
 ) -> bytes:
-    """Return a member certificate signed by the root key. Pass `federation=None` if it goes into a genesis."""
+    """Return a member certificate signed by the root key. Pass `federation=None` for a genesis certificate."""
     body = CertBody(
         federation=federation or NO_FEDERATION,
         swarm=swarm_id_of(root.public),
@@ -149,6 +150,6 @@ def peek_cert(raw: bytes) -> CertBody:
 
 
 def peek_federation(raw: bytes) -> bytes | None:
-    """Return a certificate's unverified federation ID, or None for one in a genesis. Raises DecodeError."""
+    """Return a certificate's unverified federation ID, or None for a genesis certificate. Raises DecodeError."""
     federation = peek_cert(raw).federation
     return None if federation == NO_FEDERATION else federation

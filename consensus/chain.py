@@ -3,12 +3,12 @@
 While the creator governs, its current queen is the only validator, with two exceptions (see `consensus.takeover`).
 After the block with GOVERN, the queens of the epoch's active members certify blocks by weight.
 
-A ticket names one block of the inviter's chain, the anchor. A swarm that joined by ticket refuses a chain with
-another block at that height, and does not trust a chain until it reaches the anchor.
+A ticket names one block of the inviter's chain, the anchor. A swarm that joined by ticket rejects any chain that has
+a different block at the anchor's height. The swarm does not trust a chain until that chain includes the anchor.
 
 A node that is far behind can skip blocks by state sync. The node knows the validators of its own epoch, so it can
-verify any block of that epoch. Each block contains the hash of the state before it, so the node can also verify a
-snapshot of that state, and jump straight to the block. Epochs cannot be skipped, because the last block of each epoch
+verify any block of that epoch. Each block contains the hash of the preceding state, so the node can also verify a
+snapshot of that state and jump straight to the block. Epochs cannot be skipped, because the last block of each epoch
 defines the validators of the next.
 
     chain = Chain.from_genesis(raw)
@@ -118,7 +118,7 @@ class Chain(Reader):
     def satisfies(self, anchor: Anchor) -> bool:
         """Whether this chain is compatible with `anchor`, the block that a ticket tells the joining node to trust.
 
-        It is compatible if it is known to include that block, or if it has not reached the block's height yet.
+        The chain is compatible if it is known to include that block, or if it has not reached the block's height yet.
         """
         is_checked = anchor == self._anchor or self._hash_at(anchor.height) == anchor.block_hash
         return is_checked or self.height < anchor.height
@@ -183,7 +183,7 @@ class Chain(Reader):
 
     @property
     def first(self) -> int:
-        """The height at which this node's gap-free run of blocks starts. The run extends to the chain head."""
+        """The lowest height from which this node has every block up to the chain head."""
         return self._history.first
 
     @property
@@ -191,8 +191,7 @@ class Chain(Reader):
         """Whether this copy of the chain is complete enough to run a node.
 
         After state sync, a copy can be incomplete in two ways. It may lack the outcomes of past proposals, because
-        some snapshots omit them. It may also have too few recent blocks to validate the transactions that refer to
-        such blocks.
+        some snapshots omit them. It may also lack recent blocks, which are needed to validate some transactions.
         """
         return self._has_outcomes and (self.first == 1 or self.height - self.first + 1 >= PROMOTE_HEIGHTS)
 
@@ -239,13 +238,13 @@ class Chain(Reader):
             from_height -= 1
 
     def changes(self, after: int) -> list[bytes]:
-        """Return the blocks above the height `after` that changed the membership and therefore ended an epoch."""
+        """Return the blocks that ended an epoch by changing the membership, at heights greater than `after`."""
         return [self._history.nth(turn.position).block for turn in self.checkpoints.turns.between(after, self.height)]
 
     def epoch_ends(self, epoch: int, max_bytes: int) -> list[HistoryRecord]:
-        """Return the last block of `epoch` and of each later epoch, with the light snapshot that precedes it.
+        """Return the last block of `epoch` and of each later epoch, each with a light snapshot of the prior state.
 
-        These are used by `consensus.light_client`. The list is limited to 256 records and `max_bytes`, but an
+        `consensus.light_client` uses these records. The list is limited to 256 records and `max_bytes`, but an
         oversized first record is still returned.
         """
         turns = self.checkpoints.turns
@@ -258,7 +257,7 @@ class Chain(Reader):
         return self._history.records()
 
     def proof_of(self, height: int, since: int | None = None) -> list[HistoryRecord]:
-        """Return the records that prove the block at `height` to a node that has only the genesis.
+        """Return the records that a node needs to verify the block at `height`, starting from only the genesis.
 
         `height` must be at least `first`. If `since` is given, every block from that height up to `height` is
         included.
@@ -278,7 +277,7 @@ class Chain(Reader):
     # appending
 
     def append(self, raw: bytes, certificate: bytes, state: bytes | None = None) -> bool:
-        """Verify and append a block. Return False if the chain already has that height.
+        """Verify and append a block. Return False if the chain already has a block at that height.
 
         Normally the block must directly follow the head. If `state` is given, it is a snapshot of the state before
         the block, and the chain can skip ahead to any block in the current epoch.
@@ -388,7 +387,7 @@ class Chain(Reader):
         return block
 
     def core(self, digest: Digest, view: int) -> Core:
-        """Build the data that validators sign to vote for the next block, whose hash is `digest`, in `view`."""
+        """Build the data that validators sign to vote for the next block in `view`. `digest` is the block's hash."""
         return Core(self.federation_id, self.epoch, view, self.height + 1, digest)
 
     def check_transaction(self, tx: bytes, time_ms: int) -> None:
@@ -473,7 +472,7 @@ class Chain(Reader):
     def _hash_at(self, height: int) -> bytes | None:
         """Return the hash of the block at `height`, or None if this node does not know it.
 
-        The known hashes range from the parent of the block at height `first` to the chain head.
+        Hashes are known from height `first - 1` up to the chain head.
         """
         if height == self.height:
             return self.head_hash  # the most common case

@@ -1,7 +1,7 @@
 """The checkpoint that a node saves periodically, so that it need not replay every block at its next start.
 
-The blocks stay on disk, and the checkpoint is stored beside them. If it is lost or does not match, replaying the
-blocks gives the same state, only more slowly. See `consensus.chain.Chain.resume`.
+The blocks stay on disk, and the checkpoint is stored beside them. If the checkpoint is lost or does not match the
+blocks, replaying the blocks gives the same state, only more slowly. See `consensus.chain.Chain.resume`.
 """
 
 from __future__ import annotations

@@ -4,10 +4,10 @@ Chain time is normally the wall clock, but it never goes backwards. If a block w
 its timestamp can be years in the future. Chain time then advances from that timestamp at the rate of the monotonic
 clock, until the wall clock catches up. Deadlines, tickets and certificates all use chain time.
 
-Each node keeps its own estimate of chain time and resets it after a restart, so estimates can differ. When a block
-arrives, the node normally sets its estimate to the block's timestamp. The exception is a timestamp that is only
-slightly ahead of the estimate (by up to `WINDOW_MS`), which leaves the estimate unchanged. Otherwise a leader could
-push chain time forward by `WINDOW_MS` with every block.
+Each node keeps its own estimate of chain time and resets that estimate after a restart, so estimates can differ. When
+a block arrives, the node normally sets its estimate to the block's timestamp. However, the estimate stays unchanged
+if the timestamp is ahead of it by no more than `WINDOW_MS`. Without this exception, a leader could push chain time
+forward by `WINDOW_MS` with every block.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ class ChainClock:
         self._since: Instant = 0
 
     def read(self, height: int, head_ms: int, now: Instant, wall_ms: int) -> int:
-        """Return the chain time at `now`, given the last block's `height` and its time `head_ms`."""
+        """Return the chain time at `now`, given the `height` and timestamp (`head_ms`) of the last block."""
         passed_ms = self._ms + (now - self._since) // MILLISECOND
         if height != self._height:
             hurried = 0 < head_ms - passed_ms <= WINDOW_MS

@@ -1,8 +1,8 @@
-"""The state at the end of each epoch, as a light snapshot compressed against the previous one.
+"""Stores a light snapshot of the state at the end of each epoch, using delta compression.
 
 A long-running federation has hundreds of epochs. Their states differ in only a few rows, so all the compressed
-snapshots take little more space than a single one. Every 64th snapshot is compressed independently, so that reading
-any of them is fast.
+snapshots take little more space than a single one. Every 64th snapshot is compressed independently, so that any
+snapshot can be read quickly.
 
     ends.note(height, epoch, position, snapshot)
     ends.snapshot(ends.next(height))
@@ -23,7 +23,7 @@ _SPAN = 64
 
 
 class EpochEnd(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """The end of an epoch. `position` is the index of its last block's record, counted from the genesis."""
+    """The end of an epoch. `position` is the index of the epoch's last block in the list of stored records."""
 
     height: Natural
     epoch: Natural
@@ -79,5 +79,8 @@ class EpochEnds:
 
 
 def _dictionary(snapshot: bytes) -> zstandard.ZstdCompressionDict | None:
-    """Build a zstd dictionary from `snapshot`, for compressing the next snapshot. Return None if it is empty."""
+    """Build a zstd dictionary from `snapshot`, for compressing the next snapshot.
+
+    Return None if `snapshot` is empty.
+    """
     return zstandard.ZstdCompressionDict(snapshot, dict_type=zstandard.DICT_TYPE_RAWCONTENT) if snapshot else None

@@ -1,4 +1,4 @@
-"""Evidence of equivocation: two conflicting statements signed by one key. Anyone can check it.
+"""Evidence of equivocation: two conflicting statements signed by one key. Anyone can verify the evidence.
 
 | statements | they contradict each other when |
 |---|---|
@@ -8,8 +8,8 @@
 | two BATCH headers | same (swarm, term, seq), different bytes |
 
 Nothing else counts as equivocation, including a repeated statement. For example, a queen may vote on two different
-proposals that have the same ID, although at most one of them can be on the chain. In that case only the proposer is
-at fault.
+proposals that have the same ID, although at most one of those proposals can be on the chain. In that case only the
+proposer is at fault.
 """
 
 from __future__ import annotations
@@ -63,8 +63,8 @@ def _two_votes(one: Core, two: Core) -> bool:
 def _denied(commit: Core, change: ViewChangeHeader) -> bool:
     """Whether a VIEW_CHANGE contradicts an earlier COMMIT by omitting the block that its signer locked on.
 
-    Sending a COMMIT locks a replica on that block. Its later view changes at the same height must report a lock from
-    the COMMIT's view or a later one.
+    Sending a COMMIT locks a replica on that block. The replica's later view changes at the same height must report a
+    lock from the COMMIT's view or a later view.
     """
     later = change.epoch == commit.epoch and change.new_view > commit.view
     at_height = change.committed_height == commit.height - 1

@@ -3,8 +3,8 @@
     [version, name, params, [member certificate…], created_ms]     signed by the first member's root key
 
 `version` is the initial version of the federation's rules: see `consensus.governance.state`. The federation ID
-is the SHA-256 of these bytes as received, so any node can supply the genesis. The first member is the creator. It
-orders admissions until the queens govern.
+is the SHA-256 of these bytes as received, so any node can supply the genesis. The first member is the creator. The
+creator alone decides on admissions until governance is transferred to the queens.
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
 """Rate-limits how much each member adds to the chain.
 
-Every node stores the chain, and the rules allow any number of proposals, certificates and terms in sequence, so one
-member could grow the chain without bound. To prevent this, queens neither propose nor vote for more than a few MiB
-per member per hour. As with `consensus.replays`, this is not a validity rule: a block that a quorum decided stays
-valid.
+Every node stores the chain, and the rules do not limit how many proposals, certificates and terms a member adds over
+time. One member could therefore grow the chain without bound. To prevent this, each member is limited to a few MiB
+per hour. Queens do not propose or vote for blocks that exceed the limit. As with `consensus.replays`, this is not a
+validity rule: a block that a quorum decided stays valid.
 """
 
 from __future__ import annotations
@@ -51,7 +51,10 @@ class Growth:
 
     @classmethod
     def restored(cls, rows: Iterable[Row], noted_ms: int) -> Growth:
-        """Rebuild the counts from `rows`, which were saved when the last block had the time `noted_ms`."""
+        """Rebuild the counts from the saved `rows`.
+
+        `noted_ms` is the timestamp of the last block that was counted.
+        """
         growth = cls(noted_ms=noted_ms)
         for minute, swarm, size in rows:
             growth._minutes.setdefault(minute, Counter())[SwarmId(swarm)] = size

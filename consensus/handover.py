@@ -4,11 +4,11 @@ Queens that signed a support statement keep their votes, and the other members b
 certify all blocks after the transfer. As a grace period, every member certificate is extended so that it is valid for
 at least 30 days after the transfer.
 
-The grace period is needed because certificate expiry is not enforced while the creator governs, so in a federation
-older than a year most certificates have expired unnoticed. The queens do enforce expiry. Without a grace period,
-members would lose their votes immediately and no learner could become a voter. The new expiry is computed from the
-block's time and written into the membership, so every node sees the same value, even a node that starts from a later
-snapshot. A swarm that joins afterwards must present a valid certificate.
+The grace period is needed because certificate expiry is not enforced while the creator governs, so most certificates
+in a federation that is over a year old will have expired unnoticed. The queens do enforce expiry. Without a grace
+period, members would lose their votes immediately and no learner could become a voter. The new expiry is computed
+from the block's time and written into the membership, so every node sees the same value, even a node that starts from
+a later snapshot. A swarm that joins afterwards must present a valid certificate.
 """
 
 from __future__ import annotations
@@ -37,8 +37,8 @@ def govern(view: View, tx: GovernTx) -> tuple[Membership, GovernanceState]:
 def take_over(view: View, tx: TakeoverTx) -> tuple[Membership, GovernanceState]:
     """Apply TAKEOVER: transfer governance to the supporting queens. All other members become learners.
 
-    This function does not check that the members' root keys approved the takeover. The block's certificate proves
-    that.
+    This function does not check that the members' root keys approved the takeover. That approval is proven by the
+    block's certificate.
     """
     ready = [_supporter(view, statement) for statement in tx.supports]
     if ready != sorted(set(ready)):

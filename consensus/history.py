@@ -43,7 +43,7 @@ class HistoryRecord(NamedTuple):
 
 
 class History:
-    """An append-only list of block records. It may have gaps, but has none from the height `first` onwards."""
+    """An append-only list of block records. Gaps can occur only below the height `first`."""
 
     def __init__(self) -> None:
         self._path: list[HistoryRecord] = []
@@ -157,7 +157,7 @@ class CheckpointIndex:
         return max(self._settled(height), default=None)
 
     def checkpoint(self, height: int) -> Checkpoint:
-        """Return the checkpoint of the state after `height`."""
+        """Return the checkpoint of the state after the block at `height`."""
         return self._checkpoints[height]
 
     def whole_snapshot(self, height: int) -> bytes:
@@ -176,9 +176,9 @@ class CheckpointIndex:
         The target is the latest checkpoint that is at or below the height `pass_not`, and is more than `_LEAST`
         blocks behind the chain head.
 
-        Without such a checkpoint, the result depends on whether this node has the block after `height`. If it does,
-        the result is empty, and the requester fetches blocks as usual. If it does not, the result leads to the end of
-        each epoch up to `pass_not`.
+        Without such a checkpoint, the result depends on whether this node has the block after `height`. If this node
+        has that block, the result is empty, and the requester fetches blocks as usual. Otherwise, the records advance
+        the requester to the last epoch end at or below `pass_not`.
 
         The result is always empty if one of the required snapshots is too large.
         """
@@ -193,9 +193,9 @@ class CheckpointIndex:
         return steps if _all_fit(steps) else []
 
     def proof(self, history: History, height: int) -> list[HistoryRecord]:
-        """Return the records that prove the block at `height` to a node that has only the genesis.
+        """Return the records that a node needs to verify the block at `height`, starting from only the genesis.
 
-        To keep the proof short, it normally uses snapshots to skip to the end of each earlier epoch, and then to the
+        To stay short, the proof normally uses snapshots to skip to the end of each earlier epoch, and then to the
         last checkpoint before `height`. If this history has a gap, or a snapshot is too large, the proof contains
         every record up to `height`.
         """
@@ -237,7 +237,10 @@ def _all_fit(steps: Iterable[HistoryRecord]) -> bool:
 
 
 def bounded(records: Iterable[HistoryRecord], max_bytes: int, most: int) -> list[HistoryRecord]:
-    """Return as many leading records as fit into `max_bytes`, up to `most`. The first record is always included."""
+    """Return a prefix of `records`, limited to `most` records and `max_bytes` bytes.
+
+    The first record is always included, even if it exceeds `max_bytes`.
+    """
     found: list[HistoryRecord] = []
     size = 0
     for record in records:

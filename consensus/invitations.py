@@ -1,13 +1,13 @@
 """Limits on invitations. A ticket immediately admits its holder as a learner with weight 0.
 
-The learner becomes a voter once its node has caught up, provided that the inviter has invited fewer than
-`max_unvouched_per_inviter` voters and the inviter's group stays below a third of the weight. If either limit is
-reached, the learner needs an approved `set_weight` proposal. Once the inviter's group has `MAX_WITHOUT_VOTE`
-non-voting members, the members must vote on each further join.
+The learner becomes a voter once its node has caught up, subject to two limits. The inviter must have invited fewer
+than `max_unvouched_per_inviter` voters, and the inviter's group must stay below a third of the voting weight. If
+either limit is reached, the learner needs an approved `set_weight` proposal. Once the inviter's group has
+`MAX_WITHOUT_VOTE` non-voting members, each further join requires an approved proposal.
 
-A group starts with one member that was admitted by the creator or by a proposal. It includes everyone that this
-member invited, directly or indirectly, even through members that have since left. A chain of invitations therefore
-cannot bypass the limits.
+A group starts with one member that was admitted by the creator or by a proposal. The group includes everyone that
+this member invited, directly or indirectly, even through members that have since left. A chain of invitations
+therefore cannot bypass the limits.
 
 The creator belongs to no group, because a new federation has no other voters to approve the creator's invitees. For
 those invitees, the only limit on votes is `max_unvouched_per_inviter`.
@@ -45,8 +45,8 @@ def against_vote(
 ) -> str:
     """Return the reason why an invited member needs a proposal to become a voter, or "" if none is needed.
 
-    `guest` is the invited member. If it is omitted, the check is for a new member that `inviter` might invite next.
-    `most` is the maximum number of voters that one member may invite.
+    `guest` is the invited member. If `guest` is omitted, the check applies to the next member that `inviter` might
+    invite. `most` is the maximum number of voters that one member may invite.
     """
     voters = [m for m in membership.members() if m.inviter == inviter and m.certified_weight]
     if len(voters) >= most:

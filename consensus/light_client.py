@@ -1,13 +1,13 @@
-"""A light client, which tracks a federation's membership without storing blocks. It is used by relays.
+"""A light client, which lets a relay track a federation's membership without storing blocks.
 
     client = LightClient.from_genesis(raw)
     for record in chain.epoch_ends(client.epoch, max_bytes):
         client = client.after(record)
 
 Only the last block of an epoch changes the membership. The client checks these blocks one by one, as state sync does
-(`consensus.chain`): the validators that it knows must certify the block, and the block contains the hash of the
-accompanying snapshot. So the client never returns to an earlier epoch, and only a quorum can advance it to the next
-one.
+(`consensus.chain`). Each block must be certified by the validators that the client already knows, and must contain
+the hash of the accompanying snapshot. The client therefore never returns to an earlier epoch, and advances only with
+a quorum's signatures.
 """
 
 from __future__ import annotations

@@ -5,7 +5,8 @@ invalid. A change in the block at height h takes effect at h+1, which starts a n
 current members. Queen keys of past terms are kept forever, since the batches that they signed must stay verifiable.
 
 Frequent lookups (members, by name, by peer) are computed once per value and cached. A block can make many changes but
-needs the weights only once, so individual changes do not update the weights. `weighed` does that afterwards.
+needs the weights only once, so individual changes do not update the weights. `weighed` recomputes the weights
+afterwards.
 
 Only voting members have a weight. With four or more members, each weight is capped at ⌊(W-1)/3⌋ of the total W, so
 that no single member can block decisions. All weights above the cap are reduced to the same value.
@@ -17,8 +18,8 @@ members. An EXPIRED member's weight always counts.
 A learner with a certified weight of 0 is a member without a vote: see `consensus.invitations`.
 
 The quorum rule depends on the number of members that have or had a vote, in any state. The rule does not relax when
-members leave, because `peak` records the highest such number. Only an approved proposal that sets the `quorum`
-parameter resets `peak`.
+members leave, because it is based on `peak`, the highest value that this number has reached. Only an approved
+proposal that sets the `quorum` parameter resets `peak`.
 """
 
 from __future__ import annotations
@@ -218,9 +219,9 @@ class Membership:
         ticket_id: bytes | None,
         weight: int | None = None,
     ) -> Membership:
-        """Add the swarm that `cert` identifies as a member. `weight` defaults to the weight in the certificate.
+        """Add a member, identified by its certificate `cert`. `weight` defaults to the weight in the certificate.
 
-        Raises RemoteError if it is a member already, its name is taken, or it was expelled.
+        Raises RemoteError if the swarm is already a member or was expelled, or if its name is taken.
         """
         if self.member(cert.swarm) is not None:
             raise Stale(f"{cert.name} is a member already")
@@ -256,7 +257,10 @@ class Membership:
             raise Stale("this swarm was expelled: the members alone bring it back (`zenmesh federation reinstate`)")
 
     def promote(self, swarm: SwarmId) -> Membership:
-        """Make a member an ACTIVE voter. It must be a learner, suspended, or in the middle of a failover."""
+        """Make a member an ACTIVE voter.
+
+        The member must be a learner, be suspended, or be in the middle of a failover.
+        """
         member = self._require(swarm)
         if member.state not in _RETURNS:
             raise Stale(f"{member.name} is not a learner")
@@ -326,8 +330,8 @@ class Membership:
     def leave(self, swarm: SwarmId) -> Membership:
         """Remove a member at its own request.
 
-        Raises Stale for a quarantined member, which could otherwise escape quarantine by leaving and rejoining with a
-        ticket.
+        Raises Stale if the member is quarantined. This prevents a member from escaping quarantine by leaving and then
+        rejoining with a ticket.
         """
         if self._require(swarm).state is MemberState.QUARANTINED:
             raise Stale("a quarantined swarm cannot leave: the other members must reinstate or expel it")
@@ -352,9 +356,9 @@ class Membership:
         Weight 0 makes the member a learner that is never promoted automatically. A quarantined member stays
         quarantined.
 
-        If this takes away a member's vote, every other member with weight 0 is also marked `no_vote`, which prevents
-        automatic promotion. Otherwise an invited member that is waiting for a vote, such as a second node of the same
-        owner, would automatically receive the freed vote.
+        If the new weight removes a member's vote, every other member with weight 0 is also marked `no_vote`. This
+        flag prevents automatic promotion. Without the flag, the freed vote would automatically pass to an invited
+        member that is waiting to become a voter, such as a second node of the same owner.
         """
         member = self._require(swarm)
         state = member.state if weight or member.state is MemberState.QUARANTINED else MemberState.LEARNER
@@ -388,7 +392,7 @@ class Membership:
             raise ProtocolViolation("a node of this certificate speaks for another member already")
 
     def _with(self, member: Member, consumed: Mapping[bytes, None] | None = None) -> Membership:
-        """Return a copy with `member` replaced. Weights are not updated."""
+        """Return a copy in which `member` is added or updated. Weights are not updated."""
         everyone = {**self.everyone, member.swarm: member}
         return replace(self, everyone=everyone, consumed=self.consumed if consumed is None else consumed)
 
@@ -412,15 +416,15 @@ class Membership:
         return replace(self, everyone={**self.everyone, **changed}, peak=max(self.peak, self.electorate))
 
     def peaked(self) -> Membership:
-        """Return a copy in which `peak`, the highest number of voters so far, is at least the current number.
+        """Return a copy with `peak` raised to the current number of voters, if that number is a new maximum.
 
-        `peak` is part of the state hash only if it exceeds the current number (`electorate`).
+        `peak` is part of the state hash only if it exceeds the current number of voters (`electorate`).
         """
         return replace(self, peak=max(self.peak, self.electorate))
 
 
 def _certified(member: Member, cert: MemberCert) -> Member:
-    """Return `member` with the expiry and backups from `cert`. An EXPIRED member becomes ACTIVE again."""
+    """Return `member` with the expiry time and backups from `cert`. An EXPIRED member becomes ACTIVE again."""
     state = MemberState.ACTIVE if member.state is MemberState.EXPIRED else member.state
     return replace(member, state=state, not_after_ms=cert.body.not_after_ms, backups=cert.body.backups)
 

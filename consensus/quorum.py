@@ -21,7 +21,7 @@ SMALL_FEDERATION = 3  # with up to this many members, a majority decides
 
 
 class QuorumSetting(StrEnum):
-    """The genesis parameter `quorum`: AUTO picks the rule by member count; BYZANTINE always needs two thirds."""
+    """The genesis parameter `quorum`: AUTO picks the rule by member count; BYZANTINE always needs over two thirds."""
 
     AUTO = "auto"
     BYZANTINE = "byzantine"

@@ -95,7 +95,7 @@ class Reader:
         return known.queen_key if known else None
 
     def close_of(self, swarm: SwarmId, term: int) -> tuple[int, bytes] | None:
-        """Return the (seq, hash) of the last valid batch of a closed term."""
+        """Return the (seq, hash) of the last valid batch in a term that has ended."""
         member = self.state.membership.everyone.get(swarm)
         known = member.terms.get(term) if member else None
         return known.close if known else None

@@ -3,8 +3,8 @@
 A ballot refers only to its proposal, not to a block. So an attacker could resubmit an evicted proposal before its
 deadline, together with the ballots from old blocks, and have it decided again without any voter's consent.
 
-This module keeps an index of evicted proposals. Block validation cannot depend on the index, because a node that
-caught up by state sync does not have it. The index affects only how a queen votes: the queen does not vote for a
+This module keeps an index of evicted proposals. Block validation cannot depend on the index, because the index is
+missing on nodes that caught up by state sync. The index affects only how a queen votes: the queen does not vote for a
 block that reopens an evicted proposal, and casts no ballot on the proposal. The replay fails as long as queens with a
 third of the weight remember the proposal.
 """
@@ -21,7 +21,7 @@ MOST = 1 << 16
 
 
 class Replays:
-    """Remembers evicted proposals until their deadlines. When full, it drops those with the earliest deadlines."""
+    """Remembers evicted proposals until their deadlines. When full, it drops the earliest deadlines first."""
 
     def __init__(self, until_ms: dict[ProposalId, int] | None = None) -> None:
         self._until_ms = until_ms or {}

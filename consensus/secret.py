@@ -2,8 +2,8 @@
 
     text = "zms1" + base58(32 random bytes ‖ first 4 bytes of their SHA-256)
 
-A proof is an HMAC, so an attacker who sees one could guess a weak secret offline. The secret therefore has 256 random
-bits, and the checksum ensures that a hand-written password is rejected.
+A proof is an HMAC, so an attacker who captures a proof could brute-force a weak secret offline. The secret therefore
+has 256 random bits, and the checksum ensures that a hand-written password is rejected.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ class Secret:
 
     @classmethod
     def parse(cls, text: str) -> Secret:
-        """Read the text of a secret file. Raises UsageError, which never quotes the text."""
+        """Read the text of a secret file. Raises UsageError if it is invalid, without revealing the text."""
         text = text.strip()
         if not text.startswith(PREFIX):
             raise UsageError(
@@ -68,7 +68,7 @@ class Secret:
         return hmac.compare_digest(proof, self.proof(sender, receiver))
 
     def proposal_id(self, body: ProposalBody) -> ProposalId:
-        """Derive the proposal's ID from `body` and the secret, which proves that the proposer knows the secret.
+        """Derive a proposal ID from `body` and the secret. The ID proves that the proposer knows the secret.
 
         To anyone who does not know the secret, the ID looks random.
         """

@@ -8,7 +8,8 @@ A snapshot is not trusted, so the reader computes the hash of the decoded state.
 covered by that hash or derived from fields that are. Three details matter:
 
 - Outcomes form a hash chain, newest last (`GovernanceState.history`). A *whole* snapshot contains the last 1024
-  outcomes and the digest of all earlier ones. It may contain fewer only if there are no earlier outcomes.
+  outcomes and the digest of all earlier ones. The snapshot may contain fewer than 1024 outcomes only if there are no
+  earlier ones.
 - A *light* snapshot has only the digest and no outcomes. It is enough to find the next epoch's validators, but not to
   run a node.
 - The encoding is canonical: open proposals are sorted by (height, ID), and everything else by key. Each state

@@ -4,7 +4,7 @@
     state = state.after(block, context)        # RemoteError, with a message for the user, if the block is invalid
 
 A block is applied in three steps. First, proposals past their deadline expire. Then its transactions apply. Last, the
-voters of the block's epoch tally every open proposal, and approved ones take effect. A block that changes the
+voters of the block's epoch tally every open proposal, and approved proposals take effect. A block that changes the
 membership or transfers governance to the queens starts an epoch.
 
 While the queens govern, one block may change only one voter, or at most a sixth of the voting weight. This ensures
@@ -63,7 +63,7 @@ class State:
     def hash(self) -> Digest:
         """The state hash, which is equal on all nodes at the same height.
 
-        While the creator governs, it covers only the membership.
+        While the creator governs, the hash covers only the membership.
         """
         if not self.standing.governed:
             return self.membership.state_hash
@@ -157,7 +157,7 @@ class BlockApplication:
                 self._close(entry, Status.EXPIRED, _tally_of(entry, self.before.validators)[0])
 
     def tally(self) -> None:
-        """Close the proposals that have enough ballots to be approved or rejected, and apply the approved ones."""
+        """Close each proposal that has enough ballots to be approved or rejected, and apply the approved actions."""
         for entry in self.standing.in_order():
             tally, status = _tally_of(entry, self.before.validators)
             if status is Status.APPROVED:

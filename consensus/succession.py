@@ -8,9 +8,9 @@
 Only older releases submit SUSPEND transactions. They remain valid because existing chains contain them.
 
 The root key names the backups in the member certificate beforehand. A backup is passive until a FAILOVER signed by
-its key is ordered. If several backups try to take over, the first FAILOVER on the chain wins. Like a TERM_BUMP, the
-statement names the last valid batch of the old term. This fences the old queen: its later batches belong to a closed
-log. The replaced queen becomes the last backup.
+its key is added to the chain. If several backups try to take over, the first FAILOVER on the chain wins. Like a
+TERM_BUMP, the statement names the last valid batch of the old term. This fences the old queen: its later batches
+belong to a closed log. The replaced queen becomes the last backup.
 
 Accusations must be recent, measured against the block's time, because a node that was silent may have recovered. A
 suspended swarm needs no accusations, because the chain has already confirmed its failure. In that case only the
@@ -48,8 +48,8 @@ def suspend(view: View, tx: SuspendTx) -> Membership:
 def suspends(tx: bytes, swarm: SwarmId) -> bool:
     """Whether `tx` asks to suspend `swarm`. Signatures are not verified. Raises RemoteError if `tx` is malformed.
 
-    A replica uses this to avoid voting for its own suspension. If a suspension can pass only with the suspended
-    replica's vote, the remaining voters do not form a quorum, and could never undo the suspension.
+    A replica uses this to avoid voting for its own suspension. If a suspension needs that replica's vote to pass,
+    then the remaining voters do not form a quorum. They could therefore never undo the suspension.
     """
     body = decode_tx(tx)
     if not isinstance(body, SuspendTx):
@@ -77,7 +77,7 @@ def fail_over(view: View, tx: FailoverTx) -> Membership:
 
 
 def renew(view: View, tx: RenewTx) -> Membership:
-    """Apply a new root-signed certificate for the current term, with its backups and expiry."""
+    """Apply a new root-signed certificate for the current term, updating the member's backups and expiry time."""
     cert = parse_member_cert(tx.certificate, view.federation, view.verify)
     if cert.body.not_after_ms <= view.time_ms:
         raise Stale("the certificate has expired: create a new one")
@@ -87,7 +87,7 @@ def renew(view: View, tx: RenewTx) -> Membership:
 def expire(view: View, tx: ExpireTx) -> Membership:
     """Mark a member as EXPIRED.
 
-    The block's time proves the expiry, so anyone may submit this transaction unsigned.
+    The block's time proves the expiry, so the transaction needs no signature.
     """
     view.governed()
     member = view.membership.member(SwarmId(tx.swarm))

@@ -2,7 +2,7 @@
 
 A record is `(at, host, kind, values)`: virtual microseconds, a host's name ("" for the world itself), a `Kind`, and
 short values in the order of `VALUES`. Older records are dropped unless they are needed for a timeline page, but the
-digest still covers them. Two runs with the same digest did the same things at the same times.
+digest still covers the dropped records. Two runs with the same digest did the same things at the same times.
 """
 
 from __future__ import annotations

@@ -150,7 +150,7 @@ class World(Simulation):
         return [host for host in self.hosts.values() if host.peer == peer]
 
     def owner(self, swarm: bytes) -> Host:
-        """Return a swarm's original host, as opposed to its twin or backup."""
+        """Return a swarm's original host, as opposed to a twin or backup of that host."""
         return self._owners[swarm]
 
     def bootstrap(self, host: Host) -> list[Host]:
@@ -204,7 +204,7 @@ class World(Simulation):
 
         Only honest queens with intact disks are counted. The membership is taken from the latest block that any of
         those queens has stored. The reference chain may be further ahead, but its newest blocks may have been stored
-        only by a host that is now down or has lost its disk.
+        on only one host, which may now be down or have lost its disk.
         """
         sound = [host for host in hosts if host.honest and not host.rotten]
         state = self.ledger.state(min(max((host.height for host in sound), default=0), self.ledger.height))

@@ -162,7 +162,7 @@ def _drawn(
 
 
 def inert(value: Any) -> str:
-    """Return JSON that is escaped so that no text can close the surrounding script element."""
+    """Return JSON that is safe to embed in a script element. Text that could close the element is escaped."""
     text = json.dumps(value, separators=(",", ":"), ensure_ascii=False)
     return text.translate(_ESCAPES)
 

@@ -2,8 +2,8 @@
 
 A direct message has a unique number. It is sent once, and then arrives, is lost, or is still in flight at the end of
 the run. A gossip message keeps its number on every hop. The arrow for a hop starts when the forwarding node received
-the message, even if that node forwards it later in a heartbeat. A forged message has no send record, and is drawn as
-a vertical arrow.
+the message, even if the node waited for a heartbeat before forwarding the message. A forged message has no send
+record, and is drawn as a vertical arrow.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Finds the key events of a run: leader changes, decisions, moves and failures.
 
 These milestones come from the nodes' own trace records, so they work for both simulated and real runs. Each milestone
-includes the time range of the messages that led to it. The timeline page shows that range when the milestone is
-clicked.
+includes the time range of the messages that led to the event. The timeline page shows that range when the milestone
+is clicked.
 """
 
 from __future__ import annotations
@@ -53,8 +53,9 @@ def milestones(records: Sequence[TraceRecord]) -> list[Milestone]:
 def _leaders(steps: Sequence[NodeEvent]) -> Iterator[Milestone]:
     """Yield a milestone for each view change, and for each other change of leader.
 
-    A node counts as the leader only once a block that it proposed is decided. A leader that is cut off from the other
-    nodes is therefore never shown, and the timeline may show the same leader before and after a view change.
+    A node counts as the leader only after one of its proposed blocks has been decided. A leader that is cut off from
+    the other nodes is therefore never shown, and the timeline may show the same leader before and after a view
+    change.
     """
     decided = _decided(steps)
     leader, view, left = "", None, None

@@ -105,7 +105,7 @@ def clock_offsets(traced: Traces) -> dict[str, int]:
 def _quickest(traced: Traces) -> dict[tuple[str, str], int]:
     """Return the shortest observed transit time for each (sender, receiver) pair.
 
-    Messages that were sent more than once are ignored, because their arrivals cannot be matched reliably.
+    Messages that were sent more than once are ignored, because an arrival cannot be reliably matched to one send.
     """
     lanes = lanes_of_peers(traced)
     sent: dict[_Key, list[int]] = defaultdict(list)

@@ -1,7 +1,7 @@
 """Computes the spans of the timeline: the states of each host, and the faults that have a duration.
 
-A fault's start time comes from the trace, and its duration from the scenario's action. A fault ends early if all the
-hosts that it affects are healed.
+A fault's start time comes from the trace, and its duration comes from the scenario's action. A fault ends early if
+all the hosts that it affects are healed.
 """
 
 from __future__ import annotations
@@ -116,7 +116,7 @@ def outages(
 
 
 def _by_start(faults: Sequence[AnyAction]) -> dict[tuple[int, str], list[Lasting]]:
-    """Index the scenario's actions by start time and name, so that trace records can be matched to them.
+    """Index the scenario's actions by start time and name, for matching trace records to actions.
 
     Only actions that have a duration are included.
     """

@@ -1,6 +1,6 @@
-"""Reconstructs each task's attempts from the nodes' trace records, and finds the faults that disturbed them.
+"""Reconstructs each task's attempts from the nodes' trace records, and finds the faults that affected each attempt.
 
-The borrower's records show when it started and abandoned each attempt. The lender's records show how long the agent
+The borrower's records show when each attempt was started and abandoned. The lender's records show how long the agent
 really ran, and which checkpoints and once-only actions it produced. No scenario is needed, so this also works for
 tasks that an application submitted through its own client. This module is pure, and all times are in microseconds.
 """
@@ -72,7 +72,7 @@ class TaskHistory:
     attempts: list[Attempt] = field(default_factory=list)
 
     def is_retried_after(self, fault: Outage) -> bool:
-        """Return True if the borrower abandoned an attempt that `fault` disturbed, and started another."""
+        """Return True if `fault` disturbed an attempt, and the borrower then abandoned that attempt and retried."""
         return any(fault in attempt.faults and attempt.outcome == LOST for attempt in self.attempts[:-1])
 
     def is_disturbed_by(self, fault: Outage) -> bool:
@@ -82,8 +82,9 @@ class TaskHistory:
 def task_histories(events: Iterable[NodeEvent], outages: Sequence[Outage], end: int) -> list[TaskHistory]:
     """Return the history of each task that appears in `events`. The events must be sorted by time.
 
-    Each attempt in a history lists the faults that disturbed it. A fault counts if it affected the borrower, the
-    lender or the link between them while the attempt was running or waiting to start.
+    Each attempt in a history lists the faults that disturbed it. A fault is listed if it was active while the attempt
+    was running or waiting to start. The fault must also have affected the borrower, the lender, or the link between
+    them.
     """
     events = list(events)
     tasks: dict[str, TaskHistory] = {}
@@ -150,7 +151,7 @@ def _attempt_of(tasks: dict[str, TaskHistory], event: NodeEvent) -> Attempt | No
 def _add_faults(task: TaskHistory, attempt: Attempt, outages: Sequence[Outage], end: int) -> None:
     """Add to `attempt` the faults that disturbed it.
 
-    If one of those faults ended the lender's process, also record that time as the time at which the agent stopped.
+    If one of those faults ended the lender's process, also record that the agent stopped at the time of that fault.
     """
     ended = end if attempt.ended is None else attempt.ended
     for outage in outages:

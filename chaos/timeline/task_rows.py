@@ -86,9 +86,9 @@ def _notes(task: TaskHistory) -> Iterator[str]:
         cause = f"after a fault ({faults})" if faults else f"({lost.why})"
         yield f"Attempt {lost.number} on {lost.lender} was abandoned {cause}."
         if lost.stopped is not None and lost.stopped > retry.began:
-            yield f"Its agent was still running when attempt {retry.number} started."
+            yield f"That attempt's agent was still running when attempt {retry.number} started."
         elif lost.finished:
-            yield "Its agent had finished, but the result did not reach the borrower in time."
+            yield "That attempt's agent had finished, but the result did not reach the borrower in time."
         yield f"Attempt {retry.number} on {retry.lender} {_start_of(task, retry)}."
         for key in _keys(retry, "unknown"):
             yield (
@@ -98,7 +98,7 @@ def _notes(task: TaskHistory) -> Iterator[str]:
         for key in _keys(retry, "done"):
             yield f"The once-only action {key!r} had been completed, and was skipped."
     if retries and not any(step.kind == TraceKind.EFFECT for one in task.attempts for step in one.steps):
-        yield "No once-only action (task.once) was recorded, so a retry was free to repeat side effects."
+        yield "No once-only action (task.once) was recorded, so a retry may have repeated side effects."
 
 
 def _start_of(task: TaskHistory, retry: Attempt) -> str:

@@ -1,4 +1,4 @@
-"""Exhaustive Twins testing: explores every schedule of four queens, one of which runs twice.
+"""Exhaustive Twins testing: explores every schedule of four queens, one of which has two instances.
 
     for doubled in range(QUEENS):
         found = explore(Plan(views=2, grain=Grain.PHASE, doubled=doubled))

@@ -175,7 +175,7 @@ class ExploredStates:
         now: Instant,
         said: dict[object, bytes],
     ) -> list[tuple[Content, SwarmId | None]]:
-        """Deliver one input to a replica, and return the messages that it sends, each with its recipient.
+        """Deliver one input to a replica. Return the messages that the replica sends, each with its recipient.
 
         A recipient of None means that the message is broadcast.
         """
@@ -258,7 +258,7 @@ def _blocks(chain: Chain, height: int) -> Blocks:
 
 
 def _appended(chain: Chain, block: bytes, certificate: bytes) -> bool:
-    """Append the next block and return True. Ignore a known or invalid block, as a node does."""
+    """Append a block, and return whether it was appended. Known or invalid blocks are ignored, as on a real node."""
     try:
         return chain.append(block, certificate)
     except RemoteError:

@@ -10,7 +10,7 @@ lost, or stay in flight. After each view, all timers expire. Finally the network
 replicas must decide a block.
 
 Schedules that reach the same global state, including the messages in flight, are merged. The search is breadth-first,
-and counts both the states and the schedules that lead to them.
+and counts both the distinct states and the schedules.
 """
 
 from __future__ import annotations
@@ -51,8 +51,8 @@ class Step(NamedTuple):
 class Grain(StrEnum):
     """How long a message delivery pattern stays in effect: for a whole view, a phase, or one message exchange.
 
-    With PHASE, each view uses two patterns. The first is a network partition, and lasts until the end of PREPARE. The
-    second can be any pattern, and applies to COMMIT.
+    With PHASE, each view uses two patterns. The first pattern is a network partition, and lasts until the end of
+    PREPARE. The second pattern is unrestricted, and applies to COMMIT.
     """
 
     VIEW = "view"
@@ -99,7 +99,7 @@ class Plan:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Found:
-    """The result of a search. `path` has the delivery pattern of each step that led to the violation."""
+    """The result of a search. If a violation was found, `path` lists each step's delivery pattern."""
 
     plan: Plan
     schedules: int

@@ -76,7 +76,7 @@ class Judge:
                 raise Broken("honour", f"{self._name(process)} blames {self._name(accused[0])}: {why}")
 
     def agree(self, chains: Iterable[Chain]) -> None:
-        """Check that the honest chains in `chains` agree: of any two, one must be a prefix of the other."""
+        """Check that the honest chains in `chains` agree: in each pair, one chain must be a prefix of the other."""
         longest: list[bytes] = []
         for chain in chains:
             blocks = [block for block, _ in chain.all_blocks()]

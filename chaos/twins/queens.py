@@ -1,7 +1,8 @@
 """The keys, chain and transactions of four queens, one of which has a twin.
 
-Processes 0 to 3 are the queens in leader order: process 0 leads view 0, and so on. Process 4 is the twin. It submits
-a different transaction from the other processes, so that it conflicts with its original as often as possible.
+Processes 0 to 3 are the queens in leader order: process 0 leads view 0, and so on. Process 4 is the twin. The twin's
+transaction differs from the one that the other processes submit. This makes the twin conflict with the original queen
+as often as possible.
 """
 
 from __future__ import annotations
@@ -116,6 +117,6 @@ class TwinQueens:
 
     @staticmethod
     def _stand_in(replica: Replica, chain: Chain) -> Any:
-        """Wrap a replica and its chain in a minimal fake process, so that a bug can be injected into them."""
+        """Wrap a replica and its chain in a minimal fake process, for use by the code that injects bugs."""
         services = SimpleNamespace(find=lambda kind: SimpleNamespace(replica=replica))
         return SimpleNamespace(node=SimpleNamespace(services=services, context=SimpleNamespace(chain=chain)))

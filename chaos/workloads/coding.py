@@ -48,7 +48,7 @@ class Work:
 
 @dataclass(slots=True)
 class Workspaces:
-    """The histories and edits of a host's coding agents. They survive restarts of the node."""
+    """The histories and edits of a host's coding agents. This data survives restarts of the node."""
 
     last: dict[str, Work] = field(default_factory=dict)  # by agent
     packed: dict[bytes, Lines] = field(default_factory=dict)  # by root hash; checkers must not read a disk
@@ -75,7 +75,7 @@ class Workspaces:
         return edits, history
 
     def close(self, work: Work, ended: RunEnded, shelf: SimulatedChunks) -> RunEnded:
-        """Store a finished run's edits and history, and return the report `ended` with their root hashes added.
+        """Store a finished run's edits and history. Return the report `ended`, with both root hashes added.
 
         If the report already contains either root hash, that hash is not overwritten.
         """

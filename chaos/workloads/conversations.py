@@ -1,4 +1,4 @@
-"""Simulated users of coding agents, who send, steer and cancel turns, answer questions, and move conversations."""
+"""Simulated coding agent users. They send, steer and cancel turns, answer questions, and move conversations."""
 
 from __future__ import annotations
 
@@ -62,10 +62,9 @@ def _turn(world: World, action: Turn) -> None:
 
 
 def sayings_in(text: str) -> list[str]:
-    """Return the user messages from `Say` actions that appear in `text`.
+    """Search `text` for user messages that were sent by `Say` actions, and return the matches.
 
-    Each such message is a unique marker of the form `<said …>`.
-    """
+    Each such message is a unique marker of the form `<said …>`."""
     return re.findall(r"<said \S+>", text)
 
 

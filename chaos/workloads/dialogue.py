@@ -1,6 +1,6 @@
 """How a simulated coding agent handles questions and steering messages.
 
-Like the real adapter, it records each steering message only once.
+Like the real adapter, the simulated agent records each steering message only once.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ def question_of(run: str) -> str:
 
 @dataclass(slots=True)
 class Listener:
-    """Tracks the user messages that one run has received, and the question that it is waiting on, if any."""
+    """Tracks the user messages that one run has received, and the run's unanswered question, if any."""
 
     order: RunTask
     tell: Callable[[msgspec.Struct], None]
@@ -67,7 +67,7 @@ class Listener:
         return True
 
     def listen(self, work: Work) -> None:
-        """Append the user messages that have arrived since the last call to the run's history."""
+        """Update the run's history with any user messages that have arrived since the last call."""
         unheard, self._unheard = self._unheard, []
         for words in unheard:
             self._hear(words, work)

@@ -1,4 +1,4 @@
-"""Simulated programs that publish messages and subscribe to them. A subscriber outlives restarts of its node."""
+"""Simulated programs that publish and subscribe to messages. A subscriber outlives restarts of its node."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ def _read(world: World, subscriber: Subscriber, pause: int) -> None:
 
 
 def caught_up(world: World, core: Sequence[Host]) -> bool:
-    """Return True if all subscribers in `core` have been idle for a second, with no new data on their nodes."""
+    """Return True if every subscriber on the hosts in `core` is up to date and has been idle for a second."""
     return all(
         one.version == one.host.process.node.context.replica.version and world.now > one.idle_since + SECOND
         for one in world.subscribers

@@ -1,7 +1,7 @@
-"""A simulated coding agent that asks another project a question, and the control API that executes its calls.
+"""A simulated coding agent that asks another project a question, and the control API that the agent calls.
 
-The agent is stateless, like a model whose history was lost: it repeats the question whenever it is restarted or
-retried.
+The agent is stateless, like a model whose history was lost. After every restart or retry, the agent repeats the
+question.
 """
 
 from __future__ import annotations

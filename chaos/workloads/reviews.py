@@ -116,8 +116,8 @@ def _judge(world: World, action: Judge) -> None:
 def _decide(world: World, action: Judge, owner: Host, verdict: Operation, review: Review) -> None:
     """Send a review decision to the node of the project's owner.
 
-    If `action.cancel_ms` is set, also make the requester cancel the change request, that many milliseconds after the
-    decision. A negative value makes the cancellation come first.
+    If `action.cancel_ms` is set, the requester also cancels the change request. The value is the delay in
+    milliseconds from the decision to the cancellation. A negative value makes the cancellation come first.
     """
 
     def ask(host: Host | None, operation: Operation) -> None:

@@ -1,14 +1,14 @@
 """Simulated agents. They use virtual time instead of CPU, and stop when their node stops.
 
 `Workers` executes the orders of `mesh.protocol.agent_io`. A `Behaviour` determines a run's duration and result.
-Scenarios derive these from their seed, and tests set them explicitly.
+Scenarios derive the duration and result from the seed, while tests set both explicitly.
 
 When a run moves, two files move with it: its progress, and a checksum of that progress. If the two files come from
 different checkpoints, the run returns a wrong result.
 
-A coding agent's run (`RunTask.saves`) also has a history and edits (`chaos.workloads.coding`). The agent saves these
-after each step. It reports them when the run ends for any reason, and again when its node restarts. Before each step,
-it reads its borrower's messages (`chaos.workloads.dialogue`).
+A coding agent's run (`RunTask.saves`) also has a history and edits (`chaos.workloads.coding`). The agent saves both
+after each step. It reports both when the run ends for any reason, and again when the node restarts. Before each step,
+the agent reads its borrower's messages (`chaos.workloads.dialogue`).
 """
 
 from __future__ import annotations
@@ -87,7 +87,7 @@ _RECOVERY = SECOND // 2  # the time to recover a coding agent's work after a sta
 class Payment(NamedTuple):
     """A simulated payment, which is slow and must happen at most once.
 
-    The agent performs it in the same way as a call to `task.once` with a `happened` callback.
+    The agent makes the payment as if by calling `task.once` with a `happened` callback.
     """
 
     takes: int
@@ -156,7 +156,7 @@ class Behaviour(Protocol):
         """
 
     def last_step(self) -> int:
-        """Return how long an agent takes to finish its current step and stop when it is being moved."""
+        """Return how long an agent that is being moved needs to finish its current step and then stop."""
 
     def outcome(self, run: Run) -> RunEnded:
         """Return the final report of a run that has done all its work."""
@@ -529,7 +529,7 @@ class Workers:
             self._site.tell(answer)
 
     def _freeze(self, name: str) -> None:
-        """Stop the named run so that it can move to another node, and make the final copy of its files."""
+        """Stop the run `name` and make the final copy of its files, in preparation for a move to another node."""
         for run in self._of(name):
             if run.order.checkpoint is not None and not run.takes:  # it moves again before it has started
                 self._restore(run, run.order.checkpoint)

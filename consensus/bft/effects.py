@@ -12,7 +12,7 @@ from wire.types import MessageType
 
 @dataclass(frozen=True, slots=True)
 class Store:
-    """Write a record to the vote journal. It must be durable before any later effect sends a message."""
+    """Write a record to the vote journal. The record must be durable before any later effect sends a message."""
 
     record: bytes
 
@@ -36,7 +36,7 @@ class Submit:
 
 @dataclass(frozen=True, slots=True)
 class Decided:
-    """Persist a block that was decided and appended, then announce it to the members that do not vote."""
+    """Persist a newly decided block, then announce the block to the non-voting members."""
 
     block: bytes
     certificate: bytes
@@ -68,7 +68,7 @@ class Convict:
 
 @dataclass(frozen=True, slots=True)
 class Blame:
-    """Report that `swarm` sent a message that no honest replica sends."""
+    """Report that `swarm` sent a message that an honest replica would never send."""
 
     swarm: SwarmId
     error: RemoteError

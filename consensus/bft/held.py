@@ -23,7 +23,10 @@ class Held:
         self._kept: dict[SwarmId, deque[tuple[MessageType, bytes]]] = {}
 
     def add(self, sender: SwarmId, kind: MessageType, body: bytes) -> None:
-        """Buffer a message unless it is a duplicate. If the sender exceeds a limit, drop its oldest messages."""
+        """Buffer a message unless it is a duplicate.
+
+        If the sender exceeds a limit, drop that sender's oldest messages.
+        """
         queue = self._kept.setdefault(sender, deque(maxlen=MAX_MESSAGES))
         if (kind, body) in queue:
             return

@@ -11,8 +11,9 @@
     view change header  = [fed, epoch, new view, committed height, committed hash, prepared view or -1, prepared hash]
     new view header     = [fed, epoch, view, hash of the view change headers]
 
-A vote is a queen key's signature on the core, under the content type of its phase. Anyone can rebuild a COSE_Sign1
-from it and verify that. Headers are complete envelopes. A block is not signed, only its hash.
+A vote is a queen key's signature on the core, under the content type of its phase. Anyone can verify a vote by
+rebuilding its COSE_Sign1 envelope. Headers are complete envelopes. Signatures cover a block's hash rather than the
+block itself.
 """
 
 from __future__ import annotations
@@ -74,7 +75,7 @@ class Vote(Struct, frozen=True, array_like=True):
 
 
 class CertificateNews(Struct, frozen=True, array_like=True):
-    """A message that carries the certificate of a quorum that voted in `phase`."""
+    """A message that carries a certificate, which proves that a quorum voted in `phase`."""
 
     phase: Phase
     certificate: RawCertificate
@@ -120,9 +121,10 @@ class NewView(Struct, frozen=True, array_like=True):
 
 
 class Heard(Struct, frozen=True, array_like=True):
-    """A HEARD message, which sends the receiver its own signed statements about heights that are not decided yet.
+    """A HEARD message, which echoes back statements that the receiver signed about undecided heights.
 
-    The statements are votes, view changes and ballots. The receiver checks that its journal has not lost any.
+    The statements are votes, view changes and ballots. The receiver checks that none of these statements is missing
+    from its journal.
     """
 
     statements: Annotated[tuple[Shown, ...], Meta(max_length=MAX_HEARD)]
@@ -144,12 +146,18 @@ def check_vote(
 
 
 def open_view_change(raw: bytes, federation: bytes, verify: keys.Verify) -> tuple[ViewChangeHeader, PublicKey]:
-    """Return the verified header and its signer's key. Raises RemoteError if it is malformed or forged."""
+    """Verify a header, and return it with the signer's key.
+
+    Raises RemoteError if the header is malformed or forged.
+    """
     return open_statement(raw, ContentType.VIEW_CHANGE, ViewChangeHeader, federation, MAX_HEADER, verify)
 
 
 def open_new_view(raw: bytes, federation: bytes, verify: keys.Verify) -> tuple[NewViewHeader, PublicKey]:
-    """Return the verified header and its signer's key. Raises RemoteError if it is malformed or forged."""
+    """Verify a header, and return it with the signer's key.
+
+    Raises RemoteError if the header is malformed or forged.
+    """
     return open_statement(raw, ContentType.NEW_VIEW, NewViewHeader, federation, MAX_HEADER, verify)
 
 

@@ -69,7 +69,7 @@ class NormalCase:
         self.count(now)
 
     def on_certificate(self, sender: SwarmId, message: CertificateNews, now: Instant) -> None:
-        """Handle a certificate that the leader collected. Raises RemoteError unless a quorum signed it."""
+        """Handle a certificate that the leader collected. Raises RemoteError if it is not signed by a quorum."""
         state = self._state
         if message.phase is Phase.PRE_PREPARE:
             raise ProtocolViolation("certificates are not valid for the PRE_PREPARE phase")
@@ -85,7 +85,8 @@ class NormalCase:
     def count(self, now: Instant) -> None:
         """Count the votes for the open height, and advance if they form a quorum.
 
-        A quorum of PREPAREs in the current view prepares the block. A quorum of COMMITs in any view decides it.
+        A quorum of PREPAREs in the current view prepares the block. A quorum of COMMITs in any view decides the
+        block.
         """
         state = self._state
         if state.entered and state.rules.voted(Phase.COMMIT, state.view, state.height) is None:
@@ -202,7 +203,7 @@ class NormalCase:
         self._accept(core, block, now)
 
     def batch_deadline(self) -> Instant | None:
-        """Return the time until which the leader waits for more transactions.
+        """Return the time at which the leader stops waiting for more transactions.
 
         The ballots on a governance proposal arrive about one consensus round after the proposal itself. By waiting,
         the leader can put the proposal and its ballots into the same block.
@@ -236,8 +237,8 @@ class NormalCase:
     def _draft(self, now: Instant, wall_ms: int) -> bytes | None:
         """Draft the next block, or return None if it is not time to propose one yet.
 
-        The leader normally waits until `batch_deadline` for more transactions. It does not wait if the block closes a
-        governance proposal, or contains a transaction other than a proposal or a ballot.
+        The leader normally waits until `batch_deadline` for more transactions. There is no wait if the block closes a
+        governance proposal. There is also no wait if any transaction in the block is neither a proposal nor a ballot.
         """
         state = self._state
         time_ms = state.chain.clock(now, wall_ms)

@@ -45,7 +45,7 @@ class Pacemaker:
         self.deadline: Instant | None = None
 
     def resize(self, validators: int) -> None:
-        """Set `scale` for an epoch with this many validators."""
+        """Recompute the timeout multiplier `scale` from the number of validators in the epoch."""
         self.scale = 1 + validators // _VALIDATORS_PER_STEP
 
     @property

@@ -4,8 +4,8 @@ Each transaction is validated on arrival, as if the earlier pending transactions
 ballot go into the same block as its proposal. A ballot that arrives before its proposal is set aside ("parked") until
 the proposal reaches the pool or the chain.
 
-After each block, the pool validates all its transactions again. It drops those that are now on the chain or have
-become invalid, so that no replica waits for them.
+After each block, the pool validates all its transactions again. Transactions that are now on the chain or have become
+invalid are dropped, so that no replica keeps waiting for them.
 """
 
 from __future__ import annotations
@@ -65,8 +65,8 @@ class Pool:
         """Add a transaction. A duplicate is ignored.
 
         Raises:
-            RemoteError: it is not valid for any later block.
-            Overloaded: the pool is full, or its member has reached the hourly growth limit.
+            RemoteError: the transaction is not valid for any later block.
+            Overloaded: the pool is full, or the transaction's member has reached the hourly growth limit.
         """
         digest = sha256(tx)
         if digest in self._waiting or digest in self._parked:
@@ -102,7 +102,7 @@ class Pool:
         self._unpark(wall_ms)
 
     def remove(self, tx: bytes) -> None:
-        """Drop a transaction that was ordered or can never be ordered."""
+        """Drop a transaction that is already in a block, or can never be included in one."""
         if self._waiting.pop(sha256(tx), None) is not None:
             self._count(tx, decode_tx(tx), -1)
 
@@ -139,7 +139,7 @@ class Pool:
         return None
 
     def _check_growth(self, tx: bytes, body: TxBody, wall_ms: int) -> None:
-        """Raises Overloaded if `tx` and the pending transactions would exceed their member's growth limit."""
+        """Raise Overloaded if `tx`, plus the same member's pending transactions, would exceed the growth limit."""
         added = added_by(body, len(tx))
         if added is None:
             return
@@ -148,7 +148,7 @@ class Pool:
             raise Overloaded("this swarm has reached its hourly limit for data added to the chain: try again later")
 
     def _count(self, tx: bytes, body: TxBody, sign: int) -> None:
-        """Update the byte counts when `tx` enters (`sign` 1) or leaves (-1) the pool."""
+        """Update the pool's byte counts. `sign` is 1 if `tx` is being added, and -1 if it is being removed."""
         self._bytes += sign * len(tx)
         added = added_by(body, len(tx))
         if added is not None:
@@ -164,7 +164,7 @@ class Pool:
         self._parked[digest] = ballot
 
     def _unpark(self, wall_ms: int) -> None:
-        """Move parked ballots into the pool once their proposal is known."""
+        """Move ballots that arrived early into the pool, once the proposal that they refer to is known."""
         for digest, ballot in list(self._parked.items()):
             if self._known(ballot.proposal):
                 del self._parked[digest]

@@ -9,13 +9,13 @@
     again the block that may have been decided.
 
 The replica does no I/O. It takes messages and the time, and returns effects in the order in which they must run.
-`SafetyRules` decides what it may sign, and the chain validates blocks. `NormalCase` runs the three phases, and
-`Views` runs view changes. With more than `all_to_all` validators, votes go only to the leader, which broadcasts
+`SafetyRules` decides what the replica may sign, and the chain validates blocks. `NormalCase` runs the three phases,
+and `Views` runs view changes. With more than `all_to_all` validators, votes go only to the leader, which broadcasts
 certificates.
 
-If a message is for an earlier height or epoch, the replica sends the blocks that the sender lacks. If it is for a
-later height or epoch, the replica requests blocks from the sender. A message that cannot be validated yet waits in a
-bounded buffer.
+If a message is for an earlier height or epoch, the replica sends the blocks that the sender lacks. If a message is
+for a later height or epoch, the replica requests blocks from the sender. A message that cannot be validated yet waits
+in a bounded buffer.
 """
 
 from __future__ import annotations
@@ -118,7 +118,7 @@ class Replica:
         return self._state.rules.records()
 
     def leader(self, ahead: int = 0) -> Validator:
-        """Return the leader of the open height in the current view, or `ahead` views later."""
+        """Return the leader for the next block, in the view numbered `self.view + ahead`."""
         return self._state.leader(ahead)
 
     def waits_for(self, tx: bytes, time_ms: int) -> bool:
@@ -130,7 +130,7 @@ class Replica:
     def heard_of(self, peer: SwarmId) -> list[bytes]:
         """Return the view change and votes that `peer` signed at undecided heights.
 
-        They are echoed back to `peer` in a HEARD message, so that it can detect votes missing from its journal.
+        These statements are echoed back in a HEARD message, so that `peer` can detect votes missing from its journal.
         """
         return [*self._views.change_of(peer), *self._state.votes.of(peer)][:MAX_HEARD]
 
@@ -167,7 +167,7 @@ class Replica:
             pool.remove(tx)
 
     def receive(self, sender: SwarmId, message: MessageType, body: bytes, now: Instant, wall_ms: int) -> list[Effect]:
-        """Handle a message from `sender`. A message that no honest replica sends yields a `Blame` effect."""
+        """Handle a message from `sender`. Emit `Blame` if an honest replica would never send that message."""
         self._follow(now, wall_ms)  # never validate or sign against an outdated height
         if self.voting:
             try:
@@ -274,7 +274,7 @@ class Replica:
         state.pool.renew(state.chain.clock(now, wall_ms))
 
     def _process_held(self, now: Instant, wall_ms: int) -> None:
-        """Retry the buffered messages if the replica's height or view has changed, or its view has started.
+        """Retry the buffered messages if the height or view has changed, or if a view change has completed.
 
         If a buffered message turns out to be invalid, it is dropped. Its sender is not penalized, because this
         replica's state has changed since the message was sent.
@@ -301,12 +301,13 @@ class Replica:
     def _repeat(self, now: Instant) -> None:
         """Retransmit this replica's messages when nothing has been decided for a while.
 
-        Overdue transactions are also forwarded to the leader, which may not have received them. Otherwise this
-        replica could time out waiting for such a transaction and leave the view alone, so its vote would be lost.
+        Overdue transactions are also forwarded to the leader, in case the leader never received them. Without
+        forwarding, this replica could time out waiting for such a transaction and be the only one to leave the view.
+        The view would then lose this replica's vote.
 
         A VIEW_CHANGE can carry a block, so broadcasting it is expensive. Every retransmission goes to the leader,
-        which needs the message to start the view. The other replicas only count view changes, so they receive it at
-        increasing intervals.
+        which needs the message to start the view. The other replicas only count view changes, so they receive the
+        retransmissions at increasing intervals.
 
         With many voters, votes are throttled in the same way, and the first retransmission to all voters is delayed.
         If every voter kept resending to every other, a slow round would become even slower.

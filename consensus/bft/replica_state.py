@@ -1,6 +1,6 @@
 """The state that the parts of a replica share: its position, the received votes and the pending effects.
 
-`NormalCase` and `Views` read and write it. `Replica` resets it at each new height and epoch.
+`NormalCase` and `Views` read and write this state. `Replica` resets the state at each new height and epoch.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ class ReplicaConfig:
     pool_bytes: int = 16 * 1024 * 1024
 
     def pause(self, size: int) -> int:
-        """Return the retransmission interval for `size` bytes. It grows with size to avoid saturating slow links."""
+        """Return the retransmission interval for `size` bytes. Larger messages wait longer, to spare slow links."""
         return self.repeat * (1 + size // RETRANSMIT_STEP_BYTES)
 
 
@@ -122,7 +122,7 @@ class ReplicaState:
         )
 
     def leader(self, ahead: int = 0) -> Validator:
-        """Return the leader of the open height in the current view, or `ahead` views later."""
+        """Return the leader for the next block, in the view numbered `self.view + ahead`."""
         return self.validators.leader(self.view + ahead, self.height)
 
     def forced(self) -> Digest | None:

@@ -9,7 +9,7 @@
 
 A slot is (phase, view, height) within an epoch. Each message comes with its journal record (`Signed`), which must be
 on disk before the message is sent. A second request for the same slot returns the same bytes and no record. After a
-restart `restore` reads the records back, so a process that was killed cannot sign a conflicting message.
+restart, `restore` reads the records back, so a process that was killed cannot sign a conflicting message.
 
 `SafetyRules` does not trust its caller. A request that violates these rules indicates a local bug, and stops the
 node.
@@ -61,7 +61,7 @@ class VoteRecord(Struct, frozen=True, array_like=True, forbid_unknown_fields=Tru
 class Signed:
     """A signed message and its journal record.
 
-    `record` must be persisted before the message is sent. It is None if it has already been persisted.
+    `record` must be persisted before the message is sent. If the record has already been persisted, `record` is None.
     """
 
     message: MessageType
@@ -83,7 +83,7 @@ class Lock:
 
 
 class SafetyRules:
-    """Signs one replica's consensus messages and records them, so that it never signs conflicting ones."""
+    """Signs and records one replica's consensus messages, and ensures that the signed messages never conflict."""
 
     def __init__(self, key: keys.SigningKey, federation: bytes, me: SwarmId) -> None:
         self._key = key
@@ -109,7 +109,10 @@ class SafetyRules:
             self.epoch = epoch
 
     def decided(self, height: int) -> None:
-        """Discard the lock and the votes up to the decided `height`, and sign no more votes at those heights."""
+        """Mark `height` as decided, and discard the lock.
+
+        Votes at or below `height` are discarded too, and no more votes are signed at those heights.
+        """
         self._decided = max(self._decided, height)
         self._votes = {slot: vote for slot, vote in self._votes.items() if slot[2] > height}
         self._records = {slot: record for slot, record in self._records.items() if not self._obsolete(slot, height)}
@@ -194,7 +197,7 @@ class SafetyRules:
     def new_view(
         self, view: int, changes: tuple[bytes, ...], certificate: bytes | None, block: bytes | None
     ) -> Signed:
-        """Sign the NEW_VIEW that starts `view`, as its leader."""
+        """Sign the NEW_VIEW that starts `view`. This replica must be the view's leader."""
         if view in self._new_views:
             return _without_record(self._new_views[view])
         assert view == self.view, "a leader can only send NEW_VIEW for its current view"
@@ -214,7 +217,10 @@ class SafetyRules:
     # the journal
 
     def restore(self, records: Iterable[bytes], epoch: int, height: int) -> int:
-        """Load the records signed in `epoch` above `height`. Return the number of unreadable records."""
+        """Load the journal records of `epoch`, except votes at or below `height`.
+
+        Return the number of unreadable records.
+        """
         self.begin_epoch(epoch)
         self.decided(height)
         lost = 0

@@ -3,10 +3,10 @@
     base    the highest decided height that a quorum's view changes report; a replica below it fetches blocks first
     forced  among the view changes at base, the block prepared at base + 1 in the highest view
 
-A quorum of view changes shares an honest replica with every quorum that may have decided a block at base + 1. That
-replica's view change names the block, and no later view can have prepared another. So a block that may already have
-been decided is always the forced block (Castro and Liskov, "Practical Byzantine Fault Tolerance", OSDI 1999, §4.4,
-for one height in flight).
+Suppose that a quorum decided a block at base + 1. Any quorum of view changes then includes an honest replica that
+voted for that block. That replica's view change names the block, and no later view can have prepared a different
+block. So a block that may already have been decided is always the forced block (Castro and Liskov, "Practical
+Byzantine Fault Tolerance", OSDI 1999, §4.4, for one height in flight).
 """
 
 from __future__ import annotations
@@ -96,7 +96,7 @@ class ViewChangeRules:
         )
 
     def check_lock(self, change: Change) -> None:
-        """Verify that a view change that claims a lock includes the lock's certificate and block.
+        """If a view change claims a lock, verify the attached certificate and block.
 
         Raises RemoteError if either is missing or invalid.
         """
@@ -108,7 +108,7 @@ class ViewChangeRules:
         self._check_prepared(header, change.certificate, change.block)
 
     def plan(self, changes: Iterable[Change]) -> NewViewPlan:
-        """Compute the base and the forced block from a quorum of view changes."""
+        """From a quorum of view changes, compute the highest decided height and the block to propose again."""
         changes = list(changes)
         base = max(change.header.committed_height for change in changes)
         locked = [c for c in changes if c.header.committed_height == base and c.header.prepared_view != NOTHING]

@@ -52,8 +52,8 @@ class Views:
     def give_up(self, now: Instant) -> None:
         """Handle a view timeout by moving to the next view.
 
-        If a view change is already in progress, the replica moves on only once a quorum has reached the view that it
-        is changing to. Without this rule, a partitioned replica would run many views ahead, and could not vote until
+        If a view change is already in progress, the replica moves on only after a quorum has reached the target view
+        of that change. Without this rule, a partitioned replica would run many views ahead, and could not vote until
         the other replicas caught up.
         """
         state = self._state
@@ -67,7 +67,8 @@ class Views:
 
         This happens if the replica joined the view through a NEW_VIEW, voted, and then restarted. It is possible that
         no replica still has that NEW_VIEW, so waiting for it could take forever. On a timeout, this replica must
-        therefore send a VIEW_CHANGE for the next view, which the other replicas need in order to start that view.
+        therefore send a VIEW_CHANGE for the next view, because the other replicas need that message in order to start
+        the view.
         """
         return self._state.me not in self._changes
 
@@ -147,7 +148,8 @@ class Views:
     def _usable(self, change: Change) -> bool:
         """Whether a view change can go into a NEW_VIEW for the current view.
 
-        It must request that view, and this replica must have every block that it reports as decided.
+        The view change must request the current view. This replica must also have every block that the view change
+        reports as decided.
         """
         height = change.header.committed_height
         return change.header.new_view == self._state.view and height <= self._state.chain.height
@@ -183,12 +185,12 @@ class Views:
     # informing other replicas
 
     def change_of(self, swarm: SwarmId) -> list[bytes]:
-        """Return the signed header of a validator's pending view change in a one-item list, or [] if it has none."""
+        """Return a list with the signed header of a validator's pending view change, or [] if none is pending."""
         change = self._changes.get(swarm)
         return [] if change is None else [change.raw]
 
     def _answer(self, peer: SwarmId, now: Instant) -> None:
-        """Send the NEW_VIEW to a peer that requests a view that has already started.
+        """If a peer requests a view that has already started, reply with the NEW_VIEW.
 
         This is rate-limited, because a NEW_VIEW can carry a block.
         """

@@ -1,10 +1,10 @@
 """Detects votes that this replica signed but that are missing from its journal.
 
 A disk that was rolled back, for example by a hypervisor, looks intact. The replica cannot tell that votes are
-missing, and could vote twice. To detect this, each peer that connects sends a HEARD message. It contains the
-statements about undecided heights that the peer has received from this replica. The statements carry the replica's
-signature and cannot be forged, so if even one is missing from the journal, data was lost. Statements about decided
-heights or earlier epochs no longer bind the replica.
+missing, and could vote twice. To detect this, each peer that connects sends a HEARD message. The message contains
+statements that the peer previously received from this replica, about heights that are still undecided. The statements
+carry the replica's signature and cannot be forged, so if even one is missing from the journal, data was lost.
+Statements about decided heights or earlier epochs no longer bind the replica.
 
 This module only detects the loss. The node then makes the replica abstain until a later epoch (`Replica.abstain`).
 """

@@ -56,7 +56,8 @@ class VoteBook:
     def add(self, phase: Phase, core: Core, voter: SwarmId, signature: bytes) -> Contradiction | None:
         """Record a verified vote.
 
-        If it conflicts with the voter's earlier vote, discard it and return both as evidence.
+        If the vote conflicts with an earlier vote from the same voter, discard the new vote and return both votes as
+        evidence.
         """
         slot_votes = self._slots.setdefault((phase, core.view, core.height), _SlotVotes())
         if voter in slot_votes.cores:

@@ -2,11 +2,11 @@
 
     ACTIONS[name] = Action(subject, layout, effect)
 
-An action's details are its arguments, as a map with text keys. Users see them as JSON, and a signed proposal contains
-them as deterministic CBOR. Swarms are identified by their hex IDs.
+An action's details are its arguments, as a map with text keys. Details are shown to users as JSON, and are encoded in
+a signed proposal as deterministic CBOR. Swarms are identified by their hex IDs.
 
-Details are validated against the layout when a proposal is created or received, and against the chain state when it
-is approved. An action may have become impossible by then, for example because the member that it affects was
+Details are validated against the layout when a proposal is created or received, and against the chain state when the
+proposal is approved. An action may have become impossible by then, for example because the member that it affects was
 expelled. The state is then left unchanged, and the proposal's outcome gives the reason.
 
 A proposal with the subject CUSTOM carries a user-defined action, whose details are any JSON object. This module
@@ -101,7 +101,7 @@ class SetPriority:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Admit:
-    """Admit the swarm that `certificate` identifies as a learner. `inviter` is the member that vouches for it.
+    """Admit a swarm as a learner. `certificate` identifies the swarm, and `inviter` is the member vouching for it.
 
     `fleet` is true if the swarm has proven that it knows the fleet's shared secret. Such a member can later be
     removed for being unreachable (see `consensus.governance.autopilot`).
@@ -148,7 +148,10 @@ class SetParameter:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SetPolicy:
-    """Limit what a swarm may request from others. Without `swarm`, set the default policy. None means no limit."""
+    """Limit what a swarm may request from other members.
+
+    If `swarm` is omitted, the action sets the default policy. Setting a limit to None disables that limit.
+    """
 
     swarm: SwarmHex | None = None
     max_agents: Annotated[int, Meta(ge=0, le=100_000)] | None = None
@@ -254,8 +257,8 @@ def _expel(context: ActionContext, details: Expel) -> Changed:
 def _expelled_with(context: ActionContext, details: Expel) -> list[Member]:
     """Return the target of an expulsion, then its direct and indirect invitees.
 
-    The result contains only current members and expired workers. Expired workers are included because they could be
-    readmitted later unless they are expelled too.
+    The result contains only current members and expired workers. Expired workers must be expelled too, because they
+    could otherwise be readmitted later.
     """
     first = SwarmId(bytes.fromhex(details.swarm))
     group = with_invitees(context.membership, first, context.creator)
@@ -267,7 +270,7 @@ def _expelled_with(context: ActionContext, details: Expel) -> list[Member]:
 def continues_next_block(context: ActionContext, details: Details) -> bool:
     """Whether an approved action has more work to do in the next block.
 
-    This happens when a member is expelled together with its invitees, because each block removes only one voter.
+    Each block removes only one voter, so expelling a member together with its invitees can take several blocks.
     """
     return isinstance(details, Expel) and details.with_invited and bool(_expelled_with(context, details))
 
@@ -492,7 +495,7 @@ def check_rules(body: ProposalBody, version: int) -> None:
 
 
 def parameter_changed(params: Params, change: SetParameter) -> Params:
-    """Return `params` with `change` applied. Raises UsageError, which names the parameter and its rule."""
+    """Return `params` with `change` applied. Raises UsageError if the parameter or its value is invalid."""
     names = [name for name in Params.__struct_fields__ if name != "profile"]
     if change.name not in names:
         raise UsageError(

@@ -1,7 +1,7 @@
 """The actions with which a fleet maintains its membership: replacing voters, and expiring and readmitting workers.
 
-These actions are ordinary proposals. The chain cannot tell which machines are running, so it leaves that judgement to
-the voters, and enforces only the rules that it can verify itself. For example, only a non-voting member that joined
+These actions are ordinary proposals. The chain cannot tell which machines are running, so the voters make that
+judgement. The chain enforces only the rules that it can verify. For example, only a non-voting member that joined
 with the fleet secret can expire.
 """
 
@@ -44,7 +44,7 @@ class ReplaceVoter:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ExpireWorkers:
-    """Remove each member in `swarms`, provided that it has no vote and joined with the fleet secret."""
+    """Remove the workers in `swarms`. Only non-voting members that joined with the fleet secret are removed."""
 
     swarms: _Workers
 
@@ -62,8 +62,9 @@ class RestoreMajority:
 
     `voters` is the `voters_digest` of the current voters.
 
-    The action has no effect if the `quorum` parameter is `byzantine` when the proposal is approved. This makes it
-    safer than proposing `quorum = auto`, which also recomputes the rule but would overwrite a `byzantine` setting.
+    The action has no effect if the `quorum` parameter is `byzantine` when the proposal is approved. The action is
+    therefore safer than proposing `quorum = auto`. That proposal also recomputes the rule, but would overwrite a
+    `byzantine` setting.
     """
 
     voters: _Digest
@@ -132,7 +133,7 @@ def readmit_workers(membership: Membership, details: ReadmitWorkers) -> Membersh
 
 
 def can_return(membership: Membership, swarm: SwarmId) -> bool:
-    """Whether `swarm` is an expired worker, and no other member has taken its name or one of its nodes."""
+    """Whether `swarm` is an expired worker whose name and nodes are not in use by another member."""
     if not membership.has_expired(swarm):
         return False
     try:

@@ -3,10 +3,10 @@
     proposal = [fed, proposal id, proposer, term, subject, action, details, created_ms, deadline_ms]
     ballot   = [fed, proposal id, proposal hash, voter, term, choice, weight, reasoning]
 
-Both are sealed by the queen key of (swarm, term). `details` is a deterministic CBOR map in the layout of its action
-(`consensus.governance.actions`), or JSON if the subject is CUSTOM (`consensus.governance.custom`). The hash of a
-proposal is the hash of its envelope as received. A ballot's `weight` is only informational: the tally takes weights
-from the epoch's validator set.
+Both messages are signed with the queen key for the given swarm and term. `details` is a deterministic CBOR map in the
+layout of its action (`consensus.governance.actions`), or JSON if the subject is CUSTOM
+(`consensus.governance.custom`). The hash of a proposal is the hash of its envelope as received. A ballot's `weight`
+is only informational: the tally takes weights from the epoch's validator set.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ ProposalId = bytes  # 16 random bytes, chosen by the proposer
 
 
 class Subject(StrEnum):
-    """The category of a proposal, which determines how much voting weight is required to approve it."""
+    """The category of a proposal. The category determines how much voting weight is required for approval."""
 
     RESOURCE_ALLOCATION = "RESOURCE_ALLOCATION"
     PRIORITY_CHANGE = "PRIORITY_CHANGE"
@@ -107,7 +107,7 @@ def seal_proposal(body: ProposalBody, key: keys.SigningKey) -> bytes:
 
 
 def open_proposal(raw: bytes, federation: bytes, verify: keys.Verify) -> tuple[Proposal, bytes]:
-    """Return the verified proposal and its signer's key. Raises RemoteError if it is malformed or forged."""
+    """Return the verified proposal and its signer's key. Raises RemoteError for a malformed or forged proposal."""
     body, key = open_statement(raw, ContentType.PROPOSAL, ProposalBody, federation, MAX_PROPOSAL, verify)
     return Proposal(body, raw), key
 
@@ -127,5 +127,5 @@ def seal_ballot(body: BallotBody, key: keys.SigningKey) -> bytes:
 
 
 def open_ballot(raw: bytes, federation: bytes, verify: keys.Verify) -> tuple[BallotBody, bytes]:
-    """Return the verified ballot and its signer's key. Raises RemoteError if it is malformed or forged."""
+    """Return the verified ballot and its signer's key. Raises RemoteError for a malformed or forged ballot."""
     return open_statement(raw, ContentType.BALLOT, BallotBody, federation, MAX_BALLOT, verify)

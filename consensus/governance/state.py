@@ -1,9 +1,9 @@
 """The governance state: open proposals with their ballots, outcomes, parameters and policies.
 
-It is immutable, and is part of the state that each block passes to the next. Every collection in it is bounded.
-Eviction depends only on hashed data, so a node that starts from a snapshot (`consensus.snapshot`) evicts the same
-entries as a node that replayed every block. Outcomes and directives are evicted oldest first. Priorities are evicted
-in the sort order of their targets.
+The governance state is immutable, and is part of the chain state that each block passes to the next. All its
+collections are bounded. Eviction depends only on hashed data, so a node that starts from a snapshot
+(`consensus.snapshot`) evicts the same entries as a node that replayed every block. Outcomes and directives are
+evicted oldest first. Priorities are evicted in the sort order of their targets.
 """
 
 from __future__ import annotations
@@ -55,8 +55,8 @@ class Outcome:
     """The result of a proposal. `void` explains why an approved action had no effect, and is otherwise empty.
 
     The state hash depends on whether `void` is empty, but not on its text. The text is still stored in snapshots and
-    decision files, and is recomputed when a decision file is verified. So if you reword an error that an action can
-    raise, decision files from other releases that contain the error will fail verification.
+    decision files, and is recomputed when a decision file is verified. Do not reword an error that an action can
+    raise: decision files that contain the old wording would then fail verification.
     """
 
     proposal: Proposal
@@ -85,7 +85,7 @@ _NO_LIMITS = Policy()
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Directive:
-    """An approved decision to allocate agents or pre-empt a lease, which the affected swarms carry out."""
+    """An approved decision to allocate agents or pre-empt a lease. The affected swarms carry out the decision."""
 
     action: str
     details: bytes
@@ -158,15 +158,15 @@ class GovernanceState:
         return sorted(self.open.values(), key=lambda entry: (entry.height, entry.proposal.id))
 
     def policy_of(self, swarm: SwarmId) -> Policy:
-        """Return a swarm's own policy, falling back to the default policy and then to one without limits."""
+        """Return a swarm's own policy, or else the default policy. If neither is set, return an unlimited policy."""
         return self.policies.get(swarm) or self.policies.get(None) or _NO_LIMITS
 
     def write_limit(self, swarm: SwarmId) -> tuple[int, int] | None:
         """Return the position in a swarm's log after which its shared writes are ignored, or None if unlimited.
 
-        The position is a (term, sequence number) pair. A policy that revokes write permission records in `positions`
-        how far each swarm's log had reached. If the swarm is not listed there, it joined after the policy was set,
-        and all of its writes are ignored. A policy with no `positions` at all was created before write limits
+        The position is a (term, sequence number) pair. A policy that revokes write permission stores each swarm's log
+        position at that time in `positions`. A swarm that is not listed in `positions` joined after the policy was
+        set, and all of its writes are ignored. A policy with no `positions` at all was created before write limits
         existed, and imposes no limit.
         """
         policy = self.policy_of(swarm)
@@ -249,7 +249,10 @@ def unknown_rules(decided: int, known: int) -> str:
 
 
 def check_version(what: str, since: int, version: int) -> None:
-    """Raise ProtocolViolation if the feature `what`, added in rules version `since`, is missing from `version`."""
+    """Check that rules version `version` supports the feature `what`.
+
+    `since` is the rules version that added the feature. Raises ProtocolViolation if `version` is older.
+    """
     if version < since:
         raise ProtocolViolation(
             f"{what} requires rules version {since}, but the federation uses version {version}: run `zenmesh"

@@ -1,4 +1,4 @@
-"""A copy-on-write mapping for the chain state, which caches the encoding of each row.
+"""A copy-on-write mapping for the chain state. The mapping caches the encoding of each row.
 
     table = Table(row_of)                 # `row_of(key, value)` gives an entry's hashed form
     later = table.put(key, value)         # returns a copy: never change a table in place

@@ -4,7 +4,8 @@
 
 FEDERATION_POLICY uses the epoch's quorum rule, and τ is one half for the other subjects. Voters and weights
 come from the epoch of the block in which the ballots are counted, so the ballot of a departed member no longer
-counts. The target of an expulsion neither votes nor counts. ABSTAIN reduces the outstanding weight.
+counts. The target of an expulsion cannot vote, and its weight is excluded from the total W. ABSTAIN reduces the
+outstanding weight.
 """
 
 from __future__ import annotations
@@ -39,7 +40,7 @@ class Tally:
 
     @property
     def outstanding(self) -> int:
-        """The weight that has not voted yet."""
+        """The total weight of the voters that have not voted yet."""
         return self.total - self.approve - self.reject - self.abstain
 
 
