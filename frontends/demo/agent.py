@@ -30,7 +30,7 @@ Lines = list[list[str]]  # the words of each line of a file
 def index(directory: Path, tell: Callable[[float, str], None], kept: Path | None = None) -> dict[str, object]:
     """Index all files under `directory`.
 
-    The `tell` callback receives progress updates. `kept` is a directory in which each file's words are cached.
+    The `tell` callback receives progress updates. `kept` is a directory for caching the words found in each file.
     """
     files = sorted(path for path in directory.rglob("*") if path.is_file())
     places: dict[str, list[tuple[str, int]]] = {}

@@ -55,7 +55,7 @@ class Story:
         self.steps.append({"step": text, "seconds": round(time.monotonic() - began, 3)})
 
     def type(self, swarm: Swarm, line: str, *, quiet: bool = False, status: int = 0) -> None:
-        """Show a command line, and run it against the node of `swarm`.
+        """Display a command, and run it on the node of `swarm`.
 
         Raises Unavailable if the command's exit status differs from the expected `status`.
         """
@@ -117,7 +117,7 @@ def _own_environment(directory: Path) -> Iterator[None]:
 
 
 def missing() -> list[str]:
-    """List the requirements for running a coding agent that this machine does not meet, each with a suggested fix."""
+    """List what this machine is missing to run a coding agent. Each item includes a suggested fix."""
     sandbox = find_sandbox()
     remedy = sandbox_remedy(sandbox.problem, is_installed=sandbox.is_installed, reloads=False)
     return [f"{sandbox.problem}: {remedy}"] * bool(sandbox.problem) + [NO_GIT] * (not shutil.which("git"))

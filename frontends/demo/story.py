@@ -45,8 +45,8 @@ def run_demo(count: int, keep: bool, *, aloud: bool) -> dict[str, Any]:
 def run_web_demo(count: int, keep: bool, *, aloud: bool, ready: Callable[[dict[str, Any]], None]) -> None:
     """Run tasks continuously and serve two web UIs until a signal arrives. `ready` is called with the login links.
 
-    The first swarm runs a plan. The second swarm owns the service that the plan changes, and the user reviews that
-    change in its web UI.
+    The first swarm runs a plan. The plan changes a service that belongs to the second swarm. The user reviews that
+    change in the second swarm's web UI.
     """
     story = Story(aloud)
     if not shutil.which("git"):

@@ -132,7 +132,7 @@ class Bridge:
 
     @contextmanager
     def _part(self) -> Iterator[None]:
-        """Turn an error in one part of a round into a warning, so that the remaining parts still run.
+        """Report an error in this block as a warning, so that the rest of the sync round still runs.
 
         NotRunning is not caught, and ends the round.
         """

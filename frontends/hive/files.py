@@ -73,7 +73,7 @@ def read_json(path: Path, kind: type[T]) -> T:
 def replace_if_unchanged(path: Path, old: bytes | None, new: bytes) -> None:
     """Replace a file's contents with `new`, but only if they are still equal to `old`.
 
-    claude-flow rewrites the file in place without taking a lock, and its writes must not be lost. This function
+    claude-flow rewrites the file in place without taking a lock, and those writes must not be lost. This function
     therefore keeps a hard link to the old file while it swaps in the new one. If claude-flow wrote to the old file
     during the swap, the old file is restored.
     """

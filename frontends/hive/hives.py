@@ -49,7 +49,7 @@ class Hive(ABC):
     def entries(self) -> list[Entry]:
         """Return the entries that the hive stored, oldest first. Entries written by the bridge are excluded.
 
-        A key can occur more than once. In that case, its last entry is the current one.
+        A key can occur more than once. In that case, the last entry with that key is the current one.
         """
         found = [entry for store in self.stores for entry in store.entries() or () if not entry.ours]
         found.sort(key=lambda entry: entry.written_ms)
@@ -89,7 +89,7 @@ class _Config(Struct):
 
 
 class ClaudeFlow(Hive):
-    """A hive of claude-flow 2, which keeps swarms, agents and decisions in one database."""
+    """A claude-flow 2 hive. It stores its swarms, agents and decisions in one database."""
 
     kind = "claude-flow 2"
     MAIN = ".hive-mind/hive.db"
@@ -198,7 +198,7 @@ class _Tasks(Struct):
 
 
 class Ruflo(Hive):
-    """A hive of ruflo 3, which keeps agents and decisions in JSON files."""
+    """A ruflo 3 hive. It stores its agents and decisions in JSON files."""
 
     kind = "ruflo 3"
     MAIN = ".claude-flow/hive-mind/state.json"

@@ -45,7 +45,7 @@ class Journal:
         self._execute("INSERT OR REPLACE INTO answers VALUES (?, ?)", id_, json.dumps(answer))
 
     def prune(self, stored: Iterable[str], now: float) -> None:
-        """Delete the responses to requests that the hive removed from its memory over `KEEP_S` seconds ago.
+        """Delete each response whose request has been gone from the hive's memory for over `KEEP_S` seconds.
 
         `stored` lists the requests that are still in the hive's memory. Their responses must be kept, because the
         bridge would treat a request without a response as new and execute it again.

@@ -1,8 +1,9 @@
 """Executes the requests that the hive stores in its memory, each exactly once.
 
 A request's ID is the hash of its key and text. The request is recorded as BEGUN in the journal before it is sent to
-the node. After a crash in that state, a task is recovered by its idempotency key and a plan by its name. Other
-operations have no idempotency key, so they are not repeated, and their outcome is reported to the hive as unknown.
+the node. If the bridge crashes at that point, it finds a submitted task again by its idempotency key, and a plan by
+its name. Other operations have no idempotency key, so they are not repeated. Their outcome is reported to the hive as
+unknown.
 """
 
 from __future__ import annotations
@@ -123,7 +124,7 @@ class Requests:
         self._pruned = 0.0
 
     def answers(self, requests: Mapping[str, str]) -> dict[str, Answer]:
-        """Return the responses that the journal has recorded for `requests`, by request key."""
+        """Map the key of each request in `requests` to its response in the journal, if it has one."""
         return {key: answer for key, text in requests.items() if (answer := self._journal.get(_id_of(key, text)))}
 
     def advance(self, key: str, text: str) -> None:
@@ -248,7 +249,7 @@ class Requests:
     def _own_task(self, id_: str) -> Task:
         """Return the task with this ID. Raises UsageError if this hive did not submit it.
 
-        The hive must not access the user's other tasks, which may contain other repositories.
+        The hive must not access the user's other tasks, because they may contain files from other repositories.
         """
         task = self._node.task(id_)
         if self._journal.get(task.info["key"]) is None:

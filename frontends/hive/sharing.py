@@ -48,7 +48,7 @@ class Sharing:
     def publish_global(self, entries: Sequence[Entry]) -> set[Entry]:
         """Write the entries of the hive's global namespace to the federation's shared memory.
 
-        Return the entries whose keys were written successfully.
+        Return the entries that were written successfully.
         """
         stored = [entry for entry in entries if entry.namespace == GLOBAL]
         newest = {entry.key: entry.value for entry in stored}

@@ -41,9 +41,9 @@ class Consent(BaseModel):
 
 
 def consent_form(question: str, client: str) -> Elicit[Consent]:
-    """Return a form that shows the whole of `question` in the MCP client with the given name.
+    """Return a consent form that displays `question` in full. `client` is the name of the MCP client.
 
-    Claude Code truncates a form's message to four lines, and does not wrap them. A longer question is therefore
+    Claude Code truncates a form's message to four lines, and does not wrap long lines. A longer question is therefore
     shown in fields, which the user can scroll through. Each field has only one option, so it cannot be edited.
     """
     if not client or all(preset.truncating_mcp_client != client for preset in PRESETS.values()):
@@ -75,8 +75,8 @@ async def _ask(form: Elicit[Consent], context: Context) -> Elicit[Consent] | Con
     If the protocol version does not let the server send requests, `form` itself is returned, and the `mcp` package
     presents it to the user.
 
-    A client may accept a form without sending any `content`. MCP allows this, but the `mcp` package rejects it, so
-    this function treats it as accepting the form's default values.
+    A client may accept a form without sending any `content`. MCP allows such a response, but the `mcp` package
+    rejects it. This function treats the response as accepting the form's default values.
     """
     if context.session.can_send_request:  # before MCP 2026-07-28
         answer = await context.session.elicit_form(

@@ -85,7 +85,7 @@ def make_server(target: str | None, credentials: str | None, root: Path, no_sett
 
 
 def _call_for_user(node: Client, conversation: str, no_settings: bool, operation: str, fields: Json) -> Json:
-    """Send a `ProjectTools` call to the node, with the restrictions from the user's settings file applied.
+    """Apply the restrictions in the user's settings file to a `ProjectTools` call, and send it to the node.
 
     This is only used for the user's own agent. Calls from a lent agent are restricted by the settings of its task.
     """

@@ -200,8 +200,8 @@ class Tools:
     def _request(self, task: str) -> dict[str, Any] | None:
         """Return the change request that a task belongs to, or None if there is none.
 
-        The caller reports the request's outcome to the model, so this also removes the outcome from the user's inbox.
-        The outcome stays in the inbox if the request was made from a conversation.
+        This also removes the request's outcome from the user's inbox, because the caller reports the outcome to the
+        model. Requests that were made from a conversation are not removed.
         """
         try:
             (row,) = self._node.call("request/sent", {"request": task})["requests"]
@@ -323,8 +323,8 @@ class Tools:
     def _own_turn(self, name: str) -> Task:
         """Return the task with the ID `name`, after checking that the MCP tools are allowed to use it.
 
-        The tools must never send files from outside the MCP server's directory, so any files that the task sent must
-        have come from that directory. The last turn of the task's conversation is checked too, because continuing the
+        The tools must never send files from outside the MCP server's directory. A task is therefore rejected if its
+        files came from anywhere else. The last turn of the task's conversation is checked too, because continuing the
         conversation would resend that turn's repository.
         """
         task = self._node.task(name)

@@ -1,4 +1,4 @@
-"""Describes a change request in one line, for its requester or for the project's owner."""
+"""Formats a one-line summary of a change request, to show to the requester or the project's owner."""
 
 from __future__ import annotations
 

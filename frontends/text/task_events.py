@@ -47,8 +47,8 @@ class _Call:
 class EventView:
     """Consumes one task's events in order, and returns the rows to print.
 
-    If `styled` is true, the rows are formatted for a terminal. If `live` is true, a tool call is not printed until it
-    ends. Until then, its rows are available from `running`.
+    If `styled` is true, the rows are formatted for a terminal. If `live` is true, a tool call's rows are returned
+    only when the call ends. Use `running` to get the rows of unfinished calls.
     """
 
     def __init__(self, *, styled: bool, live: bool = False) -> None:

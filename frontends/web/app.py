@@ -202,7 +202,7 @@ def _restricted(node: Client, body: bytes) -> bytes:
 
 
 def _check_next_turn(node: Client, body: bytes) -> None:
-    """Check that a message may start a new turn, and raise Rejected in the same cases as `Task.say`.
+    """Raise Rejected if a message is not allowed to start a new turn. `Task.say` applies the same rules.
 
     The web server performs this check because the node cannot read the user's ignore rules.
     """

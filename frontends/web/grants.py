@@ -62,7 +62,9 @@ class Grants:
         return KeyPair.from_pem(checksummed_file.to_bytes(fields["pem"]))
 
     def add(self, name: str, scope: Scope, life: timedelta, out: Path) -> Grant:
-        """Grant access, and write the client's key and certificate and the CA certificate to the new file `out`.
+        """Grant a client access, and write its credentials to the new file `out`.
+
+        The file contains the client's key, the client's certificate and the CA certificate.
 
         Raises UsageError if the name is invalid or already in use, or if `out` exists.
         """

@@ -7,7 +7,8 @@
 
 Every operation requires a JWT. A browser cannot send a JWT when it loads the web UI's static files, so it gets a
 cookie for those files. The cookie grants nothing else, because browsers send a cookie to every port of a host. To
-obtain tokens, the owner's browser also needs a key, which the web UI keeps in its own origin's storage.
+obtain tokens, the owner's browser also needs a key. The web UI keeps this key in browser storage that only its own
+origin can read.
 """
 
 from __future__ import annotations

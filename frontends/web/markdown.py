@@ -1,10 +1,10 @@
-"""Converts Markdown to an element tree, which the web UI builds node by node. No HTML is generated or parsed.
+"""Converts Markdown to an element tree for the web UI to render. No HTML is generated or parsed.
 
 HTML in the source is shown as text. Links must use http or https, and images become links.
 
 Rendering Markdown normally hides some text: URLs, titles, extra table cells and overly nested content. A reviewer
-must see all of that text, so `parse_completely` displays URLs explicitly, and shows the raw source of any block that
-would still lose a character.
+must see all of that text, so `parse_completely` displays URLs explicitly. If rendering a block would still hide any
+text, the block's raw source is shown instead.
 """
 
 from __future__ import annotations

@@ -16,7 +16,7 @@ _ATTACHING = PREFIX + "task/events"
 
 
 class Peeking:
-    """A transport to the node that never marks a result as fetched, or the client as attached."""
+    """A transport for read-only clients. Its requests never mark a result as fetched or a client as attached."""
 
     def __init__(self, node: Client) -> None:
         self._node = node
@@ -24,8 +24,7 @@ class Peeking:
     def request(self, method: str, target: str, body: bytes = b"") -> tuple[int, bytes]:
         """Forward a request to the node, after turning off any options that have side effects.
 
-        If the body cannot be parsed, its options cannot be turned off. It is then replaced with `[]`, which the node
-        rejects.
+        A body that cannot be parsed is replaced with `[]`, so that the node rejects the request.
         """
         if target in _FETCHING or target == _ATTACHING:
             try:

@@ -1,4 +1,4 @@
-"""The `conversation/waiting` operation. The web server implements it, as the node cannot read the user's files."""
+"""Implements `conversation/waiting` in the web server, because the node cannot read the user's files."""
 
 from __future__ import annotations
 

@@ -114,10 +114,10 @@ class Host:
         return Workspace(self.directory / name, side, self.chunks, self.trash, keeps)
 
     def clean_up(self, recovering: Container[str] = ()) -> None:
-        """Remove the task files left over from before the node restarted. This blocks.
+        """Remove the task files left over from before the node restarted. This call blocks.
 
-        This includes the files of pools that no longer exist. `recovering` contains the names of agents that recover
-        their own interrupted runs. If such an agent has a run to recover, its files are left in place.
+        The files of pools that no longer exist are removed too. `recovering` contains the names of agents that
+        recover their own interrupted runs. If such an agent has a run to recover, its files are left in place.
         """
         self.workspaces.load()
         self.images.load()
@@ -228,7 +228,7 @@ class AgentContext:
     async def meet_needs(self, project: Project, sent: bytes | None) -> tuple[Lack, str] | None:
         """Provide the hosts, tools and environment variables that `project` requires.
 
-        They apply to every process that is started until `leave_image` is called. `sent` is the root chunk ID of the
+        These settings apply to all new processes until `leave_image` is called. `sent` is the root chunk ID of the
         files that the borrower sent.
 
         Return None on success. Otherwise, return the unmet requirements and an error message for the borrower.
@@ -299,7 +299,7 @@ class AgentContext:
         return await self.host.launcher.start(program)
 
     async def log_errors(self, process: Process, show: Callable[[str, bytes], None] | None = None) -> None:
-        """Copy a process's standard error to the log until it ends, and pass it to `show` as live output."""
+        """Copy a process's standard error to the log until end of file. Also pass the output to `show`, if given."""
         async for part in process.errors:
             self.log.write(part)
             if show is not None:
@@ -334,7 +334,7 @@ class Backoff:
         self._next = 0.0
 
     def pause(self, *, proved: bool) -> float:
-        """Return the delay in seconds. `proved` means that the last process was stable, which resets the delay."""
+        """Return the next delay in seconds. If the last process was stable, set `proved` to reset the delay."""
         if proved:
             self._next = 0.0
         pause, self._next = self._next, min(self.LONGEST_S, max(self.FIRST_S, 2 * self._next))

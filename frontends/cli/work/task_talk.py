@@ -137,7 +137,7 @@ def _delivery_text(node: Client, turn: Task, *, is_new: bool) -> str:
     info, short = turn.info, turn.id[:8]
     if info.get("comparison"):
         return (
-            f"task {short} is running several attempts, which cannot receive messages: your message will be sent to"
+            f"task {short} is running several attempts, which cannot receive messages. Your message will be sent to"
             " the winning attempt as its next turn"
         )
     if is_new or info["state"] != "RUNNING":
@@ -149,7 +149,7 @@ def _delivery_text(node: Client, turn: Task, *, is_new: bool) -> str:
     abilities = [one.get("abilities", []) for one in pools] + [one.get("abilities", []) for one in own]
     if abilities and "steer" not in abilities[0]:
         return (
-            f"{info['agent']} on {info['swarm']} cannot receive messages mid-turn: yours will be delivered after it"
-            " responds"
+            f"{info['agent']} on {info['swarm']} cannot receive messages mid-turn. Your message will be delivered"
+            " after the agent responds"
         )
     return f"sending your message to {info['agent']} on {info['swarm']}"

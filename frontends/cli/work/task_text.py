@@ -135,7 +135,7 @@ def _words(words: Result) -> str:
 
 
 def check_lines(check: Result | None) -> list[str] | None:
-    """Return lines that show whether a check passed, followed by the end of its output."""
+    """Return lines that show whether a check passed, followed by the last lines of the check's output."""
     if check is None:
         return None
     status = {"passed": "passed", "failed": f"failed with exit status {check['exit_status']}"}

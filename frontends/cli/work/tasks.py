@@ -231,9 +231,9 @@ def wait(
 
 
 def _deliver_review(node: Client, turn: Task, delivery: _Delivery, bar: Bar) -> int:
-    """Print each turn of a change request until the project's owner makes a final decision. Return the exit code.
+    """Follow a change request until the project's owner makes a final decision, and return the exit code.
 
-    With --json or --raw, only the last turn is printed.
+    The result of each turn is printed. With --json or --raw, only the last turn's result is printed.
     """
     while not (delivery.as_json or delivery.raw):
         _deliver(turn, delivery, bar, None, hints=False)
@@ -263,9 +263,10 @@ def deliver(turn: Task, *, apply: bool, publisher: pulls.Publisher | None, as_js
 
 
 def deliver_turns(node: Client, turn: Task, as_json: bool) -> int:
-    """Wait for `turn`, to which the user has just sent a message, and print its result. Return the exit code.
+    """Wait for `turn`, print its result, and return the exit code.
 
-    If the turn ended before the message arrived, the message starts a new turn, whose result is printed too.
+    Call this after sending a message to `turn`. A message that arrives too late starts a new turn. In that case, the
+    new turn's result is printed too.
     """
     delivery = _Delivery(out=None, apply=False, branch=None, raw=False, quiet=False, as_json=as_json)
     while as_json and (later := turn.wait().get("next_turn")):  # only one object is printed
@@ -473,7 +474,7 @@ def _id_of(node: Client, task: str) -> str:
 
 
 def _unless_logged(events: list[TaskEvent], task: Task) -> list[TaskEvent]:
-    """Return `events` if `task logs` should show them, or [] if it should show the task's log.
+    """Return the events for `task logs` to show, or [] if the command should show the task's log instead.
 
     The events are shown if the log is empty, or if they include a tool call, to-do list, steering message, question
     or plan. Otherwise the log is more useful, because it also includes the lender's notes.

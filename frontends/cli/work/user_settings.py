@@ -23,7 +23,7 @@ NoSettingsOption = Annotated[
 def offer_personal(settings: UserSettings | None, check: Callable[[], object] = lambda: None) -> None:
     """Ask the user which personal files may be sent, unless the settings file already specifies them.
 
-    `check` is called before the prompt. It should raise an error if no task could be sent anyway.
+    `check` is called first, to avoid prompting needlessly. It should raise an error if tasks cannot be submitted.
     """
     if settings is None or "personal" in settings.values:
         return

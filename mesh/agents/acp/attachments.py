@@ -1,6 +1,6 @@
 """Add the borrower's attached files to a prompt.
 
-Each file is copied into the agent's home, so its tools can read it in all later turns. Images and short text files
+Each file is copied into the agent's home, where the agent can read it in all later turns. Images and short text files
 are sent inline to the model, as are PDFs if the agent supports them.
 """
 

@@ -24,7 +24,8 @@ _spared: set[int] = set()
 def sparing(pid: int) -> Iterator[None]:
     """Exclude `pid` and its descendants from the search for leftover commands during this block.
 
-    A service such as a database can start new process sessions at any time, which would look like commands.
+    A service such as a database can start new process sessions at any time. Those sessions would otherwise be
+    mistaken for commands that the agent left running.
     """
     _spared.add(pid)
     try:
@@ -36,7 +37,8 @@ def sparing(pid: int) -> Iterator[None]:
 def leftovers(before: Collection[int]) -> str:
     """Return a warning that lists the background commands left running by a turn, or "" if there are none.
 
-    `before` contains the IDs of the process sessions that existed before the turn. Their commands are not listed.
+    `before` contains the IDs of the process sessions that existed before the turn. Commands in those sessions are not
+    listed.
     """
     left = [command for session, command in running_commands().items() if session not in before]
     more = f" and {len(left) - MAX_NAMED} more" if left[MAX_NAMED:] else ""
@@ -47,7 +49,8 @@ def leftovers(before: Collection[int]) -> str:
 def end_commands(before: Collection[int]) -> None:
     """Kill the processes that a turn left running, because the next turn may reuse the sandbox.
 
-    `before` contains the IDs of the process sessions that existed before the turn. Their processes are not killed.
+    `before` contains the IDs of the process sessions that existed before the turn. Processes in those sessions are
+    not killed.
     """
     for _ in range(MAX_ROUNDS):
         if not (left := [pid for pid, session, _ in _processes() if session not in before]):

@@ -51,7 +51,7 @@ class Borrower:
             self.tell({"words": words})
 
     def tell(self, order: Mapping[str, Any]) -> None:
-        """Apply an update from the borrower, such as a message or a reply, which the node sent as a `tell` line.
+        """Handle a `tell` line from the node. It contains an update from the borrower, such as a message or reply.
 
         A reply to the agent's question arrives twice: as a structured reply and as a plain message. The plain message
         is used only if the agent is no longer waiting for the reply.
@@ -73,7 +73,7 @@ class Borrower:
     async def reply_to(self, id_: str) -> Reply | None:
         """Wait for the borrower's reply to the question or plan with this ID.
 
-        Return None if the task is unattended, so that nobody is available to reply.
+        Return None if the task is unattended, which means that nobody is available to reply.
         """
         self._replies[id_] = None
         try:

@@ -1,7 +1,8 @@
 """Imports the ACP library in half the usual time. The import dominates a coding agent's startup.
 
-The library defines 300 pydantic models. By default, each one parses its own source for descriptions, which zenmesh
-never shows, and builds its validator eagerly, although a turn uses few of them.
+The library defines 300 pydantic models. By default, each model parses its own source for descriptions and builds its
+validator at import time. Most of that work is wasted: zenmesh never shows the descriptions, and a turn uses only a
+few models.
 """
 
 from __future__ import annotations
@@ -12,10 +13,10 @@ from importlib.util import find_spec, module_from_spec
 
 
 def import_acp_lean() -> None:
-    """Import `acp` with models that have no descriptions, and that build their validators on first use.
+    """Import `acp` quickly, by skipping its models' descriptions and building their validators lazily.
 
-    The models inherit their settings from one private base class. Its settings must be changed before the package's
-    `__init__` runs, because `__init__` defines all the models.
+    The models inherit their settings from one private base class. That class must be reconfigured before the
+    package's `__init__` runs, because `__init__` defines all the models.
     """
     spec = None if "acp" in sys.modules else find_spec("acp")
     if spec is None or spec.loader is None:

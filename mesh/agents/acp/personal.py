@@ -1,4 +1,4 @@
-"""Symlinks the paths where the agent looks for personal files to the read-only copy that the node provides.
+"""Installs the borrower's personal files for the agent, as symlinks to a read-only copy provided by the node.
 
 The agent's saved history therefore contains symlinks rather than the files themselves. If the borrower stops sending
 a file, the agent cannot read it in the next turn.

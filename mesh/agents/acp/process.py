@@ -35,8 +35,8 @@ class TurnFailed(Exception):
 class Agent:
     """The settings for starting a third-party coding agent.
 
-    `command` is its command line, and `mode` is its ACP session mode. `knows` is the path of a read-only copy of the
-    lender's project, if the agent answers questions about one.
+    `command` is the agent's command line, and `mode` is its ACP session mode. If the agent answers questions about
+    the lender's project, `knows` is the path of a read-only copy of that project.
     """
 
     command: tuple[str, ...]
@@ -131,7 +131,7 @@ async def _connected(agent: Agent, client: acp.Client, process: Popen[bytes]) ->
 
 
 async def _end_group(process: Popen[bytes]) -> None:
-    """Wait for the agent's whole process group to exit, since a child may still be writing the history.
+    """Wait for the agent's whole process group to exit, since a child process may still be saving the history.
 
     Processes that do not exit in time receive SIGTERM, then SIGKILL.
     """

@@ -56,8 +56,8 @@ class Commands:
         """Join the node's notes and the prompt into one message for the agent.
 
         If the prompt is a slash command that the agent supports, the notes are omitted, because the agent would treat
-        them as the command's arguments. Any other prompt that starts with a slash, such as "/health returns 500", is
-        always preceded by some text. Without that text, the agent would discard the prompt as an unknown command.
+        them as the command's arguments. If any other prompt starts with a slash, such as "/health returns 500", some
+        text is always added before it. Without that text, the agent would discard the prompt as an unknown command.
         """
         self.used = ""
         if prompt.lstrip().startswith("/"):

@@ -44,7 +44,10 @@ class Listener(Protocol):
         """Decide whether a tool call may run."""
 
     async def ask(self, message: str, form: dict[str, Any], *, waits: bool) -> dict[str, Any]:
-        """Return the values for `form`, a JSON schema. If `waits` is False, the agent keeps working meanwhile."""
+        """Ask the borrower to fill in `form`, a JSON schema, and return the values.
+
+        If `waits` is False, the agent keeps working instead of waiting for the values.
+        """
 
 
 class Session:
@@ -218,8 +221,8 @@ class Session:
     async def _load(self, record: Record, work: str, servers: list[McpServer]) -> Opened | None:
         """Load the agent's saved session. Return None if the first turn was interrupted before anything was saved.
 
-        `record.heard` lists the messages that were delivered to the agent. After an interrupted turn, any that are
-        missing from the agent's history are removed from that list, so that they no longer count as delivered.
+        `record.heard` lists the messages that were delivered to the agent. After an interrupted turn, some of those
+        messages may be missing from the agent's history. The missing messages are removed from `record.heard`.
         """
         can, self._replayed = self._hello.agent_capabilities, []
         doubts = bool(record.unfinished and record.heard and can and can.load_session)

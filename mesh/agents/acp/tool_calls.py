@@ -66,7 +66,7 @@ class ToolCall:
     def take(self, update: Update, *, granted: bool = False) -> None:
         """Apply an update to this tool call.
 
-        Set `granted` if the call has just received permission to run, which means that it is now running.
+        Set `granted` if the call has just received permission to run. The call is then treated as running.
         """
         if self._ended:
             return
@@ -182,7 +182,7 @@ class ToolCall:
         self.close()
 
     def _diff(self, edit: schema.FileEditToolCallContent) -> Diff:
-        """Convert an edit to a diff without line numbers, because Claude Code sends only a part of the file."""
+        """Convert an edit to a diff. Line numbers are omitted, because Claude Code sends only part of the file."""
         old, new = (edit.old_text or "").splitlines(), edit.new_text.splitlines()
         path = self._relative(edit.path)
         if len(old) + len(new) > MAX_COMPARED:

@@ -205,7 +205,10 @@ def bounded(answer: str) -> str:
 
 
 def choice(options: Sequence[schema.PermissionOption], *kinds: str) -> schema.RequestPermissionResponse:
-    """Select a permission option, preferring `kinds` in the order given. If none is offered, deny the request."""
+    """Respond to a permission request by selecting one of its `options`.
+
+    The `kinds` are tried in the order given. If no option has any of these kinds, the request is denied.
+    """
     chosen = next((option.option_id for kind in kinds for option in options if option.kind == kind), None)
     if chosen is None:
         return schema.RequestPermissionResponse(outcome=schema.DeniedOutcome(outcome="cancelled"))

@@ -153,7 +153,7 @@ def _skip_turn(record: Record, notes: Sequence[str], is_new: bool, home: str) ->
 
 
 def _unheard(borrower: Borrower, record: Record, task: str) -> list[Message]:
-    """Return the prompts of earlier tasks that never reached the agent."""
+    """Return the prompts that were submitted in earlier tasks but never reached the agent."""
     ids = [*(words.id for words in borrower.unheard), task]
     return borrower.unheard[ids.index(record.last) + 1 :] if record.last in ids else borrower.unheard
 
@@ -212,8 +212,9 @@ class _Turn:
     async def _choose(self, name: str, wanted: str, earlier: str) -> str:
         """Set the session option `name` ("model" or "effort"), and return the requested value.
 
-        The value is `wanted`, or else `earlier`, the choice from a previous turn. If the agent does not offer the
-        value, this raises TurnFailed for a new choice, but only warns for an earlier one.
+        The value is `wanted`. If that is empty, `earlier` (the previous turn's value) is used instead. Raises
+        TurnFailed if the agent does not support the value. If the unsupported value equals `earlier`, this only emits
+        a warning.
         """
         session, value = self._session, wanted or earlier
         by_variables = name == "model" and session.agent.model_variables and not session.options.value(name)
@@ -270,7 +271,7 @@ class _Turn:
         return list(self._borrower.waiting)
 
     def _approves(self, all_words: Sequence[Message]) -> bool:
-        """Return True if one of these messages from the borrower approves the agent's plan, which ends plan mode.
+        """Return True if one of the borrower's messages approves the agent's plan. An approval ends plan mode.
 
         An approval normally arrives as a reply. It arrives as a plain message if the agent is no longer waiting for
         that reply, for example because the task has moved to another node.
@@ -403,8 +404,7 @@ class _Turn:
     async def _review(self, plan: str, *, auto_continues: bool = True) -> bool:
         """Ask the borrower to approve a plan, and return True if it is approved.
 
-        If the task is unattended, the plan is left unapproved in plan mode, and approved automatically in other
-        modes.
+        If no user is available to reply, the plan is approved automatically, unless the task is in plan mode.
 
         Set `auto_continues` to False for an agent that does not start work by itself once its plan is approved. After
         an approval, this method then queues a message that tells the agent to start.

@@ -40,9 +40,9 @@ class Spawned:
         )
 
     def await_load(self) -> bool:
-        """Wait until the agent starts reading stdin. If it does not in time, kill it and return False.
+        """Wait until the agent starts reading stdin. On timeout, kill the agent and return False.
 
-        The probe is a single space, which a JSON parser ignores.
+        To detect this, a single space is written to the agent's stdin. The agent's JSON parser ignores the space.
         """
         assert self.process.stdin is not None, "stdin must be a pipe"
         deadline = time.monotonic() + LOAD_S
@@ -56,7 +56,7 @@ class Spawned:
         return False
 
     def kill(self) -> None:
-        """Kill a process that has not received any message, along with its descendants."""
+        """Kill the process and its descendants. Use this only if the process has not received any message."""
         with suppress(ProcessLookupError):
             os.killpg(self.process.pid, signal.SIGKILL)
         with self.process, self.log:

@@ -1,4 +1,4 @@
-"""The gateway process's entry point. It reads the node's orders from stdin; its argument is a price table."""
+"""The gateway process's entry point. It takes a price table as its argument, and reads commands from stdin."""
 
 import sys
 

@@ -87,9 +87,10 @@ def key_headers(api: str, url: str) -> tuple[tuple[str, str], ...]:
 def request_url(api: str, url: str, target: str, model: str) -> str:
     """Return the upstream URL for the request path `target`. Raises ValueError if `model` is unsafe in a URL.
 
-    If the base URL already contains an API version, the version in `target` is dropped. An OpenAI base URL may
-    contain it anywhere, as in /v1beta/openai. For the other APIs only a trailing version counts, because one in the
-    middle of the path belongs to a proxy. The only query parameter allowed in a base URL is Azure's `api-version`.
+    If the base URL already contains an API version, the version in `target` is dropped. For OpenAI, the version may
+    appear anywhere in the base URL, as in /v1beta/openai. For other APIs, it must be at the end, because a version in
+    the middle of the path is part of a proxy's address. The only query parameter allowed in a base URL is Azure's
+    `api-version`.
     """
     server, base = urlsplit(url), _base(api, url)
     path, _, query = target.partition("?")

@@ -1,6 +1,7 @@
-"""Collects the CA certificates that the user's programs trust, including those of a company that inspects TLS.
+"""Collects the CA certificates that the user's programs trust, including corporate CAs for TLS inspection.
 
-uv and Node.js ship their own lists, and an image has its own store, so a sandbox receives all of them in one bundle.
+uv, Node.js and container images each have their own certificate store. A sandbox therefore receives all of the
+collected certificates in one bundle.
 """
 
 from __future__ import annotations

@@ -72,7 +72,10 @@ class Billing:
 
 
 def _possible(usage: Usage) -> Usage:
-    """Cap the cached token counts at the input count. Some servers report more, which the price table rejects."""
+    """Limit the number of cached tokens to the number of input tokens.
+
+    Some servers report more cached tokens than input tokens, and the price table rejects such counts.
+    """
     from_cache = min(usage.cache_read_tokens, usage.input_tokens)
     to_cache = min(usage.cache_write_tokens, usage.input_tokens - from_cache)
     return replace(usage, cache_read_tokens=from_cache, cache_write_tokens=to_cache)

@@ -6,9 +6,9 @@ The bridge exists because few HTTP clients can use a Unix socket. Each HOST:PORT
 loopback. Clients bypass the proxy for loopback addresses, so the bridge also listens on each of these and asks the
 gateway for a tunnel.
 
-A project's tests may reach their own server at an address that NO_PROXY cannot list, such as 127.0.0.2 or the
-machine's hostname. If a server inside the sandbox is listening at that address, the bridge handles the proxy request
-itself.
+A project's tests may start a server and connect to it at an address such as 127.0.0.2 or the machine's hostname.
+NO_PROXY cannot list all such addresses, so these requests are sent to the proxy. If a server inside the sandbox is
+listening at that address, the bridge handles the proxy request itself.
 
 This script runs before every plain program, so it keeps its imports minimal.
 """

@@ -1,11 +1,11 @@
-"""Enforces a task's limits and its borrower's daily quota on model requests.
+"""Checks each model request against the task's spending limits and the borrower's daily quota.
 
 The cost of a request is unknown until it completes. Each request therefore reserves its maximum cost before it
 starts, and the reservation is replaced by the actual cost afterwards. A request starts only if the total spent and
 reserved is below the limits. If it is not, the request waits for other requests to finish.
 
-When a request is checked against the daily quota, the largest reservation of each other task is ignored. As a result,
-tasks seldom wait for each other, and the quota can be exceeded by at most one request per task.
+When a request is checked against the daily quota, the largest reservation of every other task is ignored. As a
+result, tasks seldom wait for each other, and the quota can be exceeded by at most one request per task.
 
 A borrower releases a task's budget in increments. Once the released amount is spent, a request waits up to
 `ALLOWANCE_WAIT_S` for the next increment.
@@ -44,9 +44,10 @@ class Account:
         self.notify()
 
     def committed(self, requester: Budget) -> Usage:
-        """Return the amount spent or reserved today, to decide whether the run `requester` may start a request.
+        """Return the amount spent or reserved today. This determines whether `requester` may start a request.
 
-        The largest reservation of each other run is excluded, so that runs seldom have to wait for each other.
+        For every run other than `requester`, the largest reservation is left out of the total. As a result, runs
+        seldom have to wait for each other.
         """
         total = self.spent
         for budget, reserved in self.reserved.items():

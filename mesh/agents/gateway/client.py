@@ -42,7 +42,7 @@ def client_for(url: str, proxy: str | None = None) -> httpx.AsyncClient:
 
 
 def proxy_for(url: str) -> str:
-    """Return the environment's proxy for `url`, or "".
+    """Return the proxy that the environment variables configure for `url`, or "" if there is none.
 
     Plain HTTP is never proxied, because the proxy would see the API key.
     """

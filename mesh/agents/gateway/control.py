@@ -170,8 +170,8 @@ class Gateway:
     ) -> None:
         """Create a gateway socket for `run` in `directory`.
 
-        After each request, `on_spent` receives the run's total usage, and `on_usage` receives its input and output
-        token counts. `on_trouble` is called when the run cannot continue.
+        After each request, `on_spent` receives the run's total usage, and `on_usage` receives the run's input and
+        output token counts. `on_trouble` is called when the run cannot continue.
 
         `model` is the model that the borrower selected, and overrides the pool's default. If `pool` is given, the run
         uses the permissions of that pool rather than those of the gateway's own pool. If the API key is stored in a

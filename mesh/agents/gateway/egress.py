@@ -61,7 +61,7 @@ def _address_of_proxy(scheme: str, host: str, port: int) -> str:
 
 
 async def connect(host: str, addresses: Sequence[str], port: int) -> trio.SocketStream:
-    """Connect directly to the first of a host's addresses that answers. Raises Refused."""
+    """Connect to a host directly, trying each of its addresses in order. Raises Refused."""
     for address in addresses:
         with suppress(OSError), trio.move_on_after(CONNECT_S):
             return await trio.open_tcp_stream(address, port)
@@ -82,7 +82,7 @@ async def connect_to_proxy(proxy: httpx.Proxy) -> trio.abc.Stream:
 
 
 async def tunnel(proxy: httpx.Proxy, host: str, port: int) -> trio.abc.Stream:
-    """Return a connection to a host through the proxy, which resolves `host` if it is a name. Raises Refused."""
+    """Connect to `host` through the proxy. If `host` is a name, the proxy resolves it. Raises Refused."""
     stream = await connect_to_proxy(proxy)
     try:
         async with answering(joined(host, port)):
@@ -95,7 +95,7 @@ async def tunnel(proxy: httpx.Proxy, host: str, port: int) -> trio.abc.Stream:
 
 
 async def tunnel_to_any(proxy: httpx.Proxy, addresses: Sequence[str], port: int) -> trio.abc.Stream:
-    """Return a connection to the first of a host's addresses that the proxy reaches. Raises Refused."""
+    """Connect to a host through the proxy, trying each of the host's addresses in order. Raises Refused."""
     for address in addresses[:-1]:
         with suppress(Refused):
             return await tunnel(proxy, address, port)

@@ -39,7 +39,7 @@ def is_of_proxy(status: int, headers: Iterable[tuple[bytes, bytes]]) -> bool:
 def safe_body(proxy: httpx.Proxy | None, content_type: str, body: bytes) -> bytes:
     """Return an error response's body, or b"" if it could leak the proxy's password.
 
-    With a password-protected proxy, HTML pages and bodies that quote the password are dropped.
+    If the proxy requires a password, a body is dropped if it is HTML or if it contains the password.
     """
     if proxy is None or proxy.raw_auth is None or not has_login(proxy):
         return body

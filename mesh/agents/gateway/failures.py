@@ -45,7 +45,9 @@ NO_QUOTA = UpstreamError(
     reason="the lender's key has no quota for this model",
     retry_after_s=LONGEST_WAIT_S,
     never_passes=True,
-    remedy="use --model to select a model that the key has access to, or pay for this one and run `zenmesh reload`",
+    remedy=(
+        "use --model to select a model that the key has access to, or pay for this model and run `zenmesh reload`"
+    ),
 )
 DAILY_QUOTA = UpstreamError(
     reason="the lender's key has used up today's quota for this model",

@@ -54,8 +54,8 @@ class Forwarded:
     ) -> None:
         """Send the request to `far`, and relay the response to `near`.
 
-        If `origin` is set, `far` is a proxy that forwards the request to that origin. Raises Refused on failure,
-        which includes a response whose status is in `failures`.
+        If `origin` is set, `far` is a proxy that forwards the request to that origin. Raises Refused if the request
+        fails, or if the response status is in `failures`.
         """
         http, address = h11.Connection(h11.CLIENT), dict(self.headers)[b"host"].decode()
         login = egress.login_of(proxy) if proxy and origin else []

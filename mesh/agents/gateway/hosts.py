@@ -4,11 +4,11 @@ A name is resolved once, and the gateway connects only to an address that it has
 itself be listed in `allow_hosts`, because the name's owner could otherwise point the name into the lender's network.
 `localhost` is never resolved, and always means the lender's loopback.
 
-The lender's upstream proxy could resolve a name to any address, so the gateway normally gives it a checked address.
-However, proxy rules are based on names, and in many companies only the proxy can resolve public names. The gateway
-therefore passes a name in one case: when it makes the TLS connection itself and verifies the server's certificate.
-This is safe because a server inside the lender's network cannot present a valid certificate for someone else's name.
-In that case, the gateway also terminates the agent's TLS.
+The lender's upstream proxy could resolve a name to any address, so the gateway normally gives the proxy an address
+that it has already checked. However, proxy rules are based on names, and in many companies only the proxy can resolve
+public names. The gateway therefore gives the proxy a name, but only if the gateway itself makes the TLS connection
+and verifies the server's certificate. This is safe because a server inside the lender's network cannot present a
+valid certificate for someone else's name. In that case, the gateway also terminates the agent's TLS.
 
 If the proxy has a password, the gateway inspects each response: see `error_pages.py`.
 """
@@ -178,8 +178,8 @@ class Proxy:
     async def _pass_on(self, request: h11.Request, connection: Connection, host: str, port: int, path: str) -> None:
         """Forward a plain HTTP request.
 
-        If the upstream proxy must be given the host name rather than an address, the request is upgraded to HTTPS, so
-        that the gateway can verify the server.
+        In some cases, the upstream proxy must be given the host name rather than an IP address. The request is then
+        upgraded to HTTPS, so that the gateway can verify the server's certificate.
         """
         forwarded = await Forwarded.read(request, connection, joined(host, port).removesuffix(":80"), path)
         proxy = egress.proxy_to("http", host, port)
@@ -243,7 +243,7 @@ async def _connect(proxy: httpx.Proxy | None, host: str, addresses: list[str], p
 
 
 def _only_https(host: str) -> str:
-    return f"only the lender's proxy can resolve {host}, so it can be reached only with HTTPS"
+    return f"only the lender's proxy can resolve {host}, so that host can be reached only with HTTPS"
 
 
 def _not_listed(host: str, port: int) -> NotAllowed:

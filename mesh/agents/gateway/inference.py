@@ -116,7 +116,7 @@ class Inference:
         self._on_omitted(Omission.PRICE, model)
         if self._budget.account.limits.need_a_price:
             return UpstreamError(
-                reason=f"{unknown}, so its dollar quota cannot be enforced",
+                reason=f"{unknown}, so the lender's dollar quota cannot be enforced",
                 remedy=NAME_A_PRICE,
                 retry_after_s=REPAIR_S,
             )

@@ -36,8 +36,8 @@ async def resolve(host: str) -> list[str]:
 async def resolve_briefly(host: str) -> list[str]:
     """Return the IP addresses of `host`. Raises OSError if the lookup fails or takes longer than PATIENCE_S.
 
-    If the previous lookup of `host` succeeded, there is no time limit. A slow but working DNS server can therefore
-    still reveal that the host has a private address.
+    If the previous lookup of `host` succeeded, there is no time limit. This ensures that a host with a private
+    address is still detected when the DNS server is slow.
     """
     _latest.set(latest := _latest.get({}))
     lookup = latest.get(host)

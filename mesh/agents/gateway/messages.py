@@ -42,7 +42,7 @@ NOT_ASKED = UpstreamError(reason="the agent ended its turn without a response fr
 
 
 class PrivateIndex(msgspec.Struct, frozen=True, kw_only=True):
-    """A package index, and the login that the gateway adds for it."""
+    """A private package index, and the credentials that the gateway adds to requests for that index."""
 
     kind: str
     url: str
@@ -153,7 +153,7 @@ class PackageRefused(msgspec.Struct, frozen=True, kw_only=True, tag=True):
 
 
 class Omitted(msgspec.Struct, frozen=True, kw_only=True, tag=True):
-    """Reports an item that the gateway removed from a request or could not count, such as a tool or a token type.
+    """Reports that the gateway removed something from a request (such as a tool), or could not count some usage.
 
     Each item is reported only once.
     """

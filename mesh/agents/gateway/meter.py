@@ -125,7 +125,8 @@ class Meter:
     def tokens(self, cut_after_s: float = 0) -> tuple[int, int]:
         """Return the input and output token counts.
 
-        For a response that was interrupted after `cut_after_s` seconds, assume output at `TOKENS_PER_SECOND`.
+        If the response was interrupted after `cut_after_s` seconds, assume that the model generated at least
+        `TOKENS_PER_SECOND` output tokens per second during that time.
         """
         usage = self.usage(int(cut_after_s) * TOKENS_PER_SECOND)
         return usage.input_tokens, usage.output_tokens

@@ -48,9 +48,9 @@ class ModelServer:
     async def send(self, upstream: Upstream) -> httpx.Response:
         """Send a request, and return the response as a stream that the caller must close.
 
-        OpenAI encrypts a model's reasoning for one organization, and rejects it when another organization sends it.
-        This happens after a conversation moves to another lender. The request is then resent without that reasoning,
-        but with all messages and tool calls.
+        OpenAI rejects a request that contains encrypted reasoning from another organization. This happens after a
+        conversation moves to another lender. The request is then resent without that reasoning. All messages and tool
+        calls are kept.
         """
         answer = await self._post(upstream, self._without_foreign(upstream.body))
         if answer.status_code == 400 and _FOREIGN in await answer.aread():
@@ -104,7 +104,7 @@ class ModelServer:
             self._refused_betas.update([beta for beta in betas if beta in (unknown[1] or "")] or betas)
 
     async def _connect_and_send(self, request: httpx.Request) -> httpx.Response:
-        """Send a request, adding the timeout and the error handling that httpx lacks for a SOCKS handshake."""
+        """Send a request. Add a timeout and error handling to the SOCKS handshake, because httpx provides neither."""
 
         async def trace(event: str, _: object) -> None:
             in_handshake = event.endswith("setup_socks5_connection.started")

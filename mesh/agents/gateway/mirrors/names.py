@@ -1,8 +1,8 @@
 """Determines the host names of the public package registries (PyPI and npm) that a lender's mirror replaces.
 
 A project rule (`tests/code/rules.py`) forbids hard-coding these host names, so they are read from libraries. The host
-that serves PyPI's files is only available from pip. It is looked up on demand, so that everything else works without
-pip.
+that serves PyPI's files is only available from pip. That host name is looked up on demand, so that everything else
+works without pip.
 """
 
 from __future__ import annotations
@@ -82,7 +82,7 @@ def replaced_by(indexes: Iterable[str]) -> list[str]:
 
 
 def mirror_problem(indexes: Iterable[str]) -> str:
-    """Return why the gateway cannot serve from a pool's mirrors, as a message for the lender, or "" if it can."""
+    """Return an error message for the lender if the gateway cannot use a pool's mirrors, or "" otherwise."""
     try:
         replaced_by(indexes)
     except ZenmeshError as error:
