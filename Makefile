@@ -17,14 +17,15 @@ MINUTES ?= 45
 # These tests cover every branch of wire/, crdt/ and consensus/.
 CORE := $(addprefix tests/unit/,wire crdt crdt_types sync consensus) tests/golden \
 	$(patsubst %,tests/laws/test_%.py,directory_laws shared_laws sync_quiet transfer_laws wire_statements)
-# Tests that wait for processes and sockets. In FEDERATIONS, only the files with a smoke test are collected.
-REAL_TIME = $(sort $(shell grep -rl --include='test_*.py' mark.smoke $(FEDERATIONS))) tests/unit/agents tests/runtime
 FEDERATIONS := tests/processes tests/simulation tests/web
+# Only these files of FEDERATIONS contain short tests.
+SMOKE = $(sort $(shell grep -rl --include='test_*.py' mark.smoke $(FEDERATIONS)))
+AGENTS := tests/unit/agents tests/runtime
 INTEROP := tests/interop tests/model
 PROTOCOL := tests/unit/protocol tests/unit/chaos
-UNIT := tests $(addprefix --ignore=,$(CORE) $(PROTOCOL) $(FEDERATIONS) $(INTEROP) tests/unit/agents tests/runtime tests/code)
-# Excludes the unit tests that start processes or simulate whole federations.
-FAST := tests/unit tests/laws tests/golden tests/code $(addprefix --ignore=tests/unit/,agents chaos cli files protocol pulls)
+UNIT := tests $(addprefix --ignore=,$(CORE) $(PROTOCOL) $(FEDERATIONS) $(INTEROP) $(AGENTS) tests/code)
+# Excludes the tests of the manual, and the unit tests that start many processes.
+FAST := $(UNIT) $(addprefix --ignore=tests/,docs unit/cli unit/files unit/pulls)
 ANY_USER := not (soak or root or netns)
 SHORT := $(ANY_USER) and not long
 
@@ -33,18 +34,19 @@ unexport $(filter-out PYTHON,$(filter PYTHON%,$(.VARIABLES))) MYPYPATH
 
 STAGE := @$(BIN)/python -m tests.support.stages
 TOGETHER := $(MAKE) --no-print-directory --keep-going --jobs=4
-# A test that hangs prints its stack and fails.
-PYTEST := $(BIN)/pytest -q -rN -o faulthandler_timeout=900 -o faulthandler_exit_on_timeout=true
+# A test that hangs prints its stack and fails. By default, a stage would delete the temporary files of earlier stages.
+PYTEST := $(BIN)/pytest -q -rN -o faulthandler_timeout=900 -o faulthandler_exit_on_timeout=true \
+	-o tmp_path_retention_count=8 $(HYPOTHESIS_PROFILE:%=--hypothesis-profile %)
 # Keep the file order from tests/conftest.py. By default, xdist runs files with a few slow tests last.
 BY_FILE := --dist loadfile --no-loadscope-reorder
 
-.PHONY: help run lint check test test-all test-fast test-nodes test-unit test-protocol test-code test-core test-examples \
-	test-long test-root downloads interop bench bench-long targets pictures soak mutants docs wheels clean
+.PHONY: help run lint check test test-all test-fast test-nodes test-agents test-unit test-protocol test-code test-core \
+	test-examples test-long test-root downloads interop bench bench-long targets pictures soak mutants docs wheels clean
 
 help:
 	@echo "make run        run the demo on this machine: a borrowed coding agent fixes a failing test and returns a branch"
 	@echo "make check      run the linter, type checker, import contracts and fast tests (with fewer generated examples)"
-	@echo "make test       run the linter, type checker, import contracts, unit tests and a smoke test of each feature on real nodes"
+	@echo "make test       run the linter, type checker, import contracts, unit tests and smoke tests on real nodes"
 	@echo "make test-all   run make test, long simulations and crash tests, and check the coverage of wire/, crdt/ and consensus/"
 	@echo "make test-root  run the tests that require root (network namespaces, files owned by other users)"
 	@echo "make interop    test against other programs: coding agents, MCP, Hive Mind, LangGraph, Ray, a JavaScript peer, TLC, old nodes"
@@ -83,24 +85,25 @@ lint: $(READY)
 	$(STAGE) types $(BIN)/mypy
 
 check: $(READY)
-	$(STAGE) "make check" $(TOGETHER) lint test-fast
+	$(STAGE) "make check" $(TOGETHER) lint test-core test-fast test-code HYPOTHESIS_PROFILE=quick
 
 test-fast: $(READY)
-	$(STAGE) fast $(PYTEST) -n $(JOBS) --dist worksteal --hypothesis-profile quick -m "$(SHORT) and not history" $(FAST)
+	$(STAGE) fast $(PYTEST) -m "$(SHORT)" $(FAST)
 
 test: $(READY)
-	$(STAGE) "make test" $(TOGETHER) test-nodes test-unit test-protocol lint test-core test-code test-examples \
-		TRACE=$(filter test-all,$(MAKECMDGOALS))
+	$(STAGE) "make test" $(TOGETHER) test-nodes test-unit test-protocol test-agents test-core lint test-code \
+		test-examples TRACE=$(filter test-all,$(MAKECMDGOALS))
 	@echo "Not run: long tests (make test-all), tests that require root (make test-root), interop tests (make interop)."
 
-# Collect the tests once first, so that the workers share the cached bytecode.
 test-nodes: $(READY)
-	@$(PYTEST) --collect-only $(REAL_TIME) >/dev/null || true
-	$(STAGE) nodes $(PYTEST) -n $$(($(JOBS) + 1)) $(BY_FILE) -m "$(SHORT)" $(REAL_TIME)
+	$(STAGE) nodes $(PYTEST) -n $(JOBS) $(BY_FILE) -m "$(SHORT)" $(SMOKE)
 
 # The other stages each run in a single process, because every xdist worker collects all the tests again.
 test-unit: $(READY)
 	$(STAGE) unit $(PYTEST) -m "$(SHORT)" $(UNIT)
+
+test-agents: $(READY)
+	$(STAGE) agents $(PYTEST) -m "$(SHORT)" $(AGENTS)
 
 test-protocol: $(READY)
 	$(STAGE) protocol $(PYTEST) -m "$(SHORT)" $(PROTOCOL)
