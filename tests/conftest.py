@@ -71,12 +71,18 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 
 
 def pytest_sessionstart() -> None:
-    """Run the garbage collector less often, because tests make many objects and few cycles."""
+    """Skip disk syncs, and collect garbage less often, because tests make many objects and few cycles."""
     gc.set_threshold(20_000)
+    os.fsync = lambda descriptor: None  # in this process only: real nodes still sync
 
 
 def pytest_collection_finish() -> None:
     """Exclude the collected modules and tests from garbage collection, because they live until the end."""
+    gc.freeze()
+
+
+def pytest_sessionfinish() -> None:
+    """Exclude the tests' caches from garbage collection too, which pytest runs several times before it exits."""
     gc.freeze()
 
 

@@ -29,7 +29,8 @@ class Rule:
 
 def module_docstring(source: Source) -> Iterator[Finding]:
     """Report a module docstring that is missing or too short."""
-    docstring = ast.get_docstring(source.tree) or ""
+    found = re.match(r'(?:#.*\n|\n)*r?"""((?s:.*?))"""', source.text)  # parsing every file would take seconds
+    docstring = found[1].strip() if found else ""
     if len(docstring) < MIN_DOCSTRING_CHARS:
         yield 1, f"the module's docstring says too little: {docstring!r}"
 

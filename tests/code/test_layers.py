@@ -69,10 +69,9 @@ def test_node_starts_without_importing_optional_modules() -> None:
     assert not rare & loaded_by("bootstrap.daemon.daemon")
 
 
-@pytest.mark.parametrize("folder", PURE)
-def test_pure_packages_import_neither_trio_nor_libp2p(folder: str) -> None:
-    inside = [source.module for source in modules(folder)]
-    assert len(inside) > 3
+def test_pure_packages_import_neither_trio_nor_libp2p() -> None:
+    assert all(len(modules(folder)) > 3 for folder in PURE)
+    inside = [source.module for source in modules(*PURE)]
     assert not loaded_by(", ".join(inside)) & {"trio", "libp2p", "asyncio"}
 
 

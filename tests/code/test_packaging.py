@@ -114,6 +114,7 @@ def imported(*folders: str) -> set[str]:
     return names
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("folders", "extras"), [(PACKAGES, ()), (("tests", "benchmarks"), ("dev",))], ids=["the product", "its tests"]
 )

@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
+import json
 import re
+
+import jsonschema
+import pytest
 
 import zenmesh
 from mesh.api.routes import OPERATIONS
@@ -45,6 +49,12 @@ def test_the_python_reference_covers_the_stable_names() -> None:
     covered = {*listed, *(name.rpartition(".")[0] for name in listed)}
     missing = sorted({*modules, *(f"zenmesh.{name}" for name in zenmesh.__all__)} - covered)
     assert not missing, f"add `::: NAME` lines for {missing} to docs/reference/python-api.md"
+
+
+@pytest.mark.matrix
+@pytest.mark.parametrize("name", sorted(path.name for path in (ROOT / "bootstrap/schemas").iterdir()))
+def test_a_published_schema_is_a_valid_json_schema(name: str) -> None:
+    jsonschema.Draft202012Validator.check_schema(json.loads((ROOT / "bootstrap/schemas" / name).read_text()))
 
 
 def test_the_generated_files_are_current() -> None:

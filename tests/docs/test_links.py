@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from functools import cache
 from pathlib import Path
 
 from frontends.cli.main import COMMANDS
@@ -30,6 +31,7 @@ def files(*suffixes: str) -> list[Path]:
     return [path for path in found if path.suffix in suffixes and "node_modules" not in path.parts]
 
 
+@cache
 def anchors(page: Path) -> set[str]:
     """The anchors of a page's headings, as GitHub makes them."""
     headings = re.findall(r"^#+ (.+)$", page.read_text(), re.MULTILINE)

@@ -103,9 +103,8 @@ def street(directory: Path, *names: str) -> Iterator[list[Machine]]:
 
 @functools.cache
 def schema(name: str) -> dict[str, Any]:
-    """Load a published schema, and check that it is a valid JSON Schema."""
+    """Load a published schema."""
     found: dict[str, Any] = json.loads((SCHEMAS / f"{name}.json").read_text())
-    jsonschema.Draft202012Validator.check_schema(found)
     return found
 
 

@@ -58,7 +58,7 @@ def write(top: Path, texts: Mapping[str, str]) -> Path:
 
 
 def repository(top: Path, texts: Mapping[str, str]) -> Path:
-    sh(write(top, texts), "git init -q --template=; git add -A; git -c gc.auto=0 commit -qm first")
+    sh(write(top, texts), "git init -q --template=; git add -A; git -c maintenance.auto=false commit -qm first")
     return top
 
 
