@@ -5,6 +5,7 @@ from mesh.protocol.work.commands import (
     TaskList,
 )
 from mesh.protocol.work.lender.conversations import Conversations
+from tests.support import images
 from tests.support.borrower import ask, pool, sim_of
 from wire.frame import code_of
 from wire.time import SECOND
@@ -16,10 +17,16 @@ DECOY = b'"decoy-4711"'
 
 def backed(**pools):
     """Return a federation in which alpha has a backup. Beta lends one agent, unless `pools` says otherwise."""
-    sim, agents = sim_of(pools or {"beta": (pool(model_api="openai"),)})
+    sim, agents = _with_backup(pools or {"beta": (pool(model_api="openai"),)})
+    agents.ends = lambda run: {"state": bytes([len(agents.runs)]) * 32}
+    return sim, agents
+
+
+@images.cached
+def _with_backup(pools):
+    sim, agents = sim_of(pools)
     sim.name_backups("alpha", sim.add_backup("alpha"))
     sim.world.run(3 * SECOND)
-    agents.ends = lambda run: {"state": bytes([len(agents.runs)]) * 32}
     return sim, agents
 
 

@@ -11,6 +11,7 @@ from mesh.protocol.agent_io import Pool
 from mesh.protocol.commands import Failure, GetStatus
 from mesh.protocol.outbox import pack
 from mesh.protocol.work.commands import TaskItem, TaskShow, TaskSubmit, TaskSubmitMany, TaskWait
+from tests.support import images
 from tests.support.lenders import Row, ask
 from tests.support.simulated_agents import SimulatedAgents
 from tests.support.small_swarms import SimFederation
@@ -23,6 +24,7 @@ def pool(type_: str = "indexer", count: int = 1, **terms: object) -> Pool:
     return Pool(type=type_, command=("work",), count=count, **terms)
 
 
+@images.cached
 def sim_of(pools: dict[str, tuple[Pool, ...]], *names: str) -> tuple[SimFederation, SimulatedAgents]:
     sim = SimFederation(*(names or ("alpha", "beta", "gamma")))
     agents = SimulatedAgents(sim, pools)

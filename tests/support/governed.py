@@ -27,6 +27,7 @@ from mesh.protocol.failover.detector import Detector
 from mesh.protocol.governance.replica_driver import ReplicaDriver
 from mesh.protocol.node.node import Node
 from mesh.protocol.outbox import Outbox
+from tests.support import images
 from tests.support.small_swarms import SimFederation
 from wire import cbor, cose
 from wire.ids import sha256, swarm_id_of
@@ -37,6 +38,7 @@ NAMES = ("alpha", "beta", "gamma", "delta", "epsilon")
 URGENT = {"kind": "task", "target": "t1", "priority": "critical"}
 
 
+@images.cached
 def sim_of(
     size: int,
     default: Choice | None = Choice.APPROVE,
@@ -116,6 +118,7 @@ def contradiction(
     return one, two
 
 
+@images.cached
 def settled(size: int) -> SimFederation:
     """A federation in which every node has probed every other."""
     sim = sim_of(size)

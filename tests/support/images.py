@@ -6,6 +6,7 @@ plain functions are shared. The `anchors` are the root objects: a restore change
 image = Image.of(anchors)                 # capture their current state
 image.restore(others)                     # copy that state into other anchors of the same kind
 once(sim.found, anchors)                  # run it, or restore its cached result for the same state
+cached(build)(*arguments)                 # build a world, or copy the one that was built from the same arguments
 """
 
 from __future__ import annotations
@@ -17,14 +18,18 @@ import threading
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from types import CellType, CodeType, FunctionType, ModuleType
-from typing import Any, ClassVar
+from functools import wraps
+from types import CellType, CodeType, FunctionType, ModuleType, SimpleNamespace
+from typing import Any, ClassVar, ParamSpec, TypeVar
 
 from mesh.storage.chunks import ChunkStore
 
 # Objects of other test modules cannot be part of an image.
 WORLD = {f"tests.support.{name}" for name in ("small_world", "small_swarms", "simulated_agents", "images")}
-_NO_IMAGE = (pickle.PicklingError, TypeError, AttributeError, ValueError)
+_NO_IMAGE = (pickle.PicklingError, TypeError, AttributeError, ValueError, RecursionError)
+
+_Arguments = ParamSpec("_Arguments")
+_Built = TypeVar("_Built")
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,6 +79,18 @@ def once(act: Callable[[], None], anchors: Sequence[object], *arguments: object)
             Memory.images[before] = Image.of(anchors)
 
 
+def cached(build: Callable[_Arguments, _Built]) -> Callable[_Arguments, _Built]:
+    """Decorate a function that builds a world from its arguments alone. Each call returns an independent copy."""
+
+    @wraps(build)
+    def build_or_copy(*arguments: _Arguments.args, **options: _Arguments.kwargs) -> _Built:
+        call = SimpleNamespace(arguments=arguments, options=options)
+        once(lambda: setattr(call, "result", build(*arguments, **options)), [call], build)
+        return call.result
+
+    return build_or_copy
+
+
 class _Writer(pickle.Pickler):
     def __init__(self, out: io.BytesIO, anchors: Sequence[object]) -> None:
         super().__init__(out, pickle.HIGHEST_PROTOCOL)
@@ -103,6 +120,8 @@ class _Writer(pickle.Pickler):
                 return _function, (thing.__code__, home, thing.__name__, thing.__defaults__, thing.__closure__)
             case CellType():
                 return CellType, (), (thing.cell_contents,), None, None, _fill  # pickle would skip a bare None
+            case memoryview(readonly=True):
+                return memoryview, (thing.tobytes(),)
             case ChunkStore():  # its own pickling gives a read-only view
                 return object.__new__, (ChunkStore,), vars(thing) | {"_lock": None}, None, None, _unlocked
         return NotImplemented

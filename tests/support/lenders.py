@@ -15,6 +15,7 @@ from mesh.protocol.outbox import pack
 from mesh.protocol.trace import TraceKind
 from mesh.protocol.work.commands import Drain, GetAgents, TaskShow, TaskSubmit, TaskWait
 from mesh.protocol.work.transfers import Transfers
+from tests.support import images
 from tests.support.simulated_agents import SimulatedAgents
 from tests.support.small_swarms import SimFederation
 from tests.support.small_world import Host
@@ -35,6 +36,7 @@ def coder(**terms: Any) -> Pool:
     return pool(**{"mode": Mode.ACP, "preset": "claude", **terms})
 
 
+@images.cached
 def lenders(**pools: Pool) -> tuple[SimFederation, SimulatedAgents]:
     """Form a federation of alpha, beta, gamma and the named swarms. A task takes ten seconds."""
     sim = SimFederation(*dict.fromkeys(("alpha", "beta", "gamma", *pools)))

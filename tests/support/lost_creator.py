@@ -9,12 +9,14 @@ from __future__ import annotations
 from consensus.governance.proposals import Choice
 from mesh.protocol.commands import MemoryPut
 from mesh.protocol.config import NodeConfig, VotingPolicy
+from tests.support import images
 from tests.support.small_swarms import CREATORS_RULE, SimFederation
 from wire.time import SECOND
 
 READY = NodeConfig(govern_patience=60 * SECOND, voting=VotingPolicy(default=Choice.APPROVE))
 
 
+@images.cached
 def of_before(*names: str) -> SimFederation:
     """Return a federation that alpha governs alone. Alpha has written a value, and all nodes are stopped."""
     sim = SimFederation("alpha", *names, config=CREATORS_RULE)

@@ -306,6 +306,7 @@ class SimFederation:
         )
 
 
+@images.cached
 def formed(*names: str, **options: Any) -> SimFederation:
     """Return a federation in which all these swarms are members, and in sync."""
     sim = SimFederation(*names, **options)

@@ -11,6 +11,7 @@ from bootstrap.home import checksummed_file
 from bootstrap.home.keyfiles import ROOT, write_key
 from bootstrap.identity.takeovers import SIGNED
 from mesh.protocol.commands import FailureKind
+from tests.support import images
 from tests.support.commands import Machine, command, serving_sim
 from tests.support.lost_creator import of_before, start
 from tests.support.outcomes import mentions
@@ -19,6 +20,7 @@ from tests.support.takeovers import OTHERS
 
 
 @pytest.fixture
+@images.cached
 def sim() -> SimFederation:
     """A legacy federation whose creator is gone."""
     sim = of_before(*OTHERS)

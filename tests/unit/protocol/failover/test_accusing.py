@@ -11,11 +11,11 @@ from mesh.protocol.failover.detector import Detector, Health
 from mesh.protocol.failover.probes import Probes
 from mesh.protocol.governance.replica_driver import ReplicaDriver
 from mesh.protocol.outbox import Outbox
-from tests.support.governed import propose, result, sim_of
+from tests.support.governed import propose, result, settled
 from wire import cbor, keys
 from wire.frame import unpack_message
 from wire.ids import SwarmId
-from wire.time import SECOND, Instant
+from wire.time import Instant
 from wire.types import MessageType
 
 CONFIG = NodeConfig()
@@ -29,8 +29,7 @@ class Judge:
     """A separate failure detector for alpha. beta is silent from the start, and only the test causes events."""
 
     def __init__(self) -> None:
-        self.sim = sim_of(4)
-        self.sim.world.run(5 * SECOND)
+        self.sim = settled(4)
         node = self.sim.node("alpha")
         self.context = node.context
         self.detector = Detector(self.context, node.services.find(ReplicaDriver), Probes(self.context))

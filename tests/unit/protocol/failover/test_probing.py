@@ -14,7 +14,7 @@ from mesh.protocol.failover.probes import LOOKS, MAX_REQUESTERS, Probes
 from mesh.protocol.messages import ProbeReport, ProbeRequest
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
-from tests.support.small_swarms import SimFederation
+from tests.support.small_swarms import SimFederation, formed
 from wire import cbor
 from wire.frame import unpack_message
 from wire.ids import SwarmId
@@ -113,9 +113,7 @@ class Post:
 
 @pytest.fixture
 def post() -> Post:
-    sim = SimFederation(*NAMES, config=NodeConfig(voting=VotingPolicy(default=Choice.APPROVE)))
-    sim.form()
-    return Post(sim)
+    return Post(formed(*NAMES, config=NodeConfig(voting=VotingPolicy(default=Choice.APPROVE))))
 
 
 def unanswered_then_cut(post: Post) -> None:

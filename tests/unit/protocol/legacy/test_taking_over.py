@@ -20,6 +20,7 @@ from mesh.protocol.commands import (
 )
 from mesh.protocol.effects import Send
 from mesh.protocol.governance.replica_driver import ReplicaDriver
+from tests.support import images
 from tests.support.governed import propose, refused, result, voting
 from tests.support.lost_creator import READY, of_before, start
 from tests.support.outcomes import mentions
@@ -34,6 +35,7 @@ from wire.types import ContentType, MessageType
 
 
 @pytest.fixture
+@images.cached
 def sim() -> SimFederation:
     """All nodes but alpha run the new version."""
     sim = of_before(*OTHERS)

@@ -10,6 +10,7 @@ from mesh.protocol.spending import Usage
 from mesh.protocol.work.commands import TaskList, TaskOptions, TaskSay
 from mesh.protocol.work.messages import TaskProgress
 from mesh.protocol.work.plan_commands import CancelPlan, ListPlans, PlanStep, RunPlan, ShowPlan
+from tests.support import images
 from tests.support.borrower import ask, name_of, pool, refused, restart, says, sim_of
 from wire.time import SECOND
 from wire.types import MessageType
@@ -150,6 +151,7 @@ def on_files(needs, **options):
 
 
 @pytest.fixture
+@images.cached
 def coders():
     sim, agents = sim_of({"beta": (pool(count=3, mode=Mode.ACP, preset="claude"),)}, "alpha", "beta")
     sim.world.run(30 * SECOND)
