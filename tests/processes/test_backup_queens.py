@@ -37,7 +37,6 @@ def backup_of(federation: Federation, queen: Home, name: str) -> tuple[Home, str
     return home, made["peer_id"]
 
 
-@pytest.mark.smoke
 def test_backup_takes_over_and_the_old_queen_returns_as_a_backup(tmp_path: Path) -> None:
     with Federation(tmp_path) as federation:
         alpha, beta, gamma = federation.govern("alpha", "beta", "gamma", default="approve")

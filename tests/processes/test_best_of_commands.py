@@ -75,7 +75,6 @@ def verdicts(task):
     return {one["type"]: one["verdict"] for one in task["comparison"]["candidates"]}
 
 
-@pytest.mark.smoke
 def test_smallest_honest_attempt_wins_over_a_dishonest_one(cli, shop):
     ran = submit(cli, shop, ["lies", "skips", "idle", "dies", "large", "small"], "--apply")
     assert (ran.code, ran.out) == (0, "fixed\n"), ran.err

@@ -108,7 +108,6 @@ def test_two_of_three_keep_deciding_and_a_minority_refuses(tmp_path: Path) -> No
         agree([alpha, gamma])
 
 
-@pytest.mark.smoke
 def test_operators_vote_when_the_policy_requires_it(tmp_path: Path) -> None:
     with Federation(tmp_path) as federation:
         alpha, beta, gamma = federation.govern(*NAMES[:3], rules={"set_priority": "ask"})

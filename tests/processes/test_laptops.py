@@ -27,7 +27,6 @@ def wait_for_members(count: int, *homes: Home) -> None:
         home.wait_until(lambda seen: len(seen["members"]) == count and not seen["read_only"], "the members")
 
 
-@pytest.mark.smoke
 def test_laptops_work_without_a_vote_and_no_decision_waits_for_them(tmp_path: Path) -> None:
     with Federation(tmp_path) as federation:
         (server,) = federation.govern("server")

@@ -12,7 +12,6 @@ from tests.support.processes import Federation
 from tests.support.relay import NOWHERE, RelayProcess, relays_of, wait_carried
 
 
-@pytest.mark.smoke
 @pytest.mark.processes
 def test_a_join_and_a_task_outlive_the_relays_restart(tmp_path: Path) -> None:
     with RelayProcess(tmp_path / "relay") as relay, Federation(tmp_path) as federation:

@@ -51,6 +51,7 @@ async def test_a_relayed_connection_ends_with_its_relaying_member() -> None:
             await other.until(PeerDown, peer=one.peer)
 
 
+@pytest.mark.long
 async def test_non_members_are_not_relayed() -> None:
     with within(PATIENCE_S):
         async with (

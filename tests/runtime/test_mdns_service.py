@@ -242,6 +242,7 @@ async def test_a_query_for_service_types_is_answered(direct: bool) -> None:
         assert dns.message.from_wire(reply.data).answer[0][0].to_text() == codec.SERVICE
 
 
+@pytest.mark.long
 async def test_lone_node_does_not_discover_itself() -> None:
     lan = FakeLan()
     async with node(lan.host("a", "10.0.0.1"), 1) as one:

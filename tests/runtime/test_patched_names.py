@@ -53,6 +53,7 @@ def test_every_overridden_method_is_listed():
                 assert overridden - {"__init__", *listed} == set()
 
 
+@pytest.mark.long
 def test_every_assigned_or_private_name_of_libp2p_is_listed():
     """A name is libp2p's if its source has that word. Those that the hardening adds are not."""
     library = Path(importlib.import_module("libp2p").__file__).parent

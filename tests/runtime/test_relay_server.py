@@ -83,6 +83,7 @@ async def test_guest_and_member_communicate_through_a_standalone_relay() -> None
         assert [event.peer for event in one.events if isinstance(event, PeerUp)] == [other.peer]
 
 
+@pytest.mark.long
 async def test_nothing_is_relayed_without_the_token() -> None:
     async with running() as (relay, address), open_station(200) as member, open_station(201) as stranger:
         await use(member, address)
@@ -186,6 +187,7 @@ async def test_guest_is_disconnected_when_its_ticket_expires(monkeypatch: pytest
         assert relay.gauges()["nodes"] == 0
 
 
+@pytest.mark.long
 async def test_nodes_and_links_beyond_the_limits_are_refused() -> None:
     async with running(max_nodes=3, max_links=1) as (_, address), contextlib.AsyncExitStack() as stack:
         one, other, third, fourth = [await stack.enter_async_context(open_station(seed)) for seed in range(200, 204)]
@@ -202,6 +204,7 @@ async def test_nodes_and_links_beyond_the_limits_are_refused() -> None:
         ).cause == "it has reached its limit of relayed connections"
 
 
+@pytest.mark.long
 async def test_traffic_beyond_the_daily_budget_is_delayed() -> None:
     budget = 32 * KIB
     async with (
@@ -220,6 +223,7 @@ async def test_traffic_beyond_the_daily_budget_is_delayed() -> None:
         assert relay.stats["bytes_carried"] < len(noise)
 
 
+@pytest.mark.long
 async def test_an_address_with_too_many_failures_is_refused_and_others_are_served() -> None:
     async with running() as (relay, address), open_station(200) as member, contextlib.AsyncExitStack() as stack:
         port, places = int(address.address.split("/")[4]), ("127.0.0.2", "127.0.0.3", "127.0.0.4")
@@ -240,6 +244,7 @@ async def test_a_non_member_may_send_little_data() -> None:
         assert relay.stats["strangers_dropped"] == 0, "it did not wait for its time to be up"
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("helper", ["relay", "member"])
 async def test_a_dial_back_counts_only_the_requester_and_keeps_its_links(helper: str) -> None:
     async with running() as (_, address), open_station(1) as member:
@@ -258,6 +263,7 @@ async def test_a_dial_back_counts_only_the_requester_and_keeps_its_links(helper:
                 assert (len(asker.links()), asker.network.stats["links_replaced"]) == (before, 0)
 
 
+@pytest.mark.long
 async def test_dial_backs_are_rate_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(dial_back, "BURST", 2)
     monkeypatch.setattr(dial_back, "PER_SECOND", 1e-6)

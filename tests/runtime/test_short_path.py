@@ -61,7 +61,7 @@ async def test_corked_messages_share_a_frame_without_waking_channel_or_reader(mo
         assert heard(other) == messages
 
 
-@pytest.mark.matrix
+@pytest.mark.long
 @pytest.mark.parametrize(
     "takes", [(0, 1, 100, SMALL, SMALL, SMALL), (2 * SMALL,)], ids=["a full socket", "an empty one"]
 )

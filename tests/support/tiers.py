@@ -1,8 +1,9 @@
 """Decides which tests `make test` leaves to `make test-all`. They get the marker `long`.
 
-- A test that takes more than about 0.3 s of CPU time has that marker itself.
+- A test that takes more than about 0.2 s of CPU time has that marker itself, unless it is the basic test of a
+  feature or is needed for the coverage of wire/, crdt/ and consensus/.
 - If the cases of a test take that much together, it is a `matrix`. Only its first case is in `make test`.
-- Tests of whole federations are long, except for one `smoke` test of each feature.
+- Tests of whole federations are long, except for the `smoke` tests of the main features.
 """
 
 from __future__ import annotations

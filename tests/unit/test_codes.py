@@ -186,6 +186,7 @@ def test_a_task_of_an_old_home_has_codes():
     assert task.own_warnings == ["second"]
 
 
+@pytest.mark.long
 def test_manual_lists_no_unused_code():
     packages = "zenmesh", "wire", "mesh", "bootstrap", "frontends"
     source = "".join(path.read_text() for name in packages for path in (ROOT / name).rglob("*.py"))

@@ -67,7 +67,7 @@ def test_times_commits_and_the_plans_own_file_repeat_no_step(node):
     assert not [text for text in node.told if "changed" in text]
 
 
-@pytest.mark.matrix
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("before", "script", "after", "named", "can_be_kept"),
     [
@@ -96,6 +96,7 @@ def go_to_another_machine(node, monkeypatch, script):
     node.repo = top / "clone"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("script", "keep", "is_kept"),
     [
@@ -113,6 +114,7 @@ def test_clone_on_another_machine_resumes_under_its_own_rules(node, monkeypatch,
         assert [again[key] == first[key] for key in ("files", "origin")] == [is_kept] * 2
 
 
+@pytest.mark.long
 def test_clone_without_the_plans_commit_reruns_nothing_without_confirmation(node, monkeypatch):
     node.run({"one": {}})
     go_to_another_machine(node, monkeypatch, "true")

@@ -57,6 +57,7 @@ def run(shell, script):
     return done.returncode, done.stdout, done.stderr
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("shell", SHELLS)
 def test_failing_line_ends_the_script(shell):
     for script in FAILING:
@@ -64,6 +65,7 @@ def test_failing_line_ends_the_script(shell):
         assert run(shell, strict(f"{script}\necho tested")) == (1, "", ""), script
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("shell", SHELLS)
 def test_strict_mode_keeps_passing_scripts_and_checks_the_next_line(shell):
     for script in PASSING:
@@ -77,6 +79,7 @@ def test_bash_arithmetic_for_loop_header_is_preserved():
     assert run("bash", strict("for ((i = 0; i < 2; i++)); do echo $i; done")) == (0, "0\n1\n", "")
 
 
+@pytest.mark.long
 def test_any_text_can_be_read_and_keeps_its_lines():
     chance = random.Random(1)
     pieces = [*"'\"`\\(){}#;|&\n\n ", "$(", "$((", "${", "<<", "a", "case ", "esac", "for ", "sh -ec "]

@@ -310,6 +310,7 @@ def test_a_worker_does_not_change_the_working_directory_of_the_test() -> None:
     assert os.getcwd() == before
 
 
+@pytest.mark.long
 def test_values_that_a_node_rejects_are_rejected() -> None:
     for value in ("\udc80", "x" * MAX_INPUT):
         with pytest.raises(UsageError):

@@ -74,6 +74,7 @@ async def test_slow_node_applies_backpressure_to_members(monkeypatch: pytest.Mon
     assert 0 < sent < 32
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("window", [0, 256 * MIB], ids=["no-window", "no-tcp"])
 async def test_a_peer_that_reads_nothing_is_dropped_and_others_are_served_meanwhile(
     monkeypatch: pytest.MonkeyPatch, window: int

@@ -28,6 +28,7 @@ async def test_a_bad_frame_is_an_offence_and_closes_only_its_channel(name: str) 
                 assert reported.offence is offence
 
 
+@pytest.mark.long
 async def test_slowly_sent_frame_times_out(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(reader, "FRAME_S", 0.5)
     with within(PATIENCE_S):
@@ -37,6 +38,7 @@ async def test_slowly_sent_frame_times_out(monkeypatch: pytest.MonkeyPatch) -> N
                 await victim.until(StreamOffence, peer=str(attacker.bare.peer))
 
 
+@pytest.mark.long
 async def test_truncated_frame_is_not_delivered() -> None:
     with within(PATIENCE_S):
         async with open_station(1) as victim, serving(victim.address):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 
+import pytest
 import trio
 from libp2p.abc import ISubscriptionAPI
 
@@ -40,6 +41,7 @@ async def test_a_recommendation_in_a_prune_is_not_followed() -> None:
         assert not [event for event in victim.events if isinstance(event, PeerUp) and not event.inbound]
 
 
+@pytest.mark.long
 async def test_a_validator_that_raises_rejects_the_message_and_nothing_else() -> None:
     def check(forwarder: PeerId, topic: str, message: bytes) -> bool:
         if message == b"poison":
@@ -73,6 +75,7 @@ async def test_gossip_that_the_validator_refuses_is_not_forwarded() -> None:
         assert b"spam" not in [event.message for event in other.events if isinstance(event, GossipReceived)]
 
 
+@pytest.mark.long
 async def test_unsubscribed_topics_are_not_delivered() -> None:
     with within(PATIENCE_S):
         async with open_station(1, trusts=EVERYBODY) as victim, serving(victim.address):
@@ -98,6 +101,7 @@ async def heard_by(
     return heard
 
 
+@pytest.mark.long
 async def test_a_non_member_neither_receives_nor_delivers_messages() -> None:
     with within(PATIENCE_S):
         async with open_station(1) as victim, open_station(2) as honest:
@@ -125,6 +129,7 @@ async def test_gossip_sent_before_a_peer_was_trusted_is_read_afterwards() -> Non
                 pass
 
 
+@pytest.mark.long
 async def test_a_peer_that_loses_trust_gets_no_more_gossip() -> None:
     with within(PATIENCE_S):
         async with open_station(1, trusts=EVERYBODY) as victim, open_station(2) as honest:

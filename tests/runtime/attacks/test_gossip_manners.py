@@ -44,6 +44,7 @@ async def test_forged_gossip_is_an_offence_of_the_forwarder() -> None:
                 assert not [event for event in victim.events if getattr(event, "message", b"") == b"forged"]
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("signature_s", [0.0, 0.02], ids=["fast node", "slow node"])
 async def test_gossip_flood_is_dropped_throttled_and_penalised(monkeypatch: pytest.MonkeyPatch, signature_s) -> None:
     checked, check, now = [], pubsub.pubsub.signature_validator, trio.current_time
@@ -82,6 +83,7 @@ def calls_of(monkeypatch, owner, name):
     return calls
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("rpc", "owner", "handler", "most"),
     [

@@ -30,6 +30,7 @@ def test_rate_limit_tokens_deplete_and_refill() -> None:
     assert tokens.take(11, 1000) == pytest.approx(0.2)
 
 
+@pytest.mark.long
 async def test_flooding_member_is_throttled_and_penalised(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(reader, "MEMBER_BURST", 100)
     monkeypatch.setattr(reader, "MEMBER_MESSAGES_S", 100)
@@ -48,6 +49,7 @@ async def test_flooding_member_is_throttled_and_penalised(monkeypatch: pytest.Mo
             assert 100 <= heard <= 400
 
 
+@pytest.mark.long
 async def test_sync_messages_do_not_count_towards_the_message_rate_of_a_member(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -64,6 +66,7 @@ async def test_sync_messages_do_not_count_towards_the_message_rate_of_a_member(
             assert not [event for event in victim.events if isinstance(event, StreamOffence)]
 
 
+@pytest.mark.long
 async def test_fast_batch_is_not_treated_as_a_flood(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(reader, "MEMBER_BURST", 10)
     monkeypatch.setattr(reader, "MEMBER_MESSAGES_S", 10)
@@ -79,6 +82,7 @@ async def test_fast_batch_is_not_treated_as_a_flood(monkeypatch: pytest.MonkeyPa
             assert not [event for event in victim.events if isinstance(event, StreamOffence)]
 
 
+@pytest.mark.long
 async def test_members_within_the_limits_are_not_penalised() -> None:
     with within(PATIENCE_S):
         async with open_station(1) as victim, connected_attacker(victim.address) as attacker, serving(victim.address):

@@ -77,6 +77,7 @@ STALLS = {
 }
 
 
+@pytest.mark.long
 async def test_a_handshake_that_stalls_is_ended() -> None:
     async def stall(address: str, opening: bytes) -> None:
         async with await tcp_to(address) as stream:
@@ -130,6 +131,7 @@ async def test_unfinished_handshakes_are_bounded() -> None:
             assert not is_closed(silent[0])  # so it was no deadline that closed the others
 
 
+@pytest.mark.long
 async def test_unfinished_handshakes_from_one_source_leave_room_for_others() -> None:
     async def speak_noise(source: str) -> None:
         stream = await trio.open_tcp_stream(host, port, local_address=source)
@@ -171,6 +173,7 @@ async def test_lingering_non_members_keep_no_member_out() -> None:
                 pass
 
 
+@pytest.mark.long
 async def test_dials_to_a_tarpit_time_out_and_leave_room_for_others(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(dial_queue, "FEW", 100)  # the queue has tests of its own, which need no real time
     nobody = [peer_id_of(SigningKey(bytes([100 + number]) * 32).public) for number in range(24)]

@@ -120,7 +120,7 @@ def test_a_lost_history_is_an_error_and_never_an_empty_start(adapter, tmp_path):
     assert adapter.turn(tmp_path, "second").startswith("error: an earlier turn corrupted")
 
 
-@pytest.mark.matrix
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("prompt", "error"),
     [(None, "a coding agent requires a prompt"), ("crash", "the agent exited"), ("refuse", "the model refused")],

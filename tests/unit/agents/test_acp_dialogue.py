@@ -303,6 +303,7 @@ async def test_run_passes_messages_files_and_deadline_and_stops_background_comma
         assert (await turn.ended()).error.startswith("the run timed out")
 
 
+@pytest.mark.long
 async def test_a_turn_without_an_approved_plan_returns_no_changes_and_runs_no_check(tmp_path):
     async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as driver:
         turn = await Turn.begin(driver, "think", plan=True, attended=True, project=Project(check="false"))

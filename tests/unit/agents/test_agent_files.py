@@ -65,6 +65,7 @@ async def test_a_program_runs_in_the_directory_and_its_changes_come_back(tmp_pat
         assert await driver.result("test-1") == [], "the next task finds nothing"
 
 
+@pytest.mark.long
 async def test_lines_agent_gets_separate_input_and_output_directories(tmp_path: Path, corpus: Path) -> None:
     async with working(tmp_path, speaker(COPY)) as driver:
         root = pack(corpus, driver.chunks)
@@ -78,6 +79,7 @@ async def test_lines_agent_gets_separate_input_and_output_directories(tmp_path: 
         assert (await driver.work("test-1", files=root)).files is None
 
 
+@pytest.mark.long
 async def test_incomplete_directory_is_an_error(tmp_path: Path) -> None:
     async with working(tmp_path, python(""), speaker("for line in heard(): pass", type="other")) as driver:
         for agent in ("test-1", "other-1"):
@@ -96,6 +98,7 @@ async def test_leftovers_of_a_killed_node_are_removed_before_the_next_task(tmp_p
         assert await driver.result("test-1") == []
 
 
+@pytest.mark.long
 async def test_an_agent_keeps_its_own_directory(tmp_path: Path) -> None:
     code = """
 seen = os.path.exists("state")
@@ -108,6 +111,7 @@ for line in heard():
             assert await driver.result("test-1") is expected
 
 
+@pytest.mark.long
 async def test_agent_crash_during_unpacking_is_handled(tmp_path: Path, corpus: Path) -> None:
     code = """
 pid = os.getpid()

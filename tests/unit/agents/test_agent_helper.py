@@ -31,6 +31,7 @@ def helped(body: str, options: str = "", kind: str = "def", prelude: str = "", *
     return Pool(type="test", command=(sys.executable, "-S", "-c", code), mode=Mode.LINES, **settings)
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(("closed", "kind"), [(True, "def"), (False, "async def")])
 async def test_values_errors_and_output_reach_the_node(tmp_path: Path, closed: bool, kind: str) -> None:
     body = """if task.input == "busy": raise Failed("429", retry_after_s=7)
@@ -79,6 +80,7 @@ ONCE = """acts, checks = [], task.input
     return len(acts)"""
 
 
+@pytest.mark.long
 async def test_action_runs_only_with_a_grant(tmp_path: Path) -> None:
     cases = [  # the node's answers, the results of `happened`, the task's result, and the agent's report
         ([""], None, b"1", EffectDone),
@@ -102,6 +104,7 @@ async def test_action_runs_only_with_a_grant(tmp_path: Path) -> None:
             assert [type(one) for one in reports if one.run == run] == ([report] if report else [])
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("node_kills", [True, False])
 async def test_agent_is_killed_when_an_action_times_out(tmp_path: Path, node_kills: bool) -> None:
     body = """task.once("pay", lambda: time.sleep(600), timeout=task.input)"""
@@ -116,6 +119,7 @@ async def test_agent_is_killed_when_an_action_times_out(tmp_path: Path, node_kil
     assert (ended.lost, ended.error == "too slow") == (True, node_kills)
 
 
+@pytest.mark.long
 async def test_outcome_waits_for_an_action_in_another_thread(tmp_path: Path) -> None:
     body = """started = threading.Event()
     def pay(): started.set(); task._changes.wait(lambda: task._ended); task.say("paid")
@@ -128,6 +132,7 @@ async def test_outcome_waits_for_an_action_in_another_thread(tmp_path: Path) -> 
     assert EffectDone(run=run, key="pay") in driver.history
 
 
+@pytest.mark.long
 async def test_idempotency_key_depends_only_on_the_task_and_the_action(tmp_path: Path) -> None:
     async with working(tmp_path, helped("return task.idempotency_key(task.input)")) as driver:
         cases = [("a" * 32, "pay"), ("a" * 32, "pay"), ("a" * 32, "mail"), ("b" * 32, "pay")]

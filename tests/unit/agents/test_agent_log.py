@@ -34,6 +34,7 @@ def test_output_chunks_are_joined_into_lines(tmp_path: Path) -> None:
     assert (log.tail(), log.last) == ("", "")
 
 
+@pytest.mark.long
 def test_log_never_exceeds_its_size_limit(tmp_path: Path) -> None:
     log = AgentLog(tmp_path / "log")
     for number in range(400):

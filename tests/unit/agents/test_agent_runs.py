@@ -70,6 +70,7 @@ async def test_a_failed_program_keeps_its_output_status_and_files(tmp_path: Path
         assert [entry.path for entry in files.entries_of(ended.files, driver.chunks)] == [b"report"]
 
 
+@pytest.mark.long
 async def test_lines_agent_gets_text_or_the_task_fails(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(lines, "MAX_INPUT", 1 << 20)
     async with working(tmp_path, shell(Mode.LINES)) as driver:
@@ -79,6 +80,7 @@ async def test_lines_agent_gets_text_or_the_task_fails(tmp_path: Path, monkeypat
         assert await driver.printed("", input_files=files.pack_file("input", "echo ü".encode(), driver.chunks)) == "ü"
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("answer", ["json.dumps(m, indent=2)", 'json.dumps({"v": float("nan"), **m})', "m"])
 async def test_unparsable_response_fails_immediately(tmp_path: Path, answer: str) -> None:
     code = f"""
@@ -90,6 +92,7 @@ for line in heard():
             assert (await driver.work("test-1", op)).error.startswith(f"the agent's {op} message is not valid JSON")
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("mode", MODES)
 async def test_output_is_shown_while_the_agent_works(tmp_path: Path, mode: Mode) -> None:
     async with working(tmp_path, shell(mode)) as driver:
@@ -131,6 +134,7 @@ def test_a_flood_of_lines_is_bounded_and_counted() -> None:
     assert "7 lines were dropped" in reports[0].lines[-1][1]
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("mode", MODES)
 async def test_a_repository_has_one_commit_and_its_changes_come_back(tmp_path: Path, mode: Mode) -> None:
     (repo := tmp_path / "repo").mkdir()
@@ -145,6 +149,7 @@ async def test_a_repository_has_one_commit_and_its_changes_come_back(tmp_path: P
     assert [(change.path, change.status) for change in changes] == [("edited", "modified"), ("removed", "deleted")]
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("mode", MODES)
 async def test_state_reaches_the_next_turn_and_no_other_task(tmp_path: Path, mode: Mode) -> None:
     async with working(tmp_path, shell(mode)) as driver:
@@ -154,6 +159,7 @@ async def test_state_reaches_the_next_turn_and_no_other_task(tmp_path: Path, mod
         assert await driver.printed("cat $STATE/history", conversation="a", state=first.state) == "first"
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("mode", MODES)
 async def test_cleanup_does_not_block_the_agent(tmp_path: Path, mode: Mode, monkeypatch: pytest.MonkeyPatch) -> None:
     slow_disk = threading.Event()
@@ -167,6 +173,7 @@ async def test_cleanup_does_not_block_the_agent(tmp_path: Path, mode: Mode, monk
         slow_disk.set()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("mode", "closed"), [(Mode.ONCE, True), (Mode.LINES, False)])
 async def test_a_task_has_a_socket_only_where_the_borrower_allows_it(
     tmp_path: Path, mode: Mode, closed: bool
@@ -186,6 +193,7 @@ for _ in range(2):
         assert await driver.printed('test -e "$ZENMESH_SOCKET" || echo none') == "none"
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(("op", "report"), [("effect", EffectAsked), ("done", EffectDone)])
 async def test_effect_flood_does_not_reach_the_node(tmp_path: Path, op: str, report: type) -> None:
     code = f"""

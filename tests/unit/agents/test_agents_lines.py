@@ -83,6 +83,7 @@ for line in heard():
     assert ended.log == "not a message\n12\n"
 
 
+@pytest.mark.long
 async def test_percentage_progress_does_not_end_the_task(tmp_path: Path) -> None:
     code = """
 for line in heard():
@@ -109,6 +110,7 @@ for line in heard():
         assert await driver.heard(RunProgress) == RunProgress(run=run, permille=750)
 
 
+@pytest.mark.long
 async def test_exited_agent_loses_its_run_and_is_restarted(tmp_path: Path) -> None:
     code = """
 for line in heard():
@@ -128,6 +130,7 @@ for line in heard():
         assert (await driver.work("test-1", "live")).value == b"1"
 
 
+@pytest.mark.long
 async def test_agent_crashes_by_tasks_do_not_pause_the_pool(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("mesh.agents.context.Backoff.FIRST_S", 3600.0)
     code = """
@@ -152,6 +155,7 @@ for line in heard():
         assert (await driver.work("test-1", 0)).error == "the agent reported a failure without a message"
 
 
+@pytest.mark.long
 async def test_agent_that_handles_cancellation_keeps_running(tmp_path: Path) -> None:
     code = """
 for line in heard():
@@ -183,6 +187,7 @@ for line in heard():
         assert await driver.result("test-1", "1.5") == 1.5
 
 
+@pytest.mark.long
 async def test_messages_are_parsed_among_library_output(tmp_path: Path) -> None:
     """Text without a newline may precede a message, and the message may lack its own newline."""
     code = """
@@ -221,6 +226,7 @@ for line in map(json.loads, sys.stdin):
         assert (ended.value, ended.log) == (b"1", "one\n\ntwo\n")
 
 
+@pytest.mark.long
 async def test_result_for_an_unknown_task_is_an_error(tmp_path: Path) -> None:
     """A result without a task id must fail the task. If it were ignored, the task would wait for two hours."""
     code = """
@@ -240,6 +246,7 @@ for line in heard():
         assert await driver.result("test-1", "late") == 2
 
 
+@pytest.mark.long
 async def test_agent_that_never_reports_ready_is_flagged(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A plain program in this mode either waits for its input or exits without any."""
     async with working(tmp_path, python("", mode=Mode.LINES)) as driver:
@@ -249,6 +256,7 @@ async def test_agent_that_never_reports_ready_is_flagged(tmp_path: Path, monkeyp
         assert '"ready"} after 0 s' in (await driver.heard(AgentGone)).reason
 
 
+@pytest.mark.long
 async def test_input_cannot_inject_protocol_messages(tmp_path: Path) -> None:
     async with working(tmp_path, speaker(ECHO)) as driver:
         await driver.heard(AgentReady)
@@ -270,6 +278,7 @@ for line in heard():
         assert await driver.result("test-1") == [False, "unknown"]
 
 
+@pytest.mark.long
 async def test_disk_error_affects_only_the_agent(tmp_path: Path) -> None:
     (tmp_path / "agents").mkdir()
     (tmp_path / "agents" / "test-1").touch()
@@ -279,6 +288,7 @@ async def test_disk_error_affects_only_the_agent(tmp_path: Path) -> None:
         assert (await driver.result("test-1", 5))[1] == 5
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("place", ["test-standby", "test-standby/1"])
 async def test_disk_error_for_standby_processes_affects_nothing_else(tmp_path: Path, place: str) -> None:
     """The agent still does its tasks if the directory of a standby process cannot be created."""
@@ -288,6 +298,7 @@ async def test_disk_error_for_standby_processes_affects_nothing_else(tmp_path: P
         assert (await driver.result("test-1", 5))[1] == 5
 
 
+@pytest.mark.long
 async def test_a_large_input_arrives_whole(tmp_path: Path) -> None:
     code = """
 for line in heard():
@@ -414,6 +425,7 @@ for line in heard():
         assert not any(isinstance(report, AgentGone) for report in driver.reports), "it did nothing wrong"
 
 
+@pytest.mark.long
 async def test_an_agent_that_removes_its_directory_gets_a_new_one(tmp_path: Path) -> None:
     code = """
 import shutil

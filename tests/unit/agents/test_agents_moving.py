@@ -107,6 +107,7 @@ for line in heard():
         assert await driver.result("test-2") == "begun anew"
 
 
+@pytest.mark.long
 async def test_an_agent_may_end_its_task_while_it_is_drained(tmp_path: Path) -> None:
     """If the task ends during the drain, nothing is copied, and the agent is free for the next task."""
     async with working(tmp_path, speaker(LAST_STEP)) as driver:
@@ -158,6 +159,7 @@ async def test_neither_agent_loses_files_by_a_move(tmp_path: Path, state: bool, 
         assert await said_by(driver, "test-1", "ls; ls $STATE") == ["source"]
 
 
+@pytest.mark.long
 async def test_stateful_agent_does_not_accept_another_agents_working_directory(tmp_path: Path) -> None:
     (tmp_path / "brought" / "work" / "planted").mkdir(parents=True)
     code = SPEAKER.replace("version=1", "state=True") + SCRIPTS

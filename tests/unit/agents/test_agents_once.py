@@ -85,6 +85,7 @@ time.sleep(600)
         assert await driver.heard(RunProgress) == RunProgress(run=run, permille=0, note="20 %")
 
 
+@pytest.mark.long
 async def test_a_program_may_remove_its_directory(tmp_path: Path) -> None:
     async with working(tmp_path, python("import os, shutil; shutil.rmtree(os.getcwd()); print(5)")) as driver:
         for _ in range(2):
@@ -114,6 +115,7 @@ async def test_busy_agent_or_missing_program_rejects_a_task(tmp_path: Path) -> N
             assert (ended.error, ended.lost) == (error, True)
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("mode", ["once", "lines"])
 @pytest.mark.parametrize(
     ("text", "rights", "why"),
@@ -210,12 +212,14 @@ async def test_node_secrets_are_not_passed_to_the_agent(tmp_path: Path, monkeypa
     }
 
 
+@pytest.mark.long
 async def test_a_program_inherits_nothing_but_its_three_streams(tmp_path: Path) -> None:
     code = "import json, os; print(json.dumps([n for n in range(3, 1024) if os.path.exists(f'/proc/self/fd/{n}')]))"
     async with working(tmp_path, python(code, count=3)) as driver:
         assert await driver.result("test-3") == []
 
 
+@pytest.mark.long
 async def test_agent_cannot_fill_the_disk(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     wait = "import sys, time\nfor line in sys.stdin: time.sleep(600)"
     async with working(tmp_path, python(wait), speaker("for line in heard(): pass", type="other")) as driver:

@@ -30,6 +30,7 @@ async def test_a_running_task_ends_with_the_old_settings(tmp_path: Path, mode: M
             assert await driver.result("test-1") == "new"
 
 
+@pytest.mark.long
 async def test_changed_terms_restart_no_process_and_removing_a_pool_stops_its_processes(tmp_path: Path) -> None:
     pool = shell(Mode.LINES)
     async with working(tmp_path) as driver:

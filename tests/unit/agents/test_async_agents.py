@@ -20,6 +20,7 @@ def pool_of(code: str, loop: str = "asyncio", start: str = "work.run()", **setti
     return Pool(type="test", command=(sys.executable, "-c", code), mode=Mode.LINES, **settings)
 
 
+@pytest.mark.matrix
 @LOOPS
 @pytest.mark.parametrize(
     "start",
@@ -48,7 +49,7 @@ work = agent(loop=LOOP)(lambda task: forgets_await(task))"""
 
 
 @LOOPS
-@pytest.mark.matrix
+@pytest.mark.long
 async def test_cancel_and_move_interrupt_an_await(tmp_path: Path, loop: str) -> None:
     code = """
 @agent(loop=LOOP)
@@ -71,6 +72,7 @@ async def work(task):
         assert (await driver.ended(run)).value == b'"yes"'
 
 
+@pytest.mark.matrix
 @LOOPS
 async def test_once_async_awaits_its_callbacks_and_delays_a_cancellation(tmp_path: Path, loop: str) -> None:
     code = """
@@ -99,6 +101,7 @@ async def work(task):
         assert (await driver.ended(run)).log == "", "a wait for the grant is interrupted, and the process survives"
 
 
+@pytest.mark.long
 async def test_blocking_once_refuses_awaitables(tmp_path: Path) -> None:
     code = """
 async def later(): return False
@@ -113,6 +116,7 @@ def work(task): task.once("pay", lambda: later(), happened=lambda: later())"""
     assert not any(isinstance(report, EffectDone) for report in driver.history)
 
 
+@pytest.mark.long
 async def test_cancelled_task_waits_for_its_threads(tmp_path: Path) -> None:
     code = """
 import threading

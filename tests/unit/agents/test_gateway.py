@@ -309,6 +309,7 @@ def test_a_gateway_that_dies_fails_its_runs_and_starts_again():
             assert run.usage == (0, 0)
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     "saved", [f"\ufeff{KEY}\r\n".encode(), f"{KEY}\n".encode("utf-16"), f'export MY_API_KEY="{KEY}"\n'.encode()]
 )

@@ -119,6 +119,7 @@ def test_the_key_goes_only_to_a_server_with_a_valid_certificate(model, monkeypat
     assert "signed certificate" in failure.words
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("named", ["", "SSL_CERT_FILE", "SSL_CERT_DIR"])
 async def test_system_certificates_are_trusted_unless_the_lender_configures_others(model, pem, monkeypatch, named):
     monkeypatch.setattr(ssl.SSLContext, "set_default_verify_paths", lambda self: self.load_verify_locations(pem))
@@ -128,6 +129,7 @@ async def test_system_certificates_are_trusted_unless_the_lender_configures_othe
     assert await outcome(model.url) == (BAD_CERTIFICATE.reason if named else 200)
 
 
+@pytest.mark.long
 async def test_failed_handshake_reports_the_tls_error():
     def answer(near, *_):
         near.recv(4096)
@@ -146,6 +148,7 @@ async def test_a_socks_proxy_carries_the_request(model, pem, monkeypatch):
         assert (await outcome(model.url), ports) == (200, [model.port])
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("password", ["12#34", "a/b?c", "p@ss:", "p%40ss"])
 async def test_the_password_of_a_proxy_may_have_any_character(monkeypatch, password):
     requests = []
@@ -160,6 +163,7 @@ async def test_the_password_of_a_proxy_may_have_any_character(monkeypatch, passw
     assert b64encode(f"CORP\\alice:{unquote(password)}".encode()) in requests[0]
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("greeting", [b"HTTP/1.1 400 Bad Request\r\n\r\n", b""], ids=["garbled", "silent"])
 async def test_a_broken_proxy_is_named(monkeypatch, greeting):
     monkeypatch.setattr(model_server, "CONNECT_S", 0.05)
@@ -168,6 +172,7 @@ async def test_a_broken_proxy_is_named(monkeypatch, greeting):
         assert await outcome("https://localhost:1") == NO_PROXY.reason
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("url", "no_proxy", "proxied"),
     [

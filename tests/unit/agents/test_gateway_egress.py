@@ -166,12 +166,14 @@ async def test_the_proxy_gets_an_allowed_name_and_the_body_of_a_post(asked):
     assert asked == ["CONNECT public.test:443", "POST /a.git?b"] * 3
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("no_password")
 async def test_without_a_password_a_tunnel_carries_any_protocol(asked):
     answer = await ask("GET /socket", header="host: x\r\nupgrade: websocket", through="unknown.test:443")
     assert answer.startswith("HTTP/1.1 101 ")
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("host", ["public.test", "unknown.test"])
 async def test_name_resolved_by_the_proxy_is_verified_on_each_connection(asked, host):
     proxy = Proxy(HOSTS, pytest.fail)
@@ -182,6 +184,7 @@ async def test_name_resolved_by_the_proxy_is_verified_on_each_connection(asked, 
     assert "GET /second" not in asked
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("no_password")
 async def test_unverifiable_connection_uses_the_checked_address(asked):
     asked.misleads = True
@@ -201,6 +204,7 @@ async def test_proxy_is_not_contacted_for_hosts_that_the_lender_has_not_allowed(
     assert (refused.value.status, asked) == (403, [])
 
 
+@pytest.mark.long
 async def test_silent_dns_does_not_hold_up_a_connection_and_a_late_answer_is_checked(asked, monkeypatch):
     answers, resolve = trio.Event(), trio.socket.getaddrinfo
 
@@ -222,6 +226,7 @@ async def test_silent_dns_does_not_hold_up_a_connection_and_a_late_answer_is_che
         await ask("GET /", through="unknown.test:443")
 
 
+@pytest.mark.long
 async def test_a_name_that_only_the_proxy_knows_needs_its_certificate(asked):
     assert (await ask("GET http://unknown.test/")).startswith("HTTP/1.1 200 ")
     with pytest.raises(Refused, match="certificate is not trusted"):
@@ -229,6 +234,7 @@ async def test_a_name_that_only_the_proxy_knows_needs_its_certificate(asked):
     assert asked[2:] == ["CONNECT posing.test:443"]
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("path", PAGES)
 async def test_error_is_forwarded_unless_it_may_contain_the_proxy_password(asked, path):
     plain = await ask(f"GET http://public.test:81{path}", proxy=Proxy(["public.test:81"], pytest.fail))
@@ -237,6 +243,7 @@ async def test_error_is_forwarded_unless_it_may_contain_the_proxy_password(asked
         assert answer.partition("\r\n\r\n")[2] == ('{"error": "no such package"}' if path == "/missing" else "")
 
 
+@pytest.mark.long
 async def test_no_request_can_ask_for_the_proxys_password(asked, monkeypatch):
     with pytest.raises(Refused, match="standard methods"):
         await ask("TRACE http://public.test/")
@@ -275,6 +282,7 @@ async def test_a_socks_proxy_carries_a_tunnel(monkeypatch):
     assert ports == [port]
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("scheme", "host", "names"), [("socks5", "both.test", []), ("socks5h", "public.test", [b"\x0bpublic.test"])]
 )
@@ -310,6 +318,7 @@ async def test_doctor_sees_a_refusal_inside_of_the_tunnel(asked, status):
     assert [f"proxy returned HTTP {status}" in one.problem for one in found] == [True, True]
 
 
+@pytest.mark.long
 async def test_proxy_refusal_is_reported_as_such(asked):
     asked.refuses = 403
     assert "proxy returned HTTP 403" in await ask("GET /", through="public.test:443")
@@ -378,6 +387,7 @@ def test_a_setting_of_npm_may_have_spaces_and_quotes(tmp_path, monkeypatch):
     assert proxy_to("https", NPM, 443) is None
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("password", ["se/cret", "se#cret", "se@cret", "se'cret", "se#c/ret"])
 def test_passwords_are_fully_redacted_from_urls_and_installer_errors(tmp_path, password):
     url = f"https://me:{password}@own.test:81/a"
@@ -387,6 +397,7 @@ def test_passwords_are_fully_redacted_from_urls_and_installer_errors(tmp_path, p
     assert str(raised.value) == "failed: Failed to parse: https://***@own.test:81/a"
 
 
+@pytest.mark.long
 def test_a_sandbox_gets_the_certificates_that_npm_has_but_no_key(tmp_path):
     authority = identity_for(frozenset({"own.test"})).authority
     (tmp_path / "own.pem").write_bytes(b"-----BEGIN PRIVATE KEY-----\nAA\n-----END PRIVATE KEY-----\n" + authority)

@@ -167,6 +167,7 @@ def test_an_image_in_an_answer_costs_more_than_text(answer):
     assert cost_of("gemini-3-pro-image-preview", answer).micro_usd == as_text.micro_usd + 10 * (120 - 12)
 
 
+@pytest.mark.long
 def test_inconsistent_token_counts_are_still_priced():
     chance = random.Random(1)
 
@@ -201,6 +202,7 @@ def test_price_depends_on_the_server_that_sells_the_model(url, model, known):
     assert Prices(url, ["mine[1m]=1,2"]).of("mine") is not None
 
 
+@pytest.mark.long
 def test_every_model_of_the_three_vendors_can_be_priced():
     names = [
         model.id
@@ -344,6 +346,7 @@ def test_the_lender_is_told_once_what_is_removed_or_not_counted(model, caplog):
     assert all(name in line for name, line in zip(names, told, strict=True))
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     "error",
     [

@@ -141,6 +141,7 @@ def test_a_limit_that_the_server_may_ignore_lowers_no_reservation(body, answer):
 PICTURE = "A" * 3_000_000
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("body", "least", "most"),
     [
@@ -216,6 +217,7 @@ def test_any_json_is_handled_as_a_request_and_as_an_answer(body):
     assert upstream_error_of(500, error_in(encoded), {}) is not None
 
 
+@pytest.mark.long
 @given(st.integers(1, 80), st.sampled_from(["\n", "\r\n"]))
 def test_a_stream_passes_unchanged_however_it_is_split(size, end):
     events = [

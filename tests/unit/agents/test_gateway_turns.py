@@ -73,6 +73,7 @@ def test_only_a_complete_answer_ends_a_turn(open_turn, model, api, path, streame
     assert reason_after(Say("half", "cut"), Say("the rest")) == "done"
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("event", "reason"),
     [
@@ -107,6 +108,7 @@ def test_a_turn_without_work_is_not_done(open_turn, model):
     assert run.close() == NOT_ASKED
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("answer", [failure(401), failure(403, code="model_not_found"), failure(500), failure(400)])
 def test_failed_helper_request_does_not_fail_completed_work(open_turn, model, answer):
     run = open_turn()
@@ -140,6 +142,7 @@ def test_failed_required_summary_is_a_lender_side_error(open_turn, model):
     assert ("429" in trouble.reason, trouble.of_task) == (True, False)
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("answer", [failure(400, message=TOO_LONG), Say("")])
 def test_a_loop_of_useless_answers_ends_although_its_summaries_succeed(open_turn, model, answer):
     run = open_turn()
@@ -150,6 +153,7 @@ def test_a_loop_of_useless_answers_ends_although_its_summaries_succeed(open_turn
     assert (run.ended_by[0].of_task, len(model.requests)) == (True, 2 * MAX_REFUSALS - 1)
 
 
+@pytest.mark.long
 def test_loop_of_refused_requests_is_terminated(open_turn, model):
     run = open_turn()
     for _ in range(MAX_HELPER_FAILURES):

@@ -93,12 +93,14 @@ async def test_symlink_in_place_of_the_directory_is_not_followed(tmp_path):
     assert sorted(os.listdir(tmp_path / "decoy")) == [".git", "a", "left"]
 
 
+@pytest.mark.long
 async def test_no_tree_is_kept_while_its_process_is_still_running(tmp_path):
     async with working(tmp_path, shell(Mode.LINES)) as driver:
         await turn(driver)
         assert not kept(tmp_path)
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("limit", "value", "left"), [("MAX_TREES", 1, 1), ("MAX_SIZE", 6000, 1), ("FREE_SHARE", 2**60, 0)]
 )
@@ -110,6 +112,7 @@ async def test_cache_limits_are_enforced(tmp_path, monkeypatch, limit, value, le
         await eventually(lambda: len(kept(tmp_path)) == left)
 
 
+@pytest.mark.long
 async def test_trees_count_towards_the_quota_of_their_borrower(tmp_path):
     async with working(tmp_path, replace(shell(), keep_mib=1)) as driver:
         for borrower, size in (("bob", 1 << 20), ("carol", 1 << 10)):
@@ -118,6 +121,7 @@ async def test_trees_count_towards_the_quota_of_their_borrower(tmp_path):
         assert [sorted(path.name for path in tree.glob("[bc]*")) for tree in kept(tmp_path)] == [["carol"]]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("conversations", "left"), [(frozenset("1"), ["bob-2", "carol-1"]), (None, ["carol-1"])], ids=["rm", "he leaves"]
 )
@@ -137,6 +141,7 @@ async def test_trees_are_deleted_with_the_task_that_left_them(tmp_path, conversa
         assert sorted(path.name for path in named(tmp_path / "agents", "*-[12]")) == left
 
 
+@pytest.mark.long
 async def test_trees_are_removed_at_startup_and_on_expiry(tmp_path, monkeypatch):
     async with working(tmp_path, shell()) as driver:
         await turn(driver)
@@ -148,6 +153,7 @@ async def test_trees_are_removed_at_startup_and_on_expiry(tmp_path, monkeypatch)
         await eventually(lambda: not kept(tmp_path))
 
 
+@pytest.mark.long
 async def test_a_task_holds_no_inventory_in_memory(tmp_path, monkeypatch):
     def count():
         return sum(type(one) is Inventory for one in gc.get_objects())
@@ -165,6 +171,7 @@ async def test_a_task_holds_no_inventory_in_memory(tmp_path, monkeypatch):
     assert at_its_end <= before
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("fault", ["full", "damaged"])
 async def test_tasks_work_without_an_inventory(tmp_path, monkeypatch, fault):
     def save(_, file):

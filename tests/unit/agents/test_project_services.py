@@ -71,6 +71,7 @@ async def test_services_count_against_the_limits(tmp_path):
     assert "more than 20 processes" in ended.error
 
 
+@pytest.mark.long
 async def test_json_lines_agent_has_the_services_during_its_turn(tmp_path):
     pool = shell(Mode.LINES, closed=True, runs_code=True)
     web = Service("web", "cp deps/page /tmp; exec sleep 99", "cmp deps/page /tmp/page", after_setup=True)
@@ -108,6 +109,7 @@ for line in heard():
         assert changed(driver, ended) == ["work"]
 
 
+@pytest.mark.long
 async def test_without_a_sandbox_another_server_is_not_mistaken_for_the_service(tmp_path):
     project = Project(setup="echo began", services=(Service("db", "sleep 99", "true"),))
     async with working(tmp_path, shell(runs_code=True)) as driver:

@@ -61,6 +61,7 @@ def test_a_fetch_follows_the_remote_and_moves_no_branch_or_file(remote, tmp_path
     assert not (own / ".git/FETCH_HEAD").exists()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kind", ["--no-bare", "--bare"])
 def test_project_that_follows_its_remote_has_the_remotes_files(remote, tmp_path, monkeypatch, kind):
     git(tmp_path, "clone", "-q", kind, "remote", own := tmp_path / "api")
@@ -79,6 +80,7 @@ def test_project_that_follows_its_remote_has_the_remotes_files(remote, tmp_path,
         git(remote, "rm", "-rq", "--ignore-unmatch", "old")
 
 
+@pytest.mark.long
 @pytest.mark.sandbox
 async def test_a_run_reports_the_commit_of_the_files_that_it_got(remote, tmp_path):
     git(tmp_path, "clone", "-q", "remote", own := tmp_path / "api")

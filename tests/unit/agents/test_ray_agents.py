@@ -173,6 +173,7 @@ async def test_the_known_project_follows_the_lender(on_workers, tmp_path):
         assert await driver.printed("ls /knows") == "new"
 
 
+@pytest.mark.long
 async def test_reload_makes_a_worker_without_a_sandbox_check_again(on_workers, monkeypatch):
     monkeypatch.setattr(worker, "find_sandbox", lambda *_: Sandbox(problem="it has none"))
     async with on_workers(shell()) as driver:
@@ -182,6 +183,7 @@ async def test_reload_makes_a_worker_without_a_sandbox_check_again(on_workers, m
         assert (await driver.printed("echo two"), len(driver.actors)) == ("two", 2)
 
 
+@pytest.mark.long
 @pytest.mark.sandbox
 async def test_a_reload_sends_the_program_only_if_it_changed(on_workers, tmp_path):
     (program := tmp_path / "agents" / "say.sh").parent.mkdir()
@@ -249,6 +251,7 @@ async def test_without_ray_the_agent_says_what_to_install(tmp_path, monkeypatch)
         await driver.heard(AgentGone, reason="Ray is not installed: install zenmesh with the `ray` extra")
 
 
+@pytest.mark.long
 async def test_all_agents_report_why_the_bridge_failed_and_ray_has_no_side_effects(tmp_path, monkeypatch):
     (tmp_path / "ray.py").write_text("""import os
 def init(**_):
@@ -277,6 +280,7 @@ async def test_key_in_the_program_directory_is_not_sent(on_workers, tmp_path):
         assert (driver.actors, len(driver.chunks)) == ([], 0)
 
 
+@pytest.mark.long
 async def test_a_worker_reports_only_on_its_own_agent(on_workers, monkeypatch):
     others = [PoolsChanged(pools=()), RunEnded(run="other"), AgentGone(agent="other-1", reason="")]
     others.append(RunUsage(run="r1", input_tokens=0, output_tokens=0))
@@ -286,6 +290,7 @@ async def test_a_worker_reports_only_on_its_own_agent(on_workers, monkeypatch):
         assert not [report for report in driver.history if report in others or "other" in str(report)]
 
 
+@pytest.mark.long
 async def test_a_worker_that_does_not_stop_a_task_is_replaced(on_workers, monkeypatch):
     monkeypatch.setattr(agent, "STUCK_S", 0)
     monkeypatch.setattr(worker.Worker, "_take", lambda *_: None)

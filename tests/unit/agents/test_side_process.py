@@ -69,6 +69,7 @@ def test_a_killed_process_is_an_error():
         in_process(partial(signal.raise_signal, signal.SIGKILL))
 
 
+@pytest.mark.long
 def test_side_process_exits_when_the_node_is_killed():
     program = "import signal; from mesh.agents.workspaces.side_process import in_process; in_process(signal.pause)"
     with psutil.Popen([sys.executable, "-c", program], stderr=subprocess.PIPE) as node:

@@ -143,6 +143,7 @@ async def test_the_sandbox_has_the_settings_of_this_machine(tmp_path):
         assert await driver.printed(lacks) == "/etc/profile"
 
 
+@pytest.mark.long
 async def test_system_tool_takes_precedence_over_siblings_of_a_later_tool(tmp_path):
     (directory := tmp_path / "tool-1.0/bin").mkdir(parents=True)
     for name in ("uname", "date"):
@@ -153,6 +154,7 @@ async def test_system_tool_takes_precedence_over_siblings_of_a_later_tool(tmp_pa
         assert await driver.printed("echo $(uname) $(date)") == "Linux other"
 
 
+@pytest.mark.long
 async def test_a_task_finds_what_it_installed_also_in_a_login_shell(tmp_path, monkeypatch):
     monkeypatch.setenv("GOPATH", "/of/the/lender")
     monkeypatch.setenv("CARGO_HOME", "/of/the/lender")
@@ -161,6 +163,7 @@ async def test_a_task_finds_what_it_installed_also_in_a_login_shell(tmp_path, mo
         assert await driver.printed(script) == "/home/agent/.local/share/cargo /of/the/lender"
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("script", ["true", "sleep 777"])
 async def test_a_command_that_outlives_its_turn_is_named(tmp_path, script):
     code = f"""
@@ -180,6 +183,7 @@ print(background["leftovers"](before) or "nothing")
     )
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("start", "named"),
     [

@@ -67,6 +67,7 @@ async def test_sent_files_replace_cached_ones_and_symlinks_are_not_followed(tmp_
     assert not list(decoy.iterdir())
 
 
+@pytest.mark.long
 async def test_a_file_that_was_edited_during_a_build_is_newer_than_its_output(tmp_path):
     async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as driver:
         await driver.printed("touch -d '1 minute ago' src/a.o", **turn(driver, tmp_path))
@@ -75,6 +76,7 @@ async def test_a_file_that_was_edited_during_a_build_is_newer_than_its_output(tm
         assert (ended.value, changed(driver, ended)) == (b'"./src/a.c"', [])
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("first", ["true", "mkdir -p $XDG_CACHE_HOME; touch $XDG_CACHE_HOME/a.o"])
 async def test_a_later_turn_finds_unedited_files_with_their_own_times(tmp_path, first):
     async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as driver:
@@ -140,6 +142,7 @@ async def test_setup_output_is_not_a_change_even_if_git_does_not_ignore_it(tmp_p
         assert not any("that git ignores" in one.log for one in ends)
 
 
+@pytest.mark.long
 async def test_failed_setup_ends_the_task_and_is_not_cached(tmp_path):
     project = Project(setup="mkdir deps\necho no such package >&2\nexit 3\n")
     async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as driver:
@@ -149,6 +152,7 @@ async def test_failed_setup_ends_the_task_and_is_not_cached(tmp_path):
             assert (ended.lost, changed(driver, ended)) == (False, [])
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("script", "status"), [("touch fixed", 0), ("touch other", 1)])
 async def test_the_check_of_a_plain_program_runs_once_and_its_changes_stay(tmp_path, script, status):
     project = Project(check="printf 'looking\\033[2J'; test -e fixed")
@@ -160,6 +164,7 @@ async def test_the_check_of_a_plain_program_runs_once_and_its_changes_stay(tmp_p
         assert changed(driver, ended) == [script.split()[1]]
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("step", ["setup", "check"])
 async def test_stop_terminates_a_project_command(tmp_path, step):
     project = Project(**{step: "touch begun; exec tail -f /dev/null"})
@@ -171,6 +176,7 @@ async def test_stop_terminates_a_project_command(tmp_path, step):
         assert (ended.error, ended.value, ended.check) == ("the run was stopped", None, None)
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("through_a_link", [False, True])
 async def test_migrated_state_adds_no_programs_to_a_pool_that_runs_no_code(tmp_path, through_a_link):
     state = tmp_path / "state"
@@ -221,12 +227,14 @@ async def test_a_result_that_cannot_be_saved_whole_is_not_reused(tmp_path, more,
     assert ("will run again for the next task" in first.log) != is_reused
 
 
+@pytest.mark.long
 async def test_failing_line_ends_a_command(tmp_path):
     async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as driver:
         ended = await driver.script("true", **turn(driver, tmp_path, project=Project(check="false\necho tested")))
     assert (ended.check.exit_status, ended.check.output) == (1, "")
 
 
+@pytest.mark.long
 async def test_stopped_setup_is_not_cached_regardless_of_its_status(tmp_path):
     project = Project(setup="trap 'exit 0' TERM; touch begun; tail -f /dev/null & wait")
     async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as driver:
@@ -256,6 +264,7 @@ async def test_output_built_from_other_sources_is_older_than_the_current_sources
         assert (ended.value, changed(driver, ended)) == (b'"src/a.c"', [])
 
 
+@pytest.mark.long
 async def test_the_lender_may_remove_all_workspaces_by_hand(tmp_path):
     async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as driver:
         await driver.printed("touch src/a.o", **turn(driver, tmp_path))

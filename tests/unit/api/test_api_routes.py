@@ -134,6 +134,7 @@ json_values = st.recursive(
 )
 
 
+@pytest.mark.long
 @given(json_values)
 def test_a_value_arrives_as_the_text_that_was_sent(value: object) -> None:
     text = json.dumps(value)

@@ -101,6 +101,7 @@ def test_a_fault_occurs_at_its_rate_and_only_for_its_message_types(lie: Byzantin
     assert set(group.says(lie, other)) == {(other,)}
 
 
+@pytest.mark.long
 def test_large_blocks_are_valid_and_near_the_size_limit(group: FaultyGroup) -> None:
     ((word,),) = set(group.says(ByzantineFault.LARGE_BLOCKS, proposal(group)))
     block = opened(word, PrePrepare).block
@@ -181,6 +182,7 @@ def test_a_false_base_is_ahead_or_behind(group: FaultyGroup) -> None:
     assert 0 not in heights
 
 
+@pytest.mark.long
 def test_a_false_base_names_no_block_of_another_height(group: FaultyGroup) -> None:
     """The faulty node skipped the first blocks by state sync, so it holds only blocks of greater heights."""
     story = story_told()

@@ -9,6 +9,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from types import SimpleNamespace
 
+import pytest
+
 from chaos.checkers import Checker
 from chaos.checkers.durable_reads import DurableReads
 from mesh.protocol.effects import RecordKind, Subscribe
@@ -140,6 +142,7 @@ RULES = {
 }
 
 
+@pytest.mark.matrix
 @each_rule({DurableReads: RULES})
 def test_only_a_trace_that_breaks_the_rule_is_reported(checker: type[Checker], rule: Rule) -> None:
     rule.check(checker, CheckerHarness)

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+import pytest
+
 from chaos.checkers import Checker
 from chaos.checkers.durable_acks import DurableAcks
 from crdt.batch import parse
@@ -125,6 +127,7 @@ RULES = {
 }
 
 
+@pytest.mark.matrix
 @each_rule({DurableAcks: RULES})
 def test_only_a_trace_that_breaks_the_rule_is_reported(checker: type[Checker], rule: Rule) -> None:
     rule.check(checker, CheckerHarness)

@@ -6,6 +6,8 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from types import SimpleNamespace
 
+import pytest
+
 from chaos.checkers import Checker
 from chaos.checkers.no_false_blame import NoFalseBlame
 from chaos.simulator.links import Conditions, Connection
@@ -106,6 +108,7 @@ RULES = {
 }
 
 
+@pytest.mark.matrix
 @each_rule({NoFalseBlame: RULES})
 def test_only_a_trace_that_breaks_the_rule_is_reported(checker: type[Checker], rule: Rule) -> None:
     rule.check(checker, CheckerHarness)

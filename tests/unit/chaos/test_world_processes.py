@@ -113,6 +113,7 @@ def test_a_clean_stop_is_announced_and_leaves_a_marker() -> None:
     assert list(world.links.of(world.hosts["s2"])) == []
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     "action",
     [

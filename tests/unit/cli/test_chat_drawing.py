@@ -67,6 +67,7 @@ def test_streamed_markdown_matches_the_full_render_and_buffers_only_the_last_blo
     assert "  It adds the prices now.\n  See cart.py." in drawn(early)
 
 
+@pytest.mark.long
 def test_a_long_block_of_code_stays_code() -> None:
     lines = [f"# *{number}*" for number in range(3 * MAX_LINES)]
     early, late = streamed("\n".join(["```", *lines, "```"]))
@@ -117,6 +118,7 @@ def test_links_show_their_targets_and_html_is_text(source: str, shown: str) -> N
     assert drawn([Markdown(source)]) == shown
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("width", [1, 12, 80])
 def test_events_and_patches_cannot_control_or_overflow_the_terminal(width: int) -> None:
     text = f"{ESCAPES} [a](http://b/{ESCAPES}) 日本語\n# {ESCAPES}\n```{ESCAPES}\n{ESCAPES}\n```\n{'> - ' * 30}x"

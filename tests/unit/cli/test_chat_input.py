@@ -61,6 +61,7 @@ def test_only_an_outside_screenshot_is_sent_without_confirmation(shop, tmp_path)
     assert missing_files(conversation, shop, f"See '{shot}'", [log, f"'{shot}' "]) == {shot: False}
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(("option", "asked"), [("to", ["CLAUDE.local.md"]), ("exclude", []), ("include", [])])
 def test_ignored_instructions_are_offered_unless_a_rule_decides(shop, tmp_path, option, asked):
     assert include_instructions(Conversation(Client(tmp_path), **{option: "*.md"}), shop) == asked

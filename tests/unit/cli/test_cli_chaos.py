@@ -90,6 +90,7 @@ def test_text_output_shows_progress_and_result() -> None:
     assert re.fullmatch(r"converged +\d+\.\d s after the core hosts were repaired", lines[-3])
 
 
+@pytest.mark.long
 def test_invariant_violation_exits_with_1(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("mesh.protocol.discovery.announcing.Announcing._announce", lambda service, now, out: 1 / 0)
     result = result_of("run", "happy-path", *QUICK, code=1)
@@ -141,6 +142,7 @@ def test_every_scenario_is_listed() -> None:
 # replay
 
 
+@pytest.mark.long
 def test_failing_replay_prints_the_command_to_reproduce_it(hasty: Path) -> None:
     result = result_of("replay", str(hasty), code=1)
     (violation,) = result["violations"]
@@ -161,6 +163,7 @@ def test_invalid_scenario_file_reports_the_location(hasty: Path) -> None:
     assert "unknown field `swarm`" in error
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", ["run", "replay"])
 def test_trace_is_written_as_html(hasty: Path, tmp_path: Path, name: str) -> None:
     page = tmp_path / "page.html"
@@ -208,6 +211,7 @@ def test_passing_scenario_cannot_be_minimized(hasty: Path) -> None:
     assert list(hasty.parent.iterdir()) == [hasty]
 
 
+@pytest.mark.long
 def test_an_interrupted_search_keeps_what_it_has(hasty: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     ddmin: Callable[..., Any] = lambda items, fails: fails(items[1:]) and _interrupt()  # noqa: E731
     monkeypatch.setattr("chaos.fuzzing.minimize.ddmin", ddmin)
@@ -239,6 +243,7 @@ def test_fuzzing_without_violations_is_reported(tmp_path: Path) -> None:
     assert chaos("fuzz", "--seeds", "2", "--jobs", "1", *QUICK).out.splitlines()[0] == "1 of 2 seeds, 3 swarms each"
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(("option", "governs"), [("--govern", True), ("--no-govern", False), (None, None)])
 def test_an_option_chooses_the_kind_of_governance(
     option: str | None, governs: bool | None, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
@@ -341,6 +346,7 @@ def test_twins_are_counted_queen_by_queen() -> None:
     assert all(row["violation"] is None for row in result["doubled"])
 
 
+@pytest.mark.long
 def test_a_twins_violation_is_shown_with_its_delivery_pattern() -> None:
     row = result_of("twins", "--grain", "view", "--canary", "quorum-less-one", code=1)["doubled"][0]
     assert row["violation"]["checker"] == "certified"

@@ -87,6 +87,7 @@ def test_unexpected_error_is_raised_when_debugging(monkeypatch: pytest.MonkeyPat
         failure_report(KeyError("oops"))
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("kind", FailureKind, ids=lambda kind: kind.name)
 def test_node_failure_determines_the_exit_code(alpha: Machine, kind: FailureKind) -> None:
     control = FakeControl({GetPeers: Failure(kind=kind, message="this, because of that: do so", retry_after_s=3.0)})
@@ -132,6 +133,7 @@ MISUSES: list[tuple[tuple[str, ...], str]] = [
 ]
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(("arguments", "says"), MISUSES, ids=[" ".join(arguments) for arguments, _ in MISUSES])
 def test_usage_errors_use_zenmesh_messages(arguments: tuple[str, ...], says: str) -> None:
     ran = command(*arguments)

@@ -128,6 +128,7 @@ def test_saved_fleet_options_differ_only_from_changed_ones(tmp_path: Path) -> No
     assert parse_fleet_options(home.path, file, 3, "lab", ["other"]).differs_from(home.config())
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("before", "options", "after"),
     [

@@ -73,6 +73,7 @@ def test_every_action_is_listed_wherever_one_is_required() -> None:
     assert ACTIONS.split(", ") == [name for name in actions.ACTIONS if not name.startswith("zenmesh:")]
 
 
+@pytest.mark.long
 def test_propose_waits_for_the_decision_and_prints_its_proof(alpha: Machine) -> None:
     decided = alpha.json(*PRIORITY, "--wait")
     assert (decided["status"], decided["void"], decided["tally"]["total"]) == ("APPROVED", None, 3)
@@ -84,6 +85,7 @@ def test_propose_waits_for_the_decision_and_prints_its_proof(alpha: Machine) -> 
     assert "weight    2 approve, 0 reject, 0 abstain, out of 3\n" in told.out
 
 
+@pytest.mark.long
 def test_swarm_in_a_proposal_is_specified_by_name(alpha: Machine, beta: Machine) -> None:
     details = {"kind": "swarm", "target": "beta", "priority": "high"}
     options = ("propose", "PRIORITY_CHANGE", "--action", "set_priority", "--wait", "--details")
@@ -133,6 +135,7 @@ def test_proposal_without_votes_expires(sim: SimFederation, alpha: Machine) -> N
     assert (ran.code, "status    EXPIRED" in ran.out) == (FailureKind.REJECTED, True)
 
 
+@pytest.mark.long
 def test_operators_vote_on_open_proposals(sim: SimFederation, alpha: Machine, beta: Machine) -> None:
     proposal = weigh(sim, alpha)
     row = beta.json("proposals")["proposals"][-1]
@@ -159,6 +162,7 @@ def test_decisions_are_listed_from_a_given_height(alpha: Machine, beta: Machine)
     assert beta("decisions", "--since", "9999").out == "no decisions since height 9999\n"
 
 
+@pytest.mark.long
 def test_terminal_truncates_ids_and_long_values(
     sim: SimFederation, alpha: Machine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -195,6 +199,7 @@ def test_a_decision_is_printed_or_written_once(alpha: Machine, beta: Machine, tm
     assert f"`zenmesh verify {tmp_path / 'e.json'} --genesis GENESIS`" in other.out
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("arguments", "says"),
     [
@@ -236,6 +241,7 @@ def test_invalid_arguments_are_rejected_with_a_message(alpha: Machine, arguments
     assert ran.err.count("\n") == 1
 
 
+@pytest.mark.long
 def test_missing_quorum_exits_with_5_and_suggests_a_fix(tmp_path: Path) -> None:
     sim = sim_of(3)
     sim.world.partition([sim["alpha"], sim["beta"]], [sim["gamma"]])
@@ -295,6 +301,7 @@ def test_old_node_does_not_propose_rules_that_it_lacks(alpha: Machine, monkeypat
     assert mentions(alpha("federation", "upgrade").error(2), "too old", "protocol rules")
 
 
+@pytest.mark.long
 def test_proposals_are_refused_while_the_creator_governs(tmp_path: Path) -> None:
     sim = formed("alpha", "beta", config=CREATORS_RULE)
     with serving_sim(sim, tmp_path, "beta") as (beta,):
@@ -383,6 +390,7 @@ def states(machine: Machine) -> dict[str, str]:
     return {row["swarm"]: row["state"] for row in machine.json("members")["members"]}
 
 
+@pytest.mark.long
 def test_status_says_who_governs_and_what_is_open(sim: SimFederation, alpha: Machine, beta: Machine) -> None:
     weigh(sim, alpha)
     assert mentions(beta("status").out, "left.", "vote is needed", "`zenmesh vote ")
@@ -404,6 +412,7 @@ def test_backup_is_not_shown_as_a_queen_and_has_no_term(alpha: Machine, capsys: 
 # certificates
 
 
+@pytest.mark.long
 def test_the_root_key_renews_a_certificate(sim: SimFederation, alpha: Machine, tmp_path: Path) -> None:
     write_key(tmp_path, ROOT, sim.swarms["alpha"].root)
     file = str(tmp_path / ROOT.file)

@@ -71,6 +71,7 @@ def test_new_pool_is_closed_and_later_commands_change_only_given_options(home):
     assert (lend("count", "--stop")["pool"], home.config().agents) == (None, ())
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("end", ["\n", "\r\n"])
 def test_config_comments_and_symlinks_are_preserved(home, tmp_path, end):
     (kept := tmp_path / "dotfile").write_bytes(BY_HAND.replace("\n", end).encode("utf-8-sig"))
@@ -105,6 +106,7 @@ def test_alternative_toml_syntax_can_be_edited(home, pools):
         assert [pool.type for pool in file.checked().agents] == ["c"]
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("line", "said"),
     [
@@ -150,6 +152,7 @@ def test_invalid_option_is_reported_and_changes_nothing(home, line, said):
     assert home.config_file.read_bytes() == before
 
 
+@pytest.mark.long
 def test_missing_requirement_is_reported_with_its_fix(home, tmp_path, monkeypatch):
     cat = shutil.which("cat")
     monkeypatch.setenv("PATH", str(tmp_path))
@@ -162,6 +165,7 @@ def test_missing_requirement_is_reported_with_its_fix(home, tmp_path, monkeypatc
     assert "install bubblewrap" in command("lend", "x", "--", cat).err
 
 
+@pytest.mark.long
 @pytest.mark.sandbox
 @pytest.mark.skipif(" " in sys.executable, reason="a #! line cannot name a path with a space")
 def test_script_gets_its_interpreter_but_not_sibling_files(home, tmp_path):
@@ -171,6 +175,7 @@ def test_script_gets_its_interpreter_but_not_sibling_files(home, tmp_path):
     assert lend("x", "--read", "helper.py", "--", "./my agent")["warnings"] == []
 
 
+@pytest.mark.long
 @pytest.mark.sandbox
 def test_empty_read_option_clears_paths_except_the_programs_own(home, tmp_path):
     (tmp_path / "agent.py").touch()
@@ -179,6 +184,7 @@ def test_empty_read_option_clears_paths_except_the_programs_own(home, tmp_path):
     assert lend("x", "--read", "")["pool"]["readable"] == needed
 
 
+@pytest.mark.long
 @pytest.mark.sandbox
 def test_key_is_not_reused_for_another_server(home, tmp_path):
     lend("x", "--key-file", "key", "--model-api", "anthropic", "--", "cat")
@@ -187,6 +193,7 @@ def test_key_is_not_reused_for_another_server(home, tmp_path):
     assert "key_file" not in lend("x", "--model-url", URL)["pool"]
 
 
+@pytest.mark.long
 def test_the_known_copy_follows_the_project_and_has_no_secrets(tmp_path):
     names = ("a", "b/c", "d/secret", "e", "model.key", "home/keys/root.key", ".env")
     project = repository(tmp_path / "shop", {**dict.fromkeys(names, "old"), ".gitignore": ".env"})
@@ -231,6 +238,7 @@ def test_the_known_copy_follows_the_excludes_of_the_settings(tmp_path, monkeypat
     assert os.listdir(copy) == ["a"]
 
 
+@pytest.mark.long
 @pytest.mark.sandbox
 def test_new_closed_pool_has_limits_and_prints_them(home):
     assert "4,096 MiB of memory, 10,240 MiB of disk, 512 processes" in command("lend", "a", "--", "cat").out
@@ -241,6 +249,7 @@ def test_new_closed_pool_has_limits_and_prints_them(home):
     assert limits == [(0, 10240, 512), (0, 0, 0)]
 
 
+@pytest.mark.long
 @pytest.mark.sandbox
 def test_a_tool_is_tried_before_it_is_lent(home, tmp_path):
     script(tmp_path / "helper", "/bin/sh\necho 1.0")
@@ -255,6 +264,7 @@ def test_a_tool_is_tried_before_it_is_lent(home, tmp_path):
     assert "tools" not in lend("x", "--tool", "")["pool"]
 
 
+@pytest.mark.long
 @pytest.mark.sandbox
 def test_lending_a_key_to_others_points_to_the_vendors_terms(home):
     model = "--model-url", URL, "--model", "mine", "--to", "bob"
@@ -283,6 +293,7 @@ def quota_of(home):
     return pool.usd_per_day, pool.unpriced_quota, pool.tokens_per_day
 
 
+@pytest.mark.long
 @pytest.mark.sandbox
 def test_new_pool_defaults_to_a_ten_dollar_limit(home):
     ran = command("lend", "a", "--model-url", URL, "--model", "mine", "--", "cat")
@@ -311,6 +322,7 @@ def test_existing_pools_and_token_limits_keep_their_meaning(before, given, after
     assert {name: value for name, value in table.items() if name.endswith(("per_day", "quota"))} == after
 
 
+@pytest.mark.long
 @pytest.mark.sandbox
 def test_the_lenders_own_index_is_suggested_without_its_password(home, monkeypatch):
     monkeypatch.setenv("PIP_INDEX_URL", "https://ada:made-up@packages.test/simple")
@@ -320,6 +332,7 @@ def test_the_lenders_own_index_is_suggested_without_its_password(home, monkeypat
     assert home.config().agents[0].allow_hosts == ("packages.test",)
 
 
+@pytest.mark.long
 def test_borrowers_can_be_added_and_removed_and_lost_access_is_reported(home):
     home.config_file.write_text(BY_HAND)
     assert "lent to every member" in command("lend", "a", "--remove", "bob").error(2)
@@ -331,6 +344,7 @@ def test_borrowers_can_be_added_and_removed_and_lost_access_is_reported(home):
     assert (lend("a", "--remove", "fay")["lost"], home.config().agents[0].lend_to) == (["fay"], ())
 
 
+@pytest.mark.long
 @pytest.mark.sandbox
 def test_a_borrower_is_removed_although_the_agent_is_broken(home, tmp_path):
     script(tmp_path / "agent", "/bin/sh\ntrue")
@@ -340,6 +354,7 @@ def test_a_borrower_is_removed_although_the_agent_is_broken(home, tmp_path):
     assert lend("a", "--remove", "bob")["lost"] == ["bob"]
 
 
+@pytest.mark.long
 def test_block_applies_to_every_pool_and_leaves_no_trace(home):
     home.config_file.write_text(BY_HAND)
     before = home.config()

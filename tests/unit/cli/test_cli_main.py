@@ -72,6 +72,7 @@ def test_help_for_help_shows_the_top_level_help() -> None:
     assert (ran.code, ran.out) == (0, command("--help").out)
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("path", COMMANDS)
 def test_help_lists_each_option_once_and_many_options_in_groups(path: str) -> None:
     parser = get_command(build([path]))
@@ -200,7 +201,7 @@ def imported_by(*arguments: str) -> set[str]:
     return set(done.stdout.split())
 
 
-@pytest.mark.matrix
+@pytest.mark.long
 @pytest.mark.parametrize("line", ["version", "status", "peers", "memory get k", "members", "proposals"])
 def test_short_command_imports_few_modules(tmp_path: Path, line: str) -> None:
     home = machine(tmp_path, "alpha").home.path
@@ -210,6 +211,7 @@ def test_short_command_imports_few_modules(tmp_path: Path, line: str) -> None:
     assert not modules & {"bootstrap.home.home", "bootstrap.home.config"}
 
 
+@pytest.mark.long
 def test_submitting_a_task_loads_no_pydantic(tmp_path: Path) -> None:
     line = "task submit --type=coder --text=work --repo=. --exclude=a --apply"
     modules = imported_by(*line.split(), "--home", str(tmp_path))
@@ -229,6 +231,7 @@ def test_the_version_is_that_of_the_package() -> None:
         assert tomllib.load(file)["project"]["version"] == VERSION
 
 
+@pytest.mark.long
 def test_every_way_of_requesting_the_version_works() -> None:
     for told in ([], ["--json"]):
         assert command("--version", *told) == command("version", *told)

@@ -62,6 +62,7 @@ def test_ls_prints_keys_by_swarm(alpha: Machine) -> None:
     ]
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     "text", ["-5", "0", "true", "null", '"-x"', '{"a": [1, {"b": null}]}', "12345678901234567890"], ids=repr
 )

@@ -79,6 +79,7 @@ def test_a_trial_does_not_pass_if_only_the_model_for_easy_tasks_answers(home, mo
     assert [pool.type for pool in home.config().agents] == ["x"]
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(("typed", "requests"), [("y\n", 1), ("\n", 0)])
 def test_on_a_terminal_lend_offers_a_trial(home, model, monkeypatch, typed, requests):
     monkeypatch.setattr(console, "on_terminal", lambda: True)

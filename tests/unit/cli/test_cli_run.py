@@ -92,6 +92,7 @@ OPTIONS: list[tuple[tuple[str, ...], RunOptions]] = [
 ]
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(("arguments", "options"), OPTIONS, ids=[" ".join(a)[:24] or "none" for a, _ in OPTIONS])
 def test_options_reach_the_node(
     alpha: Machine, runs: list[tuple[Home, RunOptions]], arguments: tuple[str, ...], options: RunOptions
@@ -109,6 +110,7 @@ def test_only_a_new_home_asks_its_bootstrap_member_to_join(alpha: Machine, befor
     assert (alpha.home.pending_join() or {}).get("peer") == (None if before else member)
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("typed", [False, True])
 def test_another_bootstrap_member_replaces_a_join_unless_it_was_typed(alpha: Machine, typed: bool) -> None:
     peer = "12D3KooWHZbUg5gTgVBpHwocqjzGs7DrxSLE8egkzyrwVpmQDYWK"
@@ -149,6 +151,7 @@ ENDS: list[tuple[BaseException, int, str]] = [
 ]
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(("error", "code", "says"), ENDS, ids=[type(error).__name__ for error, _, _ in ENDS])
 @pytest.mark.parametrize("as_json", [False, True], ids=["text", "json"])
 def test_every_exit_has_a_code_and_a_message(

@@ -41,6 +41,7 @@ def programs(tmp_path, monkeypatch):
     return write
 
 
+@pytest.mark.matrix
 @pytest.mark.systemd
 @pytest.mark.parametrize("name", [".zenmesh", ODD])
 def test_systemd_accepts_the_unit(tmp_path, name):

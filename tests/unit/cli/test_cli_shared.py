@@ -30,6 +30,7 @@ def test_the_last_writer_wins(members: tuple[Machine, Machine]) -> None:
     assert "key 'plan' not found" in beta("memory", "get", "plan", "--shared").err
 
 
+@pytest.mark.long
 def test_shared_set_and_counter_merge_across_swarms(members: tuple[Machine, Machine]) -> None:
     alpha, beta = members
     alpha.json("memory", "add", "found", "a text")

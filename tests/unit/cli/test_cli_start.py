@@ -28,6 +28,7 @@ sys.addaudithook(hold)
 """
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     "words", [("frontends.cli", "version"), ("frontends.cli.start", "node_process", "{}")], ids=str
 )
@@ -59,6 +60,7 @@ def beside(project: Path, names: tuple[str, ...], *command: str | Path) -> str:
     return ran.stdout
 
 
+@pytest.mark.long
 def test_project_modules_cannot_shadow_imports_in_a_command_service_or_child(tmp_path: Path) -> None:
     names = (*PACKAGES, "typer", "trio", "secrets", "signal")
     assert beside(tmp_path, names, SCRIPT, "version").startswith("zenmesh ")
@@ -66,6 +68,7 @@ def test_project_modules_cannot_shadow_imports_in_a_command_service_or_child(tmp
     assert beside(tmp_path, names, *launch.command("mesh.agents.gateway")) == ""
 
 
+@pytest.mark.long
 def test_the_command_of_an_earlier_service_still_starts(tmp_path: Path) -> None:
     command = sys.executable, "-P", "-m", "frontends.cli", "chaos", "list"
     assert beside(tmp_path, ("mesh", "wire", "chaos"), *command)
@@ -80,6 +83,7 @@ def test_the_simulators_workers_run_no_file_of_the_project(tmp_path: Path) -> No
     assert "another project" not in beside(tmp_path / "src", PACKAGES, "sh", "-c", script, "sh", *fuzz)
 
 
+@pytest.mark.long
 def test_no_module_is_started_without_the_launcher() -> None:
     """A lent function is exempt: it is the user's program, so its $PYTHONPATH must keep the usual precedence."""
     by_name = re.compile(rf'"-m",\s+(?!"zenmesh\.function_agent")(__name__|"({"|".join(PACKAGES)})\.)')

@@ -116,12 +116,14 @@ def test_unreachable_members_are_asked_first(sim: SimFederation, machines: list[
     assert mentions(asked.out, "delta", "newer block from alpha")
 
 
+@pytest.mark.long
 def test_root_key_in_the_home_is_sufficient(machines: list[Machine], tmp_path: Path) -> None:
     """`sign` uses the home's root key by default. Here that key belongs to no member, so it is refused."""
     ran = machines[0]("takeover", "sign", requested(machines[0], tmp_path))
     assert mentions(ran.error(FailureKind.USAGE), "not the root key", "meadow", "nothing was signed")
 
 
+@pytest.mark.long
 def test_mismatched_files_are_refused(
     sim: SimFederation, machines: list[Machine], roots: Mapping[str, str], tmp_path: Path
 ) -> None:
@@ -137,7 +139,7 @@ def test_mismatched_files_are_refused(
     assert "signatures for different requests" in machines[0]("takeover", "submit", one, other).error(2)
 
 
-@pytest.mark.matrix
+@pytest.mark.long
 @pytest.mark.parametrize(
     "changes",
     [

@@ -49,6 +49,7 @@ def test_failed_task_exits_with_6(machines: tuple[Machine, Machine, SimulatedAge
     assert "50%       no such ?[2Jbook" in alpha("task", "list").out
 
 
+@pytest.mark.long
 def test_every_command_prints_its_schema(machines: tuple[Machine, Machine, SimulatedAgents]) -> None:
     alpha, beta, _ = machines
     task = alpha.json("task", "submit", "--type", "indexer", "--key", "nightly")
@@ -64,6 +65,7 @@ def test_every_command_prints_its_schema(machines: tuple[Machine, Machine, Simul
     assert alpha.json("release", held["lease"][:8])["agent"] == held["agent"]
 
 
+@pytest.mark.long
 def test_a_task_is_cancelled(machines: tuple[Machine, Machine, SimulatedAgents]) -> None:
     alpha, _, agents = machines
     before, agents.takes = agents.takes, 10**9
@@ -74,6 +76,7 @@ def test_a_task_is_cancelled(machines: tuple[Machine, Machine, SimulatedAgents])
     agents.takes = before
 
 
+@pytest.mark.long
 def test_wait_reason_is_printed_without_a_terminal(
     machines: tuple[Machine, Machine, SimulatedAgents], monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -136,6 +136,7 @@ CHANGES = [
 ]
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(("change", "why"), CHANGES)
 def test_tampered_field_is_reported(files: Files, change: Callable[[dict[str, Any]], None], why: str) -> None:
     document = json.loads(files.decision.read_text())
@@ -149,6 +150,7 @@ def test_reformatted_file_fails_verification(files: Files) -> None:
     assert "reformatted" in check(serialize_decision(dict(reversed(document.items()))).encode(), files)
 
 
+@pytest.mark.long
 def test_decision_of_another_federation_fails_verification(files: Files, tmp_path: Path) -> None:
     """Another federation has the same history, but its blocks are invalid under this genesis."""
     other = handed_over(tmp_path, seed=2)

@@ -42,6 +42,7 @@ def found(home: Path, name: str, monkeypatch: pytest.MonkeyPatch, **changes: obj
 CARRIED = LINK | {"carried_by": "gamma"}
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("peers", "state"),
     [
@@ -65,6 +66,7 @@ def test_doctor_reports_a_node_without_addresses(home: Path, monkeypatch: pytest
     assert found(home, "ports", monkeypatch, addresses=[]).state is State.FAILED
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("offset", "state", "says"),
     [
@@ -106,6 +108,7 @@ def test_each_cause_is_reported_once(home: Path) -> None:
     assert [check.name for check in examine(home) if "config.toml" in check.found] == ["config"]
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("problems", "state", "says"),
     [
@@ -129,6 +132,7 @@ def test_a_ray_pool_is_ok_only_if_its_agents_are(
     assert (check.state, says in check.found) == (state, True)
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("problem", "code", "state"),
     [(None, None, State.OK), ("any words", "agent_restarting", State.WARNING), ("any words", None, State.FAILED)],
@@ -156,6 +160,7 @@ def test_the_failure_of_a_model_at_the_node_is_shown(home: Path, monkeypatch: py
     assert checks == [(State.OK, "1 of type near"), (State.WARNING, failure)]
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("syncs_s", "lately_s", "states"),
     [

@@ -48,6 +48,7 @@ def install(*words, script=ROOT / "install.sh"):
     return subprocess.run(["sh", script, *words], capture_output=True, text=True)
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("release", "told"),
     [
@@ -115,6 +116,7 @@ def test_script_keeps_a_command_that_the_user_has_linked(tmp_path, programs):
     assert (ran.returncode, "belongs to another installation" in ran.stderr) == (1, True)
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("kept", [["work/keys"], ["keys", "agents"], []])
 def test_a_removal_keeps_homes_in_its_own_directory(tmp_path, programs, kept):
     programs("uv", UV)

@@ -51,6 +51,7 @@ def test_a_configuration_is_read(tmp_path: Path, save: Save) -> None:
     assert home.config() == before
 
 
+@pytest.mark.matrix
 @saved
 def test_decision_and_genesis_verify(files: Files, tmp_path: Path, save: Save) -> None:  # noqa: F811
     genesis = tmp_path / "genesis"
@@ -60,6 +61,7 @@ def test_decision_and_genesis_verify(files: Files, tmp_path: Path, save: Save) -
     assert verify(save(files.decision.read_text("utf-8")), read_genesis(genesis)).signers
 
 
+@pytest.mark.matrix
 @saved
 def test_a_scenario_is_replayed(tmp_path: Path, save: Save) -> None:
     file = tmp_path / "mine.json"

@@ -66,6 +66,7 @@ class EchoNode:
         return {"tasks": [{"id": one, "warnings": []} for one in new]}
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("inputs", [list(range(450)), [["x" * 400_000]] * 5, []], ids=["many", "large", "none"])
 def test_map_keeps_its_order_and_frees_space_by_fetching_results(inputs: list[object]) -> None:
     assert list(zenmesh.Client(Scripted(EchoNode(room=150))).map("echo", inputs, timeout=60)) == inputs
@@ -209,6 +210,7 @@ def test_every_method_can_be_awaited(name: str) -> None:
             assert fits(getattr(getattr(zenmesh, f"Async{name}"), method))
 
 
+@pytest.mark.long
 def test_the_client_needs_only_the_standard_library() -> None:
     """Without dependencies, the client imports quickly, and an agent can use it with any Python."""
     root = Path(zenmesh.__file__).parents[1]

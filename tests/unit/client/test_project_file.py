@@ -100,6 +100,7 @@ def test_the_file_at_the_top_is_named_if_only_a_subdirectory_is_sent(tmp_path):
         project_fields(sent, pytest.fail)
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("script", "said"),
     [

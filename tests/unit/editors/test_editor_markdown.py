@@ -29,6 +29,7 @@ def test_rendered_markdown_has_no_active_content(first: str, second: str) -> Non
     assert active(block(first) + document(second)) == []
 
 
+@pytest.mark.long
 @given(st.lists(st.tuples(TEXTS, st.booleans()), max_size=5))
 def test_streamed_markdown_has_no_active_content(parts: list[tuple[str, bool]]) -> None:
     message, line, shown = Message(), "", ""

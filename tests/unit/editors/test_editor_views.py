@@ -168,6 +168,7 @@ def test_lender_path_cannot_escape_the_project(tmp_path, named):
     assert local_path(tmp_path, "src/new file.py") == str(tmp_path / "src/new file.py")
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("event", "forms", "replies", "answer"),
     [

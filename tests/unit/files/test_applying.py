@@ -46,6 +46,7 @@ def test_git_applies_a_directory_in_the_place_of_a_renamed_link(loan):
     assert sh(loan.directory, "git apply; cat link/file other/util.py", loan.diff()) == "new\nutil\n"
 
 
+@pytest.mark.long
 def test_edits_made_meanwhile_are_merged_and_follow_a_rename(loan):
     loan.turn(MIXED)
     write(loan.directory, {"app.py": "mine\n" + LINES, "old.py": "mine\n" + LINES.upper()})
@@ -56,7 +57,7 @@ def test_edits_made_meanwhile_are_merged_and_follow_a_rename(loan):
     assert loan.apply() == []
 
 
-@pytest.mark.matrix
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("user", "path", "why"),
     [
@@ -108,7 +109,7 @@ def test_failure_at_any_step_is_rolled_back(loan, monkeypatch, failure):
     assert step > 6
 
 
-@pytest.mark.matrix
+@pytest.mark.long
 @pytest.mark.parametrize("step", range(7))
 def test_a_second_run_finishes_what_a_killed_one_began(loan, step):
     loan.turn(MIXED + "rm app.pyc")
@@ -118,6 +119,7 @@ def test_a_second_run_finishes_what_a_killed_one_began(loan, step):
     assert as_git_sees(loan.directory) == as_git_sees(loan.task)
 
 
+@pytest.mark.long
 def test_a_file_that_is_saved_during_the_merge_is_not_overwritten(loan, monkeypatch):
     loan.turn(MIXED)
     change = working_tree.WorkingTree.change
@@ -155,6 +157,7 @@ def test_unsafe_changes_are_skipped_and_reported(loan, script, why):
     assert {why in line for line in loan.told} == {True}
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("script", "path", "written"),
     [
@@ -179,6 +182,7 @@ def test_result_can_change_only_the_executable_bit_of_a_mode(loan):
     assert (app, new) == (0o700, usual)
 
 
+@pytest.mark.long
 def test_git_directory_with_another_name_is_not_written(loan):
     sh(loan.directory, "git init -q --separate-git-dir=meta")
     forge(loan, "mkdir -p meta/hooks; touch meta/hooks/pre-commit")
@@ -212,6 +216,7 @@ def test_malformed_result_writes_no_files(loan, decoy, entries, tmp_path):
     assert not (tmp_path / "restored").exists()
 
 
+@pytest.mark.long
 def test_a_file_that_was_not_sent_is_neither_deleted_nor_replaced(loan):
     loan.turn("echo theirs > app.py", "app.py")
     assert (loan.diff(), loan.apply()) == (b"", [])
@@ -228,6 +233,7 @@ def test_changes_do_not_escape_through_hard_links(loan, decoy):
     assert loan.apply() == [files.Change("lib/util.py", "modified")]
 
 
+@pytest.mark.long
 def test_a_huge_change_is_not_given_to_git(loan):
     loan.turn("true")
     packer = Packer(loan.store)
@@ -237,6 +243,7 @@ def test_a_huge_change_is_not_given_to_git(loan):
         loan.diff()
 
 
+@pytest.mark.long
 def test_out_option_reports_deletions_links_and_git_data(loan, tmp_path):
     loan.turn("rm old.py; ln -s /etc '\x1b[2J'")
     files.download(loan.result, loan.store, tmp_path / "one", loan.told.append)
@@ -250,6 +257,7 @@ def test_out_option_reports_deletions_links_and_git_data(loan, tmp_path):
     assert [line.split()[0] for line in told if "Warning" in line] == [".git", "bare/HEAD"]
 
 
+@pytest.mark.long
 def test_the_start_of_a_diff_needs_only_the_first_files(loan, monkeypatch):
     monkeypatch.setattr("zenmesh.files.git.diffing._BATCH", 1)
     write(loan.directory, {"zeros": ""})

@@ -414,6 +414,7 @@ def test_files_that_git_converts_or_leaves_out_do_not_look_changed(talk):
     assert talk.at_home("git diff --name-only main fix") == "n\n"
 
 
+@pytest.mark.long
 def test_history_refuses_an_exclusion_that_it_would_defeat(talk):
     talk.at_home("git mv lib/c c; git commit -qm moved")
     with raises(files.DirectoryError, "lib/c", "have excluded"):

@@ -59,6 +59,7 @@ def test_a_git_that_hangs_is_stopped_with_its_children(tmp_path, monkeypatch):
     wait_until_closed(pipe)
 
 
+@pytest.mark.long
 @on_linux
 def test_git_ends_when_its_caller_is_killed(tmp_path, monkeypatch):
     pipe = fake_git(tmp_path, monkeypatch, "read line; kill -9 $PPID; exec sleep 1000")

@@ -121,6 +121,7 @@ def test_no_ignore_file_can_hang_the_node(loan):
     assert loan.told[20:] == ["each of 11 more paths is a socket or a named pipe: left out"]
 
 
+@pytest.mark.long
 def test_edit_that_keeps_size_and_mtime_is_detected(loan):
     loan.turn("echo UTIL > other; touch -r lib/util.py other; mv other lib/util.py; rm -rf .git")
     assert loan.changes() == {"lib/util.py": "modified"}

@@ -69,6 +69,7 @@ def test_each_ignore_file_applies_to_a_lenders_project(shop):
     assert lent_project(shop) == PUBLIC
 
 
+@pytest.mark.long
 def test_nested_ignore_file_applies_to_the_history(shop):
     sh(shop, f"git rm -q {NAME} billing/eu/rates; git commit -qm less")
     root = files.send_repository(shop, store := MemoryChunks(), ignore)
@@ -76,6 +77,7 @@ def test_nested_ignore_file_applies_to_the_history(shop):
         add_git(root, store, ignore, history=True)
 
 
+@pytest.mark.long
 def test_rules_reach_into_a_submodule_and_not_into_a_worktree(shop, tmp_path):
     repository(tmp_path / "lib", {"a.key": "PRIVATE", "b": "b"})
     sh(shop, f"git submodule -q add ../lib; git worktree add -q trees/one; echo trees >> {NAME}")
@@ -105,7 +107,7 @@ def test_an_excluded_directory_is_refused_and_not_searched(shop, send):
         sent_by(send, shop / "billing/eu")
 
 
-@pytest.mark.matrix
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("script", "cause"),
     [
@@ -160,7 +162,7 @@ def test_ignore_file_is_read_in_common_encodings(tmp_path, data):
     assert sent_by(files.send_directory, tmp_path) == {name for name in others if not name.endswith(NAME)}
 
 
-@pytest.mark.matrix
+@pytest.mark.long
 @pytest.mark.parametrize(
     "script",
     [
@@ -187,6 +189,7 @@ def test_absolute_path_pattern_stops_the_send(shop):
         sent_by(files.send_repository, shop)
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("pattern", "advice"),
     [
@@ -210,6 +213,7 @@ def test_an_exclude_that_cannot_match_stops_the_send(shop, monkeypatch, pattern,
         assert file_fields(SimpleNamespace(warn=ignore), options, None, MemoryChunks)["files"]
 
 
+@pytest.mark.long
 def test_an_accent_matches_in_a_locale_without_utf_8(tmp_path):
     write(tmp_path, {NAME: "café"})
     code = "from zenmesh.files.git.rules import *; text = ignore_file_of(Path())"
@@ -217,6 +221,7 @@ def test_an_accent_matches_in_a_locale_without_utf_8(tmp_path):
     sh(tmp_path, f"LC_ALL=C PYTHONUTF8=0 '{sys.executable}' -", code.encode())
 
 
+@pytest.mark.long
 def test_no_result_changes_the_target_of_a_link_that_was_not_sent(shop, tmp_path):
     sh(shop, f"echo '*.csv' > billing/rules; ln -sf billing/rules {NAME}")
     loan = LentDirectory(shop / "billing", tmp_path / "task")
@@ -225,6 +230,7 @@ def test_no_result_changes_the_target_of_a_link_that_was_not_sent(shop, tmp_path
     assert loan.told[-1] == "rules controls which files you send, so agents may not change it: left out"
 
 
+@pytest.mark.long
 def test_send_record_from_an_earlier_release_keeps_its_rules(shop, tmp_path):
     loan = LentDirectory(shop, tmp_path / "task")
     loan.turn("true")
@@ -252,6 +258,7 @@ def test_files_excluded_after_a_send_are_reported(shop, script, withdrawn):
     assert newly_excluded_files(root, store) == withdrawn
 
 
+@pytest.mark.long
 def test_file_only_in_the_sent_history_can_be_excluded(tmp_path):
     sh(top := repository(tmp_path / "shop", {"a": "a", "old": "PRIVATE"}), "git rm -q old; git commit -qm less")
     root = add_git(files.send_repository(top, store := MemoryChunks(), ignore), store, ignore, history=True)
@@ -262,6 +269,7 @@ def test_file_only_in_the_sent_history_can_be_excluded(tmp_path):
         newly_excluded_files(root, store)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("name", "value"), [("XDG_CONFIG_HOME", "."), ("GIT_CONFIG_GLOBAL", "git/config")])
 def test_global_rules_hold_when_an_mcp_client_hides_the_environment(shop, tmp_path, monkeypatch, name, value):
     from frontends.mcp.server import make_server  # slow to import
@@ -281,6 +289,7 @@ def test_global_rules_hold_when_an_mcp_client_hides_the_environment(shop, tmp_pa
     assert name not in os.environ
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     "rules",
     [

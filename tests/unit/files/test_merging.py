@@ -104,6 +104,7 @@ def test_an_apply_has_the_conflicts_and_markers_of_git_merge(loan, ours, theirs,
     assert (sorted(caught.value.paths), as_git_sees(loan.directory)) == (paths, expected)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("ours", "theirs", "paths"),
     [(*CLEAN["our rename"], []), IN_CONFLICT["a renamed directory"]],
@@ -116,18 +117,21 @@ def test_parallel_results_follow_a_rename(loan, ours, theirs, paths):
     assert as_git_sees(loan.directory) == expected
 
 
+@pytest.mark.long
 def test_markers_follow_the_rename_of_a_third_result(loan):
     assert "main.py" in combined(loan, "echo one >> app.py", "echo two >> app.py", "git mv app.py main.py")
     apply(loan)
     assert sh(loan.directory, "test ! -e app.py; tail -4 main.py") == "one\n=======\ntwo\n>>>>>>> the agent's\n"
 
 
+@pytest.mark.long
 def test_next_turn_follows_the_users_rename_and_the_users_lines_win(loan):
     loan.turn(f"{FIRST} app.py; echo theirs >> app.py")
     sh(loan.directory, "mv app.py main.py; echo mine >> main.py")
     assert loan.turn("test ! -e app.py; cat main.py") == f"first{LINES}mine\n"
 
 
+@pytest.mark.long
 def test_the_editor_shows_what_an_apply_does_after_the_users_rename(loan):
     loan.turn(f"{LAST} app.py")
     sh(loan.directory, "mv app.py main.py")
@@ -138,12 +142,14 @@ def test_the_editor_shows_what_an_apply_does_after_the_users_rename(loan):
     assert review_of(task, loan.directory).changes == apply(loan) == [files.Change("main.py", "modified")]
 
 
+@pytest.mark.long
 def test_the_next_turn_keeps_a_new_file_of_a_directory_that_the_user_has_renamed(loan):
     loan.turn("echo new > lib/new.py")
     sh(loan.directory, "git mv lib pkg")
     assert loan.turn("test ! -e lib; cat pkg/new.py") == "new\n"
 
 
+@pytest.mark.long
 def test_a_file_that_the_user_added_to_a_renamed_directory_is_named_and_stays(loan):
     loan.turn("git mv lib pkg")
     write(loan.directory, {"lib/mine.py": "mine\n"})
@@ -151,6 +157,7 @@ def test_a_file_that_the_user_added_to_a_renamed_directory_is_named_and_stays(lo
     assert sh(loan.directory, "ls lib pkg").split() == ["lib:", "mine.py", "pkg:", "a.py", "b.py"]
 
 
+@pytest.mark.long
 def test_a_renamed_directory_overwrites_no_file_in_its_new_place(loan):
     loan.turn("echo theirs > lib/c.py")
     sh(loan.directory, "git mv lib/* src")
@@ -165,12 +172,14 @@ def test_rename_never_targets_an_excluded_file(loan):
         apply(loan)
 
 
+@pytest.mark.long
 def test_rename_cannot_expose_a_file_that_has_become_private(loan):
     loan.turn(f"{LAST} app.py")
     write(loan.directory, {"example.py": LINES})
     assert loan.turn("test ! -e app.py; cat example.py", "app.py") == LINES
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("ours", "theirs", "path", "why"),
     [
@@ -193,6 +202,7 @@ def test_directory_rename_cannot_bypass_the_ignore_rules(loan, ours, theirs, pat
     assert any(line.startswith(f"{path} has a conflict") and why in line for line in loan.told)
 
 
+@pytest.mark.long
 def test_users_merge_drivers_are_not_run(loan, monkeypatch, tmp_path):
     settings = f'[merge "union"]\ndriver = touch {tmp_path}/ran\n'
     monkeypatch.setenv("GIT_CONFIG_GLOBAL", str(write(tmp_path, {"config": settings}) / "config"))
@@ -202,6 +212,7 @@ def test_users_merge_drivers_are_not_run(loan, monkeypatch, tmp_path):
     assert sh(loan.directory, "test ! -e ../ran; cat log") == "one\nours\ntheirs\n"
 
 
+@pytest.mark.long
 def test_a_file_that_is_too_large_to_merge_keeps_the_users_version_through_a_rename(loan, monkeypatch):
     monkeypatch.setattr(git_merge, "MAX_MERGE", 10)
     loan.turn("git mv app.py main.py")
@@ -217,6 +228,7 @@ def test_changes_of_different_files_need_no_merge_by_git(loan, monkeypatch):
     assert len(apply(loan)) == 4
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("case", ["union", "lines of a renamed file"])
 def test_a_git_without_merge_tree_gives_the_same_files(loan, monkeypatch, case):
     ours, theirs, *_ = (CLEAN | IN_CONFLICT)[case]

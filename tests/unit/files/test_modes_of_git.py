@@ -11,6 +11,7 @@ from zenmesh.files import entries_of, send_repository
 from zenmesh.files.borrower.working_tree import working_tree
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("mode", [0o777, 0o644])
 def test_file_modes_on_disk_are_ignored_for_tasks_and_applies(tmp_path, mode):
     shop, store = repository(tmp_path / "shop", {"run": "true", "text": "a"}), ChunkStore(tmp_path / "chunks")

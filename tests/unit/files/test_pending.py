@@ -64,6 +64,7 @@ def test_individual_paths_can_be_applied_and_undone(loan):
     assert loan.told == []
 
 
+@pytest.mark.long
 def test_a_new_file_is_applied_again_after_it_was_staged_and_undone(loan):
     loan.turn(WORK)
     apply(loan)
@@ -72,6 +73,7 @@ def test_a_new_file_is_applied_again_after_it_was_staged_and_undone(loan):
     assert (apply(loan), loan.told) == (ALL, [])
 
 
+@pytest.mark.long
 def test_an_apply_that_writes_nothing_is_undone_before_an_earlier_one(loan):
     loan.turn("echo one >> app.py")
     apply(loan)
@@ -106,6 +108,7 @@ def test_work_in_conflict_outlives_turns_on_other_commits(loan, leave, back):
     assert sh(loan.directory, "git diff --numstat") == "1\t0\tapp.py\n1\t0\tlib/util.py\n1\t0\told.py\n"
 
 
+@pytest.mark.long
 def test_work_on_a_draft_outlives_its_stash(loan):
     write(loan.directory, {"draft": "mine\n"})
     loan.turn("echo theirs >> draft")
@@ -115,12 +118,14 @@ def test_work_on_a_draft_outlives_its_stash(loan):
     assert (apply(loan), (loan.directory / "draft").read_text()) == (["draft"], "mine\ntheirs\n")
 
 
+@pytest.mark.long
 def test_a_file_that_has_become_private_is_not_kept(loan):
     loan.turn("echo theirs >> old.py")
     sh(loan.directory, "git switch -qc other")
     assert "old.py" not in loan.turn("ls", "old.py")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("command", "found"), [("true", LINES), ("git switch -qc right", LINES + "theirs\n")])
 def test_undone_work_is_carried_over_only_to_another_branch(loan, command, found):
     loan.turn("echo theirs >> app.py")
@@ -131,6 +136,7 @@ def test_undone_work_is_carried_over_only_to_another_branch(loan, command, found
     assert ("without its changes to app.py" if found == LINES else "to branch right, along with the agent's") in told
 
 
+@pytest.mark.long
 def test_a_conversation_keeps_its_branch(loan):
     sh(loan.directory, "git switch -qc fix")
     loan.turn("true")

@@ -83,6 +83,7 @@ def test_agent_receives_only_the_commit_from_the_owners_repository(repo, tmp_pat
     assert sh(lent.task, "git status --porcelain; git rev-list --all --count") == "1\n"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("inert", "subject"), [(False, "Fix #1"), (True, "Fix #\u200b1")])
 def test_messages_get_invisible_characters_only_for_a_pull_request(repo, tmp_path, inert, subject):
     lent = Lent(repo, tmp_path / "task")
@@ -105,6 +106,7 @@ def test_only_the_changed_part_of_a_later_commit_is_read(tmp_path):
     assert packed_file(packer.pack("main"), store, "d7/f7").endswith(b"7\nmore\n")
 
 
+@pytest.mark.long
 def test_the_branch_is_the_diff_and_nothing_else_changes_or_runs(repo, tmp_path):
     lent = Lent(repo, tmp_path / "task")
     proposal = lent.propose(
@@ -151,6 +153,7 @@ def test_the_branch_is_the_diff_and_nothing_else_changes_or_runs(repo, tmp_path)
     assert shown == f"bob|Add two[2J|Requested-by: bob\nZenmesh-Review: {'ab' * 16}\n\n"
 
 
+@pytest.mark.long
 def test_line_endings_are_stored_as_git_add_would(repo, tmp_path):
     sh(repo, r"printf 'a\r\n' > old.txt; git add -A; git commit -qm old")
     write(
@@ -174,6 +177,7 @@ def test_line_endings_are_stored_as_git_add_would(repo, tmp_path):
     assert sh(repo, "git checkout -q change; git rm -rq --cached .; git reset -q; git status -s") == ""
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("making", ["git clone -q --bare . ../other", "git worktree add -q --detach ../other"])
 def test_a_bare_repository_and_a_worktree_get_a_branch(repo, tmp_path, making):
     sh(repo, making)
@@ -182,6 +186,7 @@ def test_a_bare_repository_and_a_worktree_get_a_branch(repo, tmp_path, making):
     assert sh(lent.repo, "git show change:app.py") == "one\ntwo\n"
 
 
+@pytest.mark.long
 def test_repeated_request_finds_its_branch_under_any_name(repo, tmp_path):
     lent = Lent(repo, tmp_path / "task")
     _, commit = lent.accept(proposal := lent.propose("echo two >> app.py"))
@@ -190,7 +195,7 @@ def test_repeated_request_finds_its_branch_under_any_name(repo, tmp_path):
     assert branches(repo) == ["main", "renamed"]
 
 
-@pytest.mark.matrix
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("name", "why"),
     [
@@ -208,6 +213,7 @@ def test_no_existing_branch_is_moved(repo, tmp_path, name, why):
     assert sh(repo, "git for-each-ref") == before
 
 
+@pytest.mark.long
 def test_a_change_cannot_replace_what_the_agent_never_had(repo, tmp_path):
     write(repo, {"private/a": "a", ".zenmeshignore": "private/a\n"})
     sh(repo, f"git add -A; git update-index --add --cacheinfo 160000,{'1' * 40},sub; git commit -qm more")
@@ -282,6 +288,7 @@ def with_commits(lent, commits, final, **options):
     return Proposal(lent.base, result, lent.store, lent.told.append, **options)
 
 
+@pytest.mark.long
 def test_branch_keeps_the_commits_and_a_repeated_request_finds_it(repo, tmp_path):
     lent = Lent(repo, tmp_path / "task")
     commits = [("Add a\n\nBecause.", {"a": "a"}), ("Add b", {"b": "b"}, -1), ("Merge", {"b": "b"}, 0, 1)]
@@ -292,6 +299,7 @@ def test_branch_keeps_the_commits_and_a_repeated_request_finds_it(repo, tmp_path
     assert (lent.accept(proposal, "second"), branches(repo), lent.told) == (made, ["change", "main"], [])
 
 
+@pytest.mark.long
 def test_commits_cannot_introduce_unreviewed_changes(repo, tmp_path):
     lent = Lent(repo, tmp_path / "task")
     commits = [("First", {"app.py": "draft\n", "between": "HIDDEN"}), ("Tidy", {"between": None, ".env": "HIDDEN"})]
@@ -304,6 +312,7 @@ def test_commits_cannot_introduce_unreviewed_changes(repo, tmp_path):
     assert "earlier versions of app.py" in lent.told[1]
 
 
+@pytest.mark.long
 def test_commit_message_cannot_forge_a_trailer(repo, tmp_path):
     lent = Lent(repo, tmp_path / "task")
     lines = ["Signed-off-by: alice", " co-authored-by : x", "Zenmesh-Review: 1", "---", f"# {'-' * 24} >8 {'-' * 24}"]
@@ -319,6 +328,7 @@ def test_commit_message_cannot_forge_a_trailer(repo, tmp_path):
     assert trailers == f"Requested-by: bob\nZenmesh-Review: {'ab' * 16}\n"
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("commits", "options", "why"),
     [
@@ -343,6 +353,7 @@ def test_a_review_names_the_files_that_a_checkout_converts(repo, tmp_path):
     ]
 
 
+@pytest.mark.long
 def test_truncated_diff_lists_the_omitted_files(repo, tmp_path):
     lent = Lent(repo, tmp_path / "task")
     sh(lent.task, "echo two >> app.py; seq 40000 > long; echo hidden > start.sh")

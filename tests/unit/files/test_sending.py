@@ -22,6 +22,7 @@ def test_repository_is_sent_without_ignored_files(loan):
     assert loan.told == ["inner/ is a nested repository, not a submodule: left out"]
 
 
+@pytest.mark.long
 def test_a_subdirectory_keeps_the_rules_and_paths_of_its_repository(loan):
     write(loan.directory, {".git/info/exclude": "/lib/notes\n"})
     part = LentDirectory(loan.directory / "lib", loan.task)
@@ -75,7 +76,7 @@ def test_excluded_files_are_not_sent(loan, encoding):
     assert [entry.path for entry in files.entries_of(root, loan.store)] == [b"app.py"]
 
 
-@pytest.mark.matrix
+@pytest.mark.long
 @pytest.mark.parametrize("how", ["not", "by zenmesh", "by git"])
 def test_next_turn_has_both_sides_changes_however_they_were_applied(loan, how):
     loan.turn("echo one >> app.py; echo new > new.py", "lib")
@@ -90,6 +91,7 @@ def test_next_turn_has_both_sides_changes_however_they_were_applied(loan, how):
     assert sh(loan.directory, "cat app.py new.py") == f"mine\n{LINES}one\ntwo\nnew\n"
 
 
+@pytest.mark.long
 def test_what_the_user_undid_stays_undone(loan):
     loan.turn("echo one >> app.py; touch new.py")
     loan.apply()
@@ -97,6 +99,7 @@ def test_what_the_user_undid_stays_undone(loan):
     assert loan.turn("cat app.py; test ! -e new.py") == LINES
 
 
+@pytest.mark.long
 def test_turns_can_be_applied_in_order_afterwards(loan):
     loan.turn("echo one >> app.py; touch draft")
     first = loan.sent, loan.result
@@ -107,6 +110,7 @@ def test_turns_can_be_applied_in_order_afterwards(loan):
     assert as_git_sees(loan.directory) == as_git_sees(loan.task)
 
 
+@pytest.mark.long
 def test_the_users_lines_win_in_the_next_turn(loan):
     loan.turn(lambda task: write(task, {"app.py": f"top\n{LINES}theirs\n"}))
     write(loan.directory, {"app.py": LINES + "mine\n"})
@@ -126,7 +130,7 @@ def test_an_agent_cannot_get_ignored_files_by_changing_the_rules(loan):
     assert not any(b"made-up" in chunk for chunk in loan.store.chunks.values())
 
 
-@pytest.mark.matrix
+@pytest.mark.long
 @pytest.mark.parametrize("how", ["by git", "after the next turn", "in another clone"])
 def test_ignored_files_are_not_sent_however_new_rules_were_applied(loan, how, tmp_path):
     loan.turn("echo > .gitignore; echo theirs > wanted.pyc")

@@ -67,6 +67,7 @@ def test_two_tracked_names_of_one_file_are_named(loan):
     assert "sending APP.py as app.py" in loan.told[0]
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("mark", ["git update-index --skip-worktree lib/util.py", "echo util.py >> .gitignore"])
 def test_a_file_with_a_rule_of_its_own_is_left_out_and_named(loan, mark):
     sh(loan.directory, f"{mark}; git config core.ignoreCase true; mv lib Lib")
@@ -90,6 +91,7 @@ def test_exclude_matches_either_spelling(loan, pattern):
     assert (loan.turn("ls", pattern).split(), loan.told) == (["app.py", "old.py"], [])
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(("tracked", "private"), [("notes", "NOTES"), (COMPOSED, DECOMPOSED)])
 def test_different_spellings_are_different_files_on_other_file_systems(loan, tracked, private):
     write(loan.directory, {tracked: "", private: "private", ".git/info/exclude": f"{private}\n"})
@@ -97,7 +99,7 @@ def test_different_spellings_are_different_files_on_other_file_systems(loan, tra
     assert loan.turn("ls").split() == ["app.py", "lib", "old.py"]
 
 
-@pytest.mark.matrix
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("agent", "twin"),
     [
@@ -117,6 +119,7 @@ def test_apply_reports_two_files_whose_names_would_collide(loan, like_a_mac, age
     assert (listing(loan.directory), exactly(loan.directory).keys()) == before
 
 
+@pytest.mark.long
 def test_case_only_rename_is_applied_and_undone(loan, like_a_mac):
     write(loan.directory, {"\u00e4": "umlaut\n"})
     before = listing(loan.directory)

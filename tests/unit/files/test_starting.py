@@ -55,6 +55,7 @@ def test_a_change_that_has_landed_is_not_merged_again(repo, landing):
     assert start_of(repo, change) == OwnRepository(repo).tip("main")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("squashed", ["one", "two"])
 def test_chain_continues_after_a_squash(repo, squashed):
     first = accepted(repo, "one", "echo cur >> fields")
@@ -81,6 +82,7 @@ def test_parallel_changes_and_a_moved_base_are_merged_as_by_git(repo):
     assert has_moved(own, own.tip("main"), start)
 
 
+@pytest.mark.long
 def test_a_conflict_lasts_until_the_owner_has_merged(repo):
     changes = accepted(repo, "one", "echo a >> fields"), accepted(repo, "two", "echo b >> fields")
     with raises(UnusableChange, "change two", "conflicts", "in fields"):
@@ -89,6 +91,7 @@ def test_a_conflict_lasts_until_the_owner_has_merged(repo):
     assert start_of(repo, *changes) == OwnRepository(repo).tip("main")
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("then", [":", "git reflog expire --expire=now --all; git gc -q --prune=now"])
 def test_deleted_branch_is_not_restored(repo, then):
     change = accepted(repo, "one", "echo currency >> fields")
@@ -97,6 +100,7 @@ def test_deleted_branch_is_not_restored(repo, then):
         start_of(repo, change)
 
 
+@pytest.mark.long
 def test_a_commit_that_the_base_has_dropped_stays_out(repo):
     sh(repo, "echo PRIVATE > key; git add -A; git commit -qm slip")
     change = accepted(repo, "one", "echo currency >> fields")
@@ -104,6 +108,7 @@ def test_a_commit_that_the_base_has_dropped_stays_out(repo):
     assert sh(repo, f"git ls-tree --name-only {start_of(repo, change)}").split() == ["fields", "long"]
 
 
+@pytest.mark.long
 def test_a_file_that_the_owner_has_withdrawn_stays_out(repo):
     sh(
         repo,
@@ -116,6 +121,7 @@ def test_a_file_that_the_owner_has_withdrawn_stays_out(repo):
     assert b"PRIVATE" not in b"".join(store.chunks.values())
 
 
+@pytest.mark.long
 def test_owners_edits_of_a_withdrawn_file_do_not_follow_a_rename(repo):
     change = accepted(repo, "one", "git mv long public")
     sh(repo, "echo PRIVATE >> long; echo long > .zenmeshignore; git add -A; git commit -qm private")

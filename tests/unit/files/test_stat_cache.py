@@ -76,6 +76,7 @@ def test_one_chunk_that_is_refused_in_the_background_fails_the_sending(source, c
         files.send_repository(source, files.NodeChunks(call), pytest.fail)
 
 
+@pytest.mark.long
 def test_only_the_section_of_an_edit_is_read_even_with_the_old_size_and_time(source, chunks):
     assert [send(source, chunks), send(source, chunks)] == [30, 0]
     sh(source, "cp -p part1/4 ../old; printf edit > part1/4; touch -r ../old part1/4")
@@ -97,6 +98,7 @@ def pack_ahead(source, chunks, on_request=lambda ahead, target: None, **options)
     return b"".join(map(chunks.get, list(chunks._used)))
 
 
+@pytest.mark.long
 def test_prepacking_obeys_the_ignore_rules_and_leaves_no_rules_behind(source, chunks):
     sh(source, "git switch -qc other; echo a > .gitignore; echo b > .zenmeshignore; git add .; git commit -qm rules")
     sh(source, "for name in a b c; do echo private > $name; done")
@@ -106,12 +108,14 @@ def test_prepacking_obeys_the_ignore_rules_and_leaves_no_rules_behind(source, ch
     assert b"a" in Entries(files.send_repository(source, chunks, pytest.fail), chunks)
 
 
+@pytest.mark.long
 def test_send_resumes_where_prepacking_stopped(source, chunks, monkeypatch):
     monkeypatch.setattr(node, "TOGETHER", 2)
     pack_ahead(source, chunks, lambda ahead, _: len(chunks) > 5 and ahead._stopped.set())
     assert 0 < send(source, chunks) < 30
 
 
+@pytest.mark.long
 def test_prepacking_is_silent_if_the_node_is_down(source, chunks):
     def refuse(*_):
         raise NotRunning("no node runs")
@@ -119,6 +123,7 @@ def test_prepacking_is_silent_if_the_node_is_down(source, chunks):
     assert (pack_ahead(source, chunks, refuse), send(source, chunks)) == (b"", 30)
 
 
+@pytest.mark.long
 def test_deletion_also_removes_prepacked_data_that_was_never_sent(source, tmp_path):
     chunks = ChunkStore(tmp_path / "chunks", clock=count(step=2).__next__)
     sh(source, "echo draft > part1/4")
@@ -186,18 +191,21 @@ def test_a_result_without_changes_causes_no_scan(source, monkeypatch):
     assert not any(step(*roots, store, pytest.fail) for step in (files.changes, files.diff, files.apply))
 
 
+@pytest.mark.long
 def test_recently_modified_files_are_read_again(source, chunks, monkeypatch):
     monkeypatch.setattr(stat_cache, "RACY_NS", 3600 * 10**9)
     sh(source, "touch -t 200101010000 * */*")
     assert [send(source, chunks), send(source, chunks)] == [30, 30]
 
 
+@pytest.mark.long
 def test_chunks_that_the_node_dropped_are_sent_again(source, chunks):
     send(source, chunks)
     chunks.drop((), 0)
     assert send(source, chunks) == 30
 
 
+@pytest.mark.long
 def test_a_damaged_cache_is_not_used(source, chunks):
     send(source, chunks)
     file = origins.state_directory() / "stat-cache" / origins.name_of(source.resolve()).hex()
@@ -211,6 +219,7 @@ def test_undeletable_record_does_not_block_other_cleanup(tmp_path):
     assert [(tmp_path / name).exists() for name in ("old", "young")] == [False, True]
 
 
+@pytest.mark.long
 def test_a_cache_that_cannot_be_written_leaves_nothing(source, chunks):
     file = origins.state_directory() / "stat-cache" / origins.name_of(source.resolve()).hex()
     file.mkdir(parents=True)
@@ -219,6 +228,7 @@ def test_a_cache_that_cannot_be_written_leaves_nothing(source, chunks):
     assert set(file.parent.iterdir()) == before
 
 
+@pytest.mark.long
 def test_skipped_files_are_reported_each_time(source, chunks):
     sh(source, "rm part1/4; mkfifo part1/4")
     told = []

@@ -31,6 +31,7 @@ def test_a_rule_that_the_user_adds_later_stays_in_force(loan):
     assert any(line.startswith("lib/secret is not sent") for line in loan.told)
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("rules", [".gitignore", "global"])
 def test_sent_rules_are_not_read_through_an_agents_symlink(loan, rules):
     sh(loan.directory, "git config core.excludesFile global")
@@ -42,6 +43,7 @@ def test_sent_rules_are_not_read_through_an_agents_symlink(loan, rules):
     assert not has_left(loan)
 
 
+@pytest.mark.long
 def test_excludes_stay_with_their_conversation(loan):
     loan.turn("true", "*.pem")
     (other := again(loan)).turn("true")
@@ -51,6 +53,7 @@ def test_excludes_stay_with_their_conversation(loan):
     assert other.turn("cat key.pem") == "made-up"
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("release", ["git add", "include"])
 def test_new_conversation_excludes_previously_ignored_files(loan, release):
     loan.turn("rm .gitignore")
@@ -63,6 +66,7 @@ def test_new_conversation_excludes_previously_ignored_files(loan, release):
     assert has_left(second)
 
 
+@pytest.mark.long
 def test_include_sends_ignored_files_for_the_whole_conversation(loan):
     write(loan.directory, {".venv/a/notes.md": "notes\n", ".venv/b.md": "", ".venv/other": ""})
     loan.sent = files.send_repository(loan.directory, loan.store, pytest.fail, ["b.md"], ["*.md"])
@@ -83,6 +87,7 @@ def test_a_turn_stays_in_the_directory_that_was_sent(loan, tmp_path):
             step()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("note", ["old", "none"])
 def test_conversation_without_stored_rules_continues_safely(loan, note):
     write(loan.directory, {"conf": "made-up"})
@@ -100,7 +105,7 @@ def test_conversation_without_stored_rules_continues_safely(loan, note):
     assert not has_left(loan)
 
 
-@pytest.mark.matrix
+@pytest.mark.long
 @pytest.mark.parametrize(
     "script", ["mkdir lib; echo stub > lib/util.py", "touch lib", "mkdir -p lib/util.py/x; touch lib/util.py/x/y"]
 )
@@ -137,6 +142,7 @@ def test_a_directory_that_ignores_all_its_entries_is_named_once(loan):
     assert loan.told == ["new files that git ignores (cache/...): left out"]
 
 
+@pytest.mark.long
 def test_ignore_rules_end_at_a_submodule(loan, tmp_path):
     repository(tmp_path / "module", {"inner.py": ""})
     sh(loan.directory, "git submodule -q add -f ../module .venv/module; git commit -qm module")

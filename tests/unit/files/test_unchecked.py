@@ -28,6 +28,7 @@ def branch(loan, checked):
     return told
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("land", [apply, branch])
 def test_no_warning_if_the_applied_files_match_the_check(loan, land):
     write(loan.directory, {"untracked": "sent\n"})
@@ -36,6 +37,7 @@ def test_no_warning_if_the_applied_files_match_the_check(loan, land):
     assert land(loan, tree_of(loan)) == []
 
 
+@pytest.mark.long
 def test_an_apply_names_the_edits_of_the_user_since_the_send(loan):
     loan.turn("echo more >> app.py")
     sh(loan.directory, "sed -i 1d app.py; chmod +x old.py; git rm -q lib/util.py; echo new > mine")
@@ -43,12 +45,14 @@ def test_an_apply_names_the_edits_of_the_user_since_the_send(loan):
     assert apply(loan, tree_of(loan)) == [OTHER_FILES.format("your directory", causes)]
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(("land", "place"), [(apply, "your directory"), (branch, "the branch")])
 def test_files_that_were_not_sent_or_are_left_out_are_named(loan, land, place):
     loan.turn("ln -s /etc/passwd link; echo more >> app.py", "old.py")
     assert land(loan, tree_of(loan))[-1] == OTHER_FILES.format(place, "with link; without old.py")
 
 
+@pytest.mark.long
 def test_a_branch_says_that_the_user_has_committed_since(loan):
     turn_with_git(loan, "echo more >> app.py")
     head = sh(loan.directory, "git commit -qm later --allow-empty; git rev-parse HEAD")
@@ -56,12 +60,14 @@ def test_a_branch_says_that_the_user_has_committed_since(loan):
     assert told.startswith(f"warning: the branch does not include your current commit {head[:8]}")
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("checked", ["", "0" * 64])
 def test_check_of_unknown_files_does_not_count_for_the_applied_files(loan, checked):
     loan.turn("echo more >> app.py")
     assert "files that differ" in apply(loan, checked)[0]
 
 
+@pytest.mark.long
 def test_file_missing_from_the_local_check_is_applied_only_on_request(loan):
     loan.turn("echo more >> app.py; echo '# new' > .gitmodules")
     checked = tree_of(loan, measure(loan.sent, None, loan.result, "", loan.store).changes[0])
@@ -100,6 +106,7 @@ def test_a_branch_names_the_files_that_a_checkout_does_not_give_back(loan):
     assert branch(loan, tree_of(loan)) == [OTHER_FILES.format("the branch", causes)]
 
 
+@pytest.mark.long
 def test_a_best_of_and_a_review_give_a_change_the_same_size(loan):
     write(loan.directory, {"test_a.py": "".join(f"{line}\n" for line in range(20))})
     loan.turn(r"mv old.py new.py; mv test_a.py test_b.py; echo more >> test_b.py; printf '\0\1\2' > data")

@@ -32,6 +32,7 @@ def test_undo_reverts_everything_and_keeps_later_edits(loan):
         undo(loan)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("conversation", ["same", "new"])
 def test_file_stays_excluded_when_an_undo_reverts_its_rule(loan, conversation):
     loan.turn("echo token >> .gitignore")
@@ -55,6 +56,7 @@ def test_undo_goes_back_one_apply_at_a_time(loan):
         assert (loan.directory / "app.py").read_text() == LINES + rest
 
 
+@pytest.mark.long
 def test_undo_does_not_lose_an_edit_of_the_agents_lines(loan):
     loan.turn(WORK)
     loan.apply()
@@ -89,6 +91,7 @@ def test_a_kill_at_any_step_loses_no_edit_of_a_renamed_file(loan, command):
     assert step == 3
 
 
+@pytest.mark.long
 def test_conflicts_get_markers_and_the_rest_is_applied(loan):
     loan.turn("echo theirs >> app.py; echo theirs > new.py; touch fine")
     write(loan.directory, {"app.py": LINES + "mine\n", "new.py": "mine\n"})
@@ -101,6 +104,7 @@ def test_conflicts_get_markers_and_the_rest_is_applied(loan):
     assert as_git_sees(loan.directory) == before
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("then", ["apply", "continue"])
 def test_a_result_may_grow_after_its_checkpoint_was_applied(loan, then):
     loan.turn("echo half >> app.py; echo half > new.py")
@@ -125,6 +129,7 @@ def test_applying_on_a_different_branch_warns(loan):
     assert loan.told == ["warning: the task was sent from branch fix, but you are now on branch other"]
 
 
+@pytest.mark.long
 def test_a_directory_is_forgotten_once_its_journals_have_expired(loan):
     old = origins.state_directory() / "applied" / ("0" * 32)
     write(old, {"abc": "a journal"})

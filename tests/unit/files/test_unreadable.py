@@ -40,6 +40,7 @@ def shown(edits: dict[bytes, Edit]) -> str:
     return readable(patch_of(Edits(edits), b""))
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("line", "seen", "why"),
     [

@@ -46,6 +46,7 @@ class Agent:
         return files.pack_changes(self.task, self._store, self._baseline, told.append, untouched=untouched), told
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("work", WORK)
 def test_no_change_is_missed(tmp_path: Path, work: str) -> None:
     agent = Agent(write(tmp_path / "sent", SENT))

@@ -58,6 +58,7 @@ def test_only_a_file_that_the_borrower_edited_gets_a_new_time(tmp_path):
     assert after["hers"][1] > after["out.o"][1]
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("link", ["rm -r src; ln -s ../decoy src", "ln -sf ../../decoy/file src/file"])
 def test_symlinks_created_by_the_agent_after_its_turn_are_not_followed(tmp_path, link):
     turns, decoy = (
@@ -73,6 +74,7 @@ def test_symlinks_created_by_the_agent_after_its_turn_are_not_followed(tmp_path,
     assert exactly(decoy) == before
 
 
+@pytest.mark.long
 def test_file_excluded_later_requires_a_new_repository(tmp_path):
     turns = Turns(tmp_path, {"a": "1", "secret": "1"})
     with pytest.raises(files.DirectoryError, match="may exclude a file"):

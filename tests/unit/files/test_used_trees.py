@@ -69,6 +69,7 @@ def lender(tmp_path, monkeypatch, request):
     return Lender(tmp_path, request.param)
 
 
+@pytest.mark.matrix
 def test_only_what_changed_is_written(lender):
     write(lender.source, {"lib/x/f": "edited"})
     sh(lender.task, "git status; touch src/x/new")
@@ -96,6 +97,7 @@ def test_files_left_by_an_agent_do_not_reach_the_next_task(lender, decoy, script
     lender.next_task()
 
 
+@pytest.mark.matrix
 def test_extended_attributes_are_removed(lender):
     paths = [lender.task / "lib/x/f", lender.task / "src/y"]
     try:
@@ -107,6 +109,7 @@ def test_extended_attributes_are_removed(lender):
     assert not any("user.note" in os.listxattr(path) for path in paths)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("lender", [False], indirect=True)
 def test_write_that_keeps_the_timestamps_is_detected(lender):
     for group in (*lender.inventory.pages.values(), *lender.inventory.packs.values()):
@@ -117,6 +120,7 @@ def test_write_that_keeps_the_timestamps_is_detected(lender):
     lender.next_task()
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("disk", [None, "/dev/shm"])
 def test_mmap_write_is_detected_on_any_file_system(disk):
     if disk and not os.path.isdir(disk):
@@ -128,12 +132,14 @@ def test_mmap_write_is_detected_on_any_file_system(disk):
         lender.next_task()
 
 
+@pytest.mark.long
 def test_a_file_that_is_no_longer_sent_is_not_in_git_either(lender):
     write(lender.source, {".zenmeshignore": "lib/x/f"})
     lender.next_task()
     assert not any(b"libxf" in data for _, _, data in exactly(lender.task).values())
 
 
+@pytest.mark.matrix
 def test_reused_tree_with_missing_files_is_skipped(lender):
     lender.end()
     shutil.rmtree(lender.kept / "src")

@@ -137,6 +137,7 @@ def test_codex_subagent_is_not_listed_as_a_conversation(tmp_path):
         assert (program := Codex(tmp_path)).begun_in(program.transcripts()[0], [Path("/shop")]) == expected
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("program", "make"),
     [

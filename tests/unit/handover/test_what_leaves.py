@@ -121,6 +121,7 @@ def agreed(shop, monkeypatch, typed, *presets):
     return options
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("typed", ["", "\n", "n\n", "v\n"])
 def test_nothing_is_sent_without_confirmation(shop, monkeypatch, typed):
     assert agreed(shop, monkeypatch, typed, "claude").first == {}
@@ -156,6 +157,7 @@ def test_codex_is_used_if_claude_is_not_available(shop, monkeypatch):
         agreed(shop, monkeypatch, "y\n", "gemini")
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("name", "text"),
     [

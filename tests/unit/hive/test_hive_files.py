@@ -16,6 +16,7 @@ from zenmesh import Busy
 WANTED = {("swarm:bob:notes", "k"): "v"}
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("make", "file", "change", "named"),
     [
@@ -91,6 +92,7 @@ def test_hive_write_during_the_swap_wins(tmp_path, monkeypatch):
     assert [entry.value for entry in memory.entries()] == ["late", "v"]
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("rule", "voters", "enough"),
     [

@@ -54,7 +54,7 @@ def test_a_key_is_never_overwritten(tmp_path: Path) -> None:
     assert read_key(tmp_path, NODE).seed == KEY.seed
 
 
-@pytest.mark.matrix
+@pytest.mark.long
 @pytest.mark.parametrize("name", ALL, ids=IDS)
 def test_any_flipped_byte_is_refused_without_showing_the_secret(tmp_path: Path, name: KeyName) -> None:
     write_key(tmp_path, name, KEY)

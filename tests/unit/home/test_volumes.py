@@ -73,6 +73,7 @@ def test_home_is_created_in_place_beside_existing_volume_contents(volume: Path, 
     assert is_private(volume)
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("linked", [False, True], ids=["file", "link"])
 def test_existing_config_is_used_and_never_written(volume: Path, make: Make, linked: bool) -> None:
     file = volume.with_name("shared.toml") if linked else volume / "config.toml"
@@ -107,6 +108,7 @@ def test_incompatible_config_leaves_the_volume_unchanged(volume: Path, make: Mak
     assert sorted(os.listdir(volume)) == ["config.toml", "lost+found"]
 
 
+@pytest.mark.matrix
 def test_a_kill_at_any_rename_keeps_the_config_and_allows_another_try(
     volume: Path, make: Make, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -141,6 +141,7 @@ def test_closed_pull_request_rejects_pushes_but_an_unrelated_old_one_is_ignored(
         destination(repo)
 
 
+@pytest.mark.long
 def test_a_refusal_names_a_command_that_shows_the_commits(repo, capsys):
     pull = prepared(repo, "echo new job > Jenkinsfile")
     with pytest.raises(OperationFailed, match="--pr-allow ci"):
@@ -158,6 +159,7 @@ def test_another_turn_is_advised_only_if_the_user_can_send_one(repo):
     assert of_review.text.endswith(" unpushed")
 
 
+@pytest.mark.long
 def test_ci_files_are_reported_even_if_a_later_commit_reverts_them(repo):
     script = "mkdir -p .github/w; touch .github/w/ü.yml; git add -A; git commit -qm 'Fix #1'; rm -r .github"
     ci, messages = prepared(repo, script).concerns
@@ -253,7 +255,7 @@ def test_secrets_and_lost_lines_of_any_commit_are_named(repo):
     assert (file.text.split()[-1], lost.text.split()[-1], message.kind) == ("prod.env", "copy", "private")
 
 
-@pytest.mark.matrix
+@pytest.mark.long
 @pytest.mark.parametrize(
     "path",
     [
@@ -270,6 +272,7 @@ def test_the_template_comes_from_the_base(repo, path):
     assert prepared(repo, f"echo planted > {path}").draft() == "work\n\n## Why"
 
 
+@pytest.mark.long
 def test_only_the_branch_is_pushed(repo):
     sh(repo, "git config push.followTags true; git tag -am private v1")
     publish([prepared(repo, "echo 1 >> a")])
@@ -314,6 +317,7 @@ def test_a_url_names_a_host_and_a_path(url):
     assert parse_url(url)[:2] == ("host", "a/b/c")
 
 
+@pytest.mark.long
 def test_an_alias_of_ssh_counts_only_if_the_host_itself_is_unknown(repo, tmp_path, monkeypatch):
     program(tmp_path / "bin/ssh", "#!/bin/sh\necho hostname ssh.github.com")
     monkeypatch.setenv("PATH", f"{tmp_path / 'bin'}:{os.environ['PATH']}")

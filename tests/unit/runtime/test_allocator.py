@@ -29,6 +29,7 @@ MEMORY = {
 }
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("kind", MEMORY)
 def test_process_memory_does_not_grow(kind: str) -> None:
     assert float(subprocess.check_output([sys.executable, "-c", SCRIPT.format(prepare=MEMORY[kind])])) < 4

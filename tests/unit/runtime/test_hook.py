@@ -70,6 +70,7 @@ async def until(condition: Callable[[], object]) -> None:
             await trio.sleep(0.005)
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("choice", ["approve", "reject", "abstain"])
 async def test_hook_output_is_cast_as_a_vote(choice: str) -> None:
     node = Node()
@@ -148,6 +149,7 @@ def alive(process: int) -> bool:
         return False
 
 
+@pytest.mark.long
 async def test_running_and_queued_hooks_are_limited(tmp_path: Path) -> None:
     """Each program waits for a file that appears once two run. No third one starts before that."""
     node = Node()

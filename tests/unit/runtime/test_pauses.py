@@ -69,6 +69,7 @@ async def looping(machine: Any, directory: Path) -> AsyncIterator[trio.MemorySen
         nursery.cancel_scope.cancel()
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("away_s", [11, 3600])
 async def test_pending_input_is_read_before_peers_are_judged_late(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, away_s: int

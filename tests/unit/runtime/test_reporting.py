@@ -15,6 +15,7 @@ from mesh.protocol.trace import TraceKind, TraceRecord
 from mesh.runtime.reporting import LOGGER, Reporting
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("kind", TraceKind)
 def test_every_kind_of_record_is_logged_written_and_shown(kind: TraceKind, caplog: pytest.LogCaptureFixture) -> None:
     file, shown = io.StringIO(), list[TraceRecord]()
@@ -62,6 +63,7 @@ def test_a_listener_without_file_descriptors_does_not_flood_the_log() -> None:
     assert ended.stderr.count(b"accept returned EMFILE") == 1
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(("named", "rotates"), [("node.log", True), ("other.log", False)])
 def test_a_log_is_rotated_only_if_it_is_the_named_file(tmp_path, named: str, rotates: bool) -> None:
     (tmp_path / "other.log").touch()

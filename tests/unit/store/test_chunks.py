@@ -157,6 +157,7 @@ def test_full_cache_evicts_the_least_recently_used_chunks(
     assert "".join(letter for letter in "abcd" if names[letter] in store) == left
 
 
+@pytest.mark.long
 def test_threads_share_a_store(tmp_path: Path) -> None:
     store = ChunkStore(tmp_path)
     chunks = [bytes([n % 50, n % 7]) * 1000 for n in range(8 * UNSETTLED)]

@@ -116,6 +116,7 @@ def test_every_crash_while_opening_after_a_crash_loses_nothing(survivor: str) ->
                 assert set(life.acknowledged) <= set(known(recovered))
 
 
+@pytest.mark.long
 @given(st.data())
 def test_store_survives_repeated_crashes(data: st.DataObject) -> None:
     disk, acknowledged = SimulatedDisk(), list[int]()

@@ -58,6 +58,7 @@ def nodes() -> Nodes:
     return nodes
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("edit", EDITS)
 def test_edit_is_transferred_in_one_small_response(nodes: Nodes, edit: str) -> None:
     assert send(nodes, EDITS[edit]) < SIZE / 2
@@ -75,10 +76,12 @@ def test_other_repository_with_the_same_paths_is_not_used_as_a_base(nodes: Nodes
     assert send(nodes, FILES | EDIT) < SIZE / 2
 
 
+@pytest.mark.long
 def test_data_without_a_usable_delta_is_sent_as_whole_chunks(nodes: Nodes) -> None:
     assert send(nodes, FILES | EDIT | {"history": Random(5).randbytes(2 * CHUNK)}) < 2 * CHUNK + SIZE
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("name", ["alice", "bob"])
 @pytest.mark.parametrize("has_crashed", [False, True])
 def test_bases_outlast_a_restart_and_a_crash_costs_only_bytes(nodes: Nodes, name: str, has_crashed: bool) -> None:
@@ -102,6 +105,7 @@ def test_data_from_one_peer_is_not_a_base_for_another(nodes: Nodes) -> None:
     assert send(nodes, EDIT, "alice", "carol", origin=b"") > SIZE
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("restarts", [False, True])
 def test_directory_withdrawn_in_transit_is_not_a_base(nodes: Nodes, restarts: bool) -> None:
     alice, bob = nodes["alice"], nodes["bob"]
@@ -160,6 +164,7 @@ BAD = {
 }
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("error", BAD)
 def test_a_bad_part_is_refused(nodes: Nodes, delta: Delta, error: str) -> None:
     store = nodes["alice"].store

@@ -69,6 +69,7 @@ def test_effects_survive_a_full_archive_until_they_expire() -> None:
     assert archive.effect("k1", "mail") is None
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("seed", range(3))
 def test_totals_stay_correct_after_any_writes(seed: int) -> None:
     rng, archive = random.Random(seed), MemoryArchive()
@@ -105,6 +106,7 @@ def test_conversations_are_found_by_their_last_turns_also_in_a_file_of_an_earlie
         assert (last_turns(archive), last_turns(archive, origin="there")) == ([6, 5], [])
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("others", [task, lambda number: turn(number, number - number % 3, "there")])
 def test_a_page_of_conversations_scans_no_table(others: Callable[[int], ArchivedTask]) -> None:
     def steps(count: int) -> int:

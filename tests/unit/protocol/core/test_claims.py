@@ -61,6 +61,7 @@ def sim() -> SimFederation:
     return sim
 
 
+@pytest.mark.matrix
 @either
 def test_a_false_claim_keeps_a_node_read_only_until_it_is_checked(sim: SimFederation, lie: Lie) -> None:
     sim.world.crash(sim["alpha"])  # so no other node reports what it holds
@@ -84,6 +85,7 @@ def test_a_claim_that_cannot_be_checked_keeps_a_node_read_only(sim: SimFederatio
     assert lie.shown in read_only(sim, "gamma")
 
 
+@pytest.mark.matrix
 @either
 def test_the_claim_of_a_peer_ends_when_it_leaves(sim: SimFederation, lie: Lie) -> None:
     sim.world.crash(sim["alpha"])
@@ -95,6 +97,7 @@ def test_the_claim_of_a_peer_ends_when_it_leaves(sim: SimFederation, lie: Lie) -
     sim.world.run_until(lambda: read_only(sim, "gamma") == "")
 
 
+@pytest.mark.matrix
 @either
 def test_a_node_that_may_sign_ignores_claims_without_proof(sim: SimFederation, lie: Lie) -> None:
     sim.world.crash(sim["beta"])

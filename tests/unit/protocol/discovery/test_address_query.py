@@ -130,6 +130,7 @@ def test_a_query_names_a_limited_number_of_members(sim: SimFederation) -> None:
     assert len(cbor.decode_as(payload, Seek).members) == MAX_SOUGHT
 
 
+@pytest.mark.long
 def test_newcomer_learns_all_addresses_from_its_first_link() -> None:
     sim = SimFederation("alpha", "beta", "gamma", "delta")
     sim.form()

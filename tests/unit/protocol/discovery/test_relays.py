@@ -94,6 +94,7 @@ def test_relay_token_is_not_in_status_or_tickets(team: Team) -> None:
     assert (invited["reach"], invited["reach_note"]) == ("relay", None)
 
 
+@pytest.mark.long
 def test_a_ticket_says_when_its_relay_is_down(team: Team) -> None:
     team.up = []
     team.report("beta")
@@ -118,6 +119,7 @@ def test_member_cannot_register_another_member_as_a_relay(team: Team) -> None:
     assert team.used["beta"] == (RELAY,)
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("peer", [RELAY.peer, OTHERS[0].peer], ids=["token", "key"])
 def test_a_new_token_or_key_replaces_the_old_one(team: Team, peer: PeerId) -> None:
     team.up = [renewed := replace(RELAY, peer=peer, token="new" * 8)]
@@ -130,6 +132,7 @@ def test_a_new_token_or_key_replaces_the_old_one(team: Team, peer: PeerId) -> No
     assert team.used == dict.fromkeys(("alpha", "beta", "gamma"), (renewed,))
 
 
+@pytest.mark.long
 def test_relay_is_notified_of_an_expulsion_after_the_block_has_propagated(team: Team) -> None:
     team.world.run_until(lambda: all(map(voting, team.nodes())))
     propose(team, "alpha", "expel", swarm=swarm_hex(team, "gamma"), reason="theft")
@@ -152,6 +155,7 @@ def test_a_newcomer_shows_its_ticket_and_then_the_chain_that_names_it() -> None:
     assert (isinstance(since_the_ticket[0], bytes), all(since_the_ticket), shown[-1].grant) == (True, True, None)
 
 
+@pytest.mark.long
 def test_one_member_removes_a_relay_locally_and_a_majority_removes_it_for_all(team: Team) -> None:
     team.world.run_until(lambda: all(map(voting, team.nodes())))
     dropped = team.world.ask(team["alpha"], DropRelay(relay=RELAY.name)).result
@@ -185,6 +189,7 @@ def test_unreachable_relay_is_eventually_forgotten(team: Team) -> None:
     assert out.effects[-1].order == UseRelays(relays=())
 
 
+@pytest.mark.long
 def test_a_node_that_was_alone_for_a_day_forgets_a_relay_later(team: Team) -> None:
     team.up = []
     team.report("beta")

@@ -170,6 +170,7 @@ def test_a_node_that_may_not_vote_accuses_nobody(judge: Judge) -> None:
     assert len(judge.pass_to(SUSPECTED + 2 * PERIOD)) == 1
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("accusers", "silent", "health"),
     [
@@ -201,6 +202,7 @@ def test_accusations_of_different_incarnations_do_not_add_up(judge: Judge) -> No
     assert judge.health is Health.FAILED
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("term", "incarnation", "health"),
     [
@@ -226,6 +228,7 @@ def test_silence_after_a_refutation_is_accused_immediately_in_the_new_incarnatio
     assert body.incarnation == 1
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(("told", "of", "counts"), [(0, 0, True), (1, 1, True), (1, 2, True), (2, 1, False)])
 def test_accusation_of_an_old_incarnation_is_ignored(judge: Judge, told: int, of: int, counts: bool) -> None:
     judge.tells(told)
@@ -257,6 +260,7 @@ def test_accusations_are_sent_on_new_links_except_to_the_accused(judge: Judge, n
     assert sent == ([(link.peer, MessageType.ACCUSE, own)] if hears else [])
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(("own", "of", "then"), [(0, 0, 1), (0, 3, 4), (2, 2, 3), (2, 1, 2)])
 def test_an_accused_node_raises_its_incarnation_above_that_of_the_accusation(
     judge: Judge, own: int, of: int, then: int

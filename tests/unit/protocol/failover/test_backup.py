@@ -80,7 +80,7 @@ def test_backup_replicates_and_refuses_queen_only_operations() -> None:
     assert result(propose(sim, "alpha"))["status"] == "APPROVED"
 
 
-@pytest.mark.matrix
+@pytest.mark.long
 @pytest.mark.parametrize("size", [3, 4, 5])
 def test_a_killed_queen_is_replaced(size: int) -> None:
     sim, gone, (spare,) = sim_with_backups(size)
@@ -150,6 +150,7 @@ def test_a_queen_in_a_later_term_abstains_after_a_disk_rollback() -> None:
     assert sim.node(gone).services.find(ReplicaDriver).abstaining
 
 
+@pytest.mark.long
 def test_backup_killed_during_sync_does_not_suspect_lost_votes() -> None:
     """A backup that is killed while it syncs must not suspect lost votes, or it would abstain after a takeover."""
     sim, gone, (spare,) = sim_with_backups(4)
@@ -183,6 +184,7 @@ def test_a_replaced_queen_that_lied_is_convicted_when_it_is_queen_again() -> Non
     sim.world.run_until(lambda: member_of(sim, gone).state is MemberState.QUARANTINED, limit=ACTIVE_WITHIN)
 
 
+@pytest.mark.long
 def test_a_backup_ignores_the_claims_of_its_quarantined_queen() -> None:
     """A quarantined queen's claims are ignored, or it could claim forever that the backup lacks part of its log."""
     sim, gone, (spare,) = sim_with_backups(4)
@@ -219,6 +221,7 @@ def test_a_backup_that_comes_late_takes_over(suspended: bool) -> None:
     sim.world.run_until(lambda: taken_over(sim, gone, ["alpha", spare]), limit=2 * ACTIVE_WITHIN)
 
 
+@pytest.mark.long
 def test_a_backup_that_is_restarted_after_it_took_over_is_queen() -> None:
     sim, gone, (spare,) = sim_with_backups(3)
     sim.world.crash(sim[gone])
@@ -242,6 +245,7 @@ def test_nobody_takes_over_without_a_quorum_or_from_a_queen_that_answers() -> No
     assert member_of(sim, gone).term == member_of(sim, gone, spare).term == 1
 
 
+@pytest.mark.long
 def test_queen_with_a_backup_refuses_writes_once_it_may_have_been_replaced() -> None:
     sim, gone, (spare,) = sim_with_backups(3)
     sim.world.partition([sim[gone]], [sim[name] for name in ("alpha", "beta", spare)])
@@ -270,6 +274,7 @@ def restart(sim: SimFederation, name: str) -> None:
     sim.world.run(SECOND // 10)
 
 
+@pytest.mark.long
 def test_a_queen_with_new_links_writes_right_after_naming_a_backup() -> None:
     sim = sim_of(3)
     spare = sim.add_backup("gamma")
@@ -290,6 +295,7 @@ def test_queen_with_idle_links_writes_right_after_naming_a_backup() -> None:
     result(put(sim, "s5", "plan"))
 
 
+@pytest.mark.long
 def test_a_queen_with_a_backup_writes_one_round_trip_after_a_restart() -> None:
     sim, queen, _ = sim_with_backups(3)
     restart(sim, queen)
@@ -315,6 +321,7 @@ def test_without_a_backup_an_isolated_queen_continues_alone() -> None:
     assert isinstance(put(sim, "gamma", "alone"), Success)
 
 
+@pytest.mark.long
 def test_reply_after_the_quorum_contact_expires_becomes_a_failure() -> None:
     sim, gone, _ = sim_with_backups(3)
     node = sim.node(gone)
@@ -338,6 +345,7 @@ def test_answers_from_a_later_height_count_once_its_blocks_are_known() -> None:
     assert not node.services.find(QuorumContact).closed(sim.world.now)
 
 
+@pytest.mark.long
 def test_a_successor_signs_nothing_until_the_fence_of_the_old_queen_has_passed() -> None:
     sim, gone, (spare,) = sim_with_backups(3)
     sim.world.crash(sim[gone])
@@ -350,6 +358,7 @@ def test_a_successor_signs_nothing_until_the_fence_of_the_old_queen_has_passed()
     assert sim.world.now - began > fence
 
 
+@pytest.mark.long
 def test_a_backup_withdraws_its_failover_request_once_the_queen_answers() -> None:
     sim, gone, (spare,) = sim_with_backups(4)
     sim.world.crash(sim["alpha"])

@@ -211,6 +211,7 @@ def accusers(sim: SimFederation, name: str, of: SwarmId) -> tuple[SwarmId, ...]:
     return sim.node(name).services.find(Detector).accusers(of, sim.world.now)
 
 
+@pytest.mark.long
 def test_refutation_interrupted_by_a_crash_is_sent_after_the_restart(monkeypatch) -> None:
     """Gossip right after a start is lost, because GossipSub does not know its peers' topics yet."""
     sim = settled(4)
@@ -234,7 +235,7 @@ def test_a_refutation_reaches_a_member_that_had_no_link_then() -> None:
     sim.world.run_until(lambda: not accusers(sim, "gamma", victim), DIAL_TIMEOUT + 3 * SECOND)
 
 
-@pytest.mark.matrix
+@pytest.mark.long
 @pytest.mark.parametrize("incarnation", [(1 << 63) - 1, 1 << 62, (1 << 20) + 2])
 def test_an_accusation_with_a_huge_incarnation_is_ignored(incarnation: int) -> None:
     """An accusation with a huge incarnation is ignored. A heartbeat that exceeded it would get its sender banned."""

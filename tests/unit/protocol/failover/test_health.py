@@ -177,6 +177,7 @@ def _order(sim: SimFederation) -> list[str]:
     return [member.name for member in sim.node("alpha").context.chain.members()]
 
 
+@pytest.mark.long
 def test_member_cannot_decide_if_its_peers_cannot_reach_each_other() -> None:
     sim = settled(4)
     sim.world.partition([sim["beta"]], [sim["gamma"]], [sim["delta"]])

@@ -173,6 +173,7 @@ def test_silence_is_measured_from_the_last_sign_of_life(
     assert post.silence("gamma") == 0
 
 
+@pytest.mark.long
 def test_the_silence_of_a_member_that_is_no_longer_watched_is_forgotten(post: Post) -> None:
     post.keeps_silent("beta")
     post.look(PERIOD)
@@ -187,6 +188,7 @@ def test_a_reset_forgets_silence_and_lag(post: Post) -> None:
     assert (post.silence("beta"), post.probes.lag, post.probes.next_look) == (0, 0, post.now)
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("silent", "watched", "suspected"),
     [
@@ -240,6 +242,7 @@ def test_local_lag_halves_with_each_timely_check(post: Post) -> None:
     assert lags == [8 * PERIOD, 4 * PERIOD, 2 * PERIOD]
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("after", "rounds"), [(PERIOD - LOOK, 0), (PERIOD, 1), (2 * PERIOD - LOOK, 1), (2 * PERIOD, 2), (3 * PERIOD, 3)]
 )
@@ -283,6 +286,7 @@ def test_a_disconnected_requester_gets_no_reply(post: Post) -> None:
     assert post.pong("beta") == []
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("case", ["not linked", "about itself", "by a stranger"])
 def test_invalid_requests_for_an_indirect_probe_are_ignored(post: Post, case: str) -> None:
     asker, about = post.link("gamma"), "beta"
@@ -316,6 +320,7 @@ def test_number_of_requesters_waiting_for_an_indirect_probe_is_bounded(post: Pos
     assert post.pong("beta") == [("gamma", "beta")], "an answer makes room"
 
 
+@pytest.mark.long
 def test_an_indirect_answer_restarts_the_silence_at_the_time_of_the_request(post: Post) -> None:
     post.keeps_silent("beta")
     post.look(2 * PERIOD - LOOK)

@@ -25,6 +25,7 @@ def health(sim: SimFederation, at: str, of: str) -> str:
     return next(row["health"]["state"] for row in rows if row["swarm"] == of)
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(("at", "of", "down"), [("alpha", "guest", "suspected"), ("guest", "beta", "failed")])
 def test_a_crash_and_the_return_are_seen_within_seconds(sim: SimFederation, at: str, of: str, down: str) -> None:
     sim.world.crash(sim[of])

@@ -68,6 +68,7 @@ def test_vote_is_final_and_repeating_it_is_idempotent() -> None:
     assert counted(sim, proposal) == {"alpha": "APPROVE"}
 
 
+@pytest.mark.long
 def test_identical_concurrent_proposals_give_one_decision() -> None:
     """Three operators make the same proposal, and each approves only their own. One decision results."""
     sim = sim_of(4, default=None)
@@ -87,6 +88,7 @@ def test_two_identical_allocations_need_separate_votes() -> None:
     assert (counted(sim, first), counted(sim, second)) == ({"alpha": "APPROVE"}, {})
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("proposal", "choice", "why"),
     [
@@ -102,6 +104,7 @@ def test_an_invalid_vote_is_refused(proposal: str | None, choice: str, why: str)
     assert (failure.kind, why in failure.message) == (FailureKind.USAGE, True), failure
 
 
+@pytest.mark.long
 def test_ballot_refused_by_a_full_pool_can_be_cast_again(monkeypatch: pytest.MonkeyPatch) -> None:
     sim, proposal = undecided()
     node = sim.node("alpha")
@@ -155,6 +158,7 @@ def test_proposal_that_reaches_nobody_fails() -> None:
     assert failed_with(failure, FailureKind.NO_QUORUM, "too few members", "timeout")
 
 
+@pytest.mark.long
 def test_a_node_that_has_no_vote_is_told_so() -> None:
     sim, proposal = undecided()
     sim.world.tamper = only_a_learner
@@ -170,6 +174,7 @@ def test_a_node_that_has_no_vote_is_told_so() -> None:
         assert failed_with(failure, FailureKind.REJECTED, "zeta cannot vote", "LEARNER")
 
 
+@pytest.mark.long
 def test_operator_is_asked_once_about_proposals_that_no_policy_decides() -> None:
     sim = sim_of(3, default=None, set_policy=Choice.APPROVE)
     proposal = put_to_vote(sim, "beta")

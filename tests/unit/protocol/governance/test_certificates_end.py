@@ -83,6 +83,7 @@ def test_an_expiry_is_recorded_once_and_the_root_key_restores_the_vote() -> None
     assert all(not node.context.counters["offences"] for node in sim.nodes())
 
 
+@pytest.mark.long
 def test_two_members_keep_their_votes_after_their_certificates_end() -> None:
     sim = aged(2, alpha=60_000, beta=60_000)
     sim.world.run(200 * SECOND)
@@ -91,6 +92,7 @@ def test_two_members_keep_their_votes_after_their_certificates_end() -> None:
     assert renew(sim, "alpha", WALL_START_MS + YEAR_MS)["state"] == "ACTIVE"
 
 
+@pytest.mark.long
 def test_no_expiry_is_reported_while_the_creator_governs() -> None:
     sim = formed("alpha", "beta", lives_ms={"beta": 10_000})
     sim.world.run(60 * SECOND)
@@ -120,6 +122,7 @@ def test_member_expired_at_the_handover_has_a_month_to_renew() -> None:
     assert not any(node.context.counters["offences"] for node in sim.nodes())
 
 
+@pytest.mark.long
 def test_an_expired_certificate_leaves_no_deadline_in_the_past() -> None:
     sim = aged(3, gamma=20_000)
     ended = sim.world.now + 60 * SECOND
@@ -128,6 +131,7 @@ def test_an_expired_certificate_leaves_no_deadline_in_the_past() -> None:
     assert node.next_deadline() > ended
 
 
+@pytest.mark.long
 def test_expired_member_can_renew_while_another_is_offline() -> None:
     sim = aged(3, gamma=30_000)
     sim.world.stop(sim["beta"])
@@ -138,6 +142,7 @@ def test_expired_member_can_renew_while_another_is_offline() -> None:
     assert renew(sim, "gamma", WALL_START_MS + YEAR_MS)["state"] == "ACTIVE"
 
 
+@pytest.mark.long
 def test_expired_certificate_keeps_its_vote_only_while_the_quorum_needs_it() -> None:
     sim = aged(3, gamma=30_000)
     sim.world.stop(sim["beta"])

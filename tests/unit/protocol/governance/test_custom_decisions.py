@@ -73,6 +73,7 @@ def test_older_rules_refuse_custom_actions_in_a_block() -> None:
         sim.node("alpha").services.find(Voting).open(Subject.CUSTOM, "deploy", V2, 60, sim.world.now, Outbox())
 
 
+@pytest.mark.long
 def test_each_ballot_shows_its_reason_and_is_proven() -> None:
     sim = federation("alpha", "beta", "gamma")
     proposal = deploy(sim)

@@ -85,6 +85,7 @@ def test_operators_vote_where_no_policy_does() -> None:
     assert again.kind is FailureKind.USAGE
 
 
+@pytest.mark.long
 def test_unsent_ballot_is_ordered_after_the_next_start() -> None:
     sim = sim_of(3, default=None)
     command = Propose(subject="PRIORITY_CHANGE", action="set_priority", details=URGENT, deadline_s=60)
@@ -103,11 +104,13 @@ def test_unsent_ballot_is_ordered_after_the_next_start() -> None:
     sim.world.run_until(lambda: decisions(sim, "beta") == [(proposal, "APPROVED")])
 
 
+@pytest.mark.long
 def test_a_proposal_that_nobody_votes_on_expires() -> None:
     sim = sim_of(3, default=None)
     assert result(propose(sim, "alpha"))["status"] == "EXPIRED"
 
 
+@pytest.mark.long
 def test_two_of_three_decide_and_the_third_refuses_and_catches_up() -> None:
     sim = sim_of(3)
     sim.world.partition([sim["alpha"], sim["gamma"]], [sim["beta"]])
@@ -125,6 +128,7 @@ def refused_alone(sim: SimFederation) -> bool:
     return isinstance(outcome, Failure) and outcome.kind is FailureKind.NO_QUORUM and "MINORITY" in outcome.message
 
 
+@pytest.mark.long
 def test_five_queens_split_into_two_and_three_decide_nothing() -> None:
     sim = sim_of(5)
     height = sim.node("alpha").context.chain.height
@@ -152,6 +156,7 @@ def test_four_replicas_continue_without_their_leader() -> None:
     sim.world.run_until(lambda: everyone_at(sim, sim.node(proposer).context.chain.height))
 
 
+@pytest.mark.long
 def test_a_member_is_expelled_and_reinstated() -> None:
     sim = sim_of(4)
     gone = swarm_hex(sim, "delta")
@@ -215,6 +220,7 @@ def test_a_node_that_is_told_of_a_later_block_asks_for_those_before_it() -> None
             context.chain.append(known, proof)
 
 
+@pytest.mark.long
 def test_decisions_survive_a_crash_of_all_nodes() -> None:
     sim = sim_of(4)
     decided = result(propose(sim, "gamma"))
@@ -227,6 +233,7 @@ def test_decisions_survive_a_crash_of_all_nodes() -> None:
     assert result(propose(sim, "beta"))["height"] == decided["height"] + 1
 
 
+@pytest.mark.long
 def test_an_old_federation_is_handed_over_once_all_members_are_ready() -> None:
     sim = formed(*NAMES[:3], config=CREATORS_RULE)
     chain = sim.node("alpha").context.chain

@@ -116,7 +116,7 @@ def test_approving_only_the_rules_does_not_approve_the_action() -> None:
     assert (rules(sim), row["proposal"], row["waits_for"]) == ({7}, proposal, ["beta"])
 
 
-@pytest.mark.matrix
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("policy", "outcome", "version"),
     [
@@ -139,6 +139,7 @@ def test_an_old_member_prevents_proposing_and_approving(monkeypatch: pytest.Monk
         assert "beta (0.6.0)" in refused(sim.world.ask(sim["alpha"], command)).message
 
 
+@pytest.mark.long
 def test_built_in_actions_accept_swarm_names() -> None:
     sim = sim_of(2)
     beta = sim.node("beta").context.me.swarm
@@ -153,7 +154,7 @@ def test_built_in_actions_accept_swarm_names() -> None:
     assert ask(sim, "alpha", deploy({"swarm": "beta"}, wait=True))["details"] == {"swarm": "beta"}
 
 
-@pytest.mark.matrix
+@pytest.mark.long
 @pytest.mark.parametrize("where", ["log", "chain"])
 def test_a_proposer_cannot_replace_the_action_that_a_voter_has_read(where: str) -> None:
     sim = sim_of(2, None)

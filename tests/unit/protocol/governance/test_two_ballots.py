@@ -76,6 +76,7 @@ def test_a_ballot_on_the_chain_and_a_conflicting_one_in_flight_convict_the_voter
     sim.world.run_until(lambda: quarantined(sim))
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("one", "two"),
     [
@@ -115,6 +116,7 @@ def two_with_one_id(sim: SimFederation) -> tuple[bytes, bytes]:
     return encode_tx(ProposalTx(seal_proposal(one, key))), encode_tx(ProposalTx(seal_proposal(two, key)))
 
 
+@pytest.mark.long
 def test_voting_on_two_proposals_with_one_id_is_not_equivocation() -> None:
     sim = sim_of(4)
     leader = sim.node("alpha").services.find(ReplicaDriver).replica.leader().swarm

@@ -51,6 +51,7 @@ def test_single_member_federation_is_self_governing_from_the_start() -> None:
     assert handover(sim, "alpha") is None
 
 
+@pytest.mark.long
 def test_the_handover_happens_as_soon_as_the_last_member_is_ready(sim: SimFederation) -> None:
     start(sim, READY, "alpha", "beta")
     assert waits_for(sim, "alpha") == "waiting for gamma to be ready"
@@ -59,12 +60,14 @@ def test_the_handover_happens_as_soon_as_the_last_member_is_ready(sim: SimFedera
     assert [handover(sim, name) for name in ("alpha", "beta", "gamma")] == [None] * 3
 
 
+@pytest.mark.long
 def test_the_handover_needs_only_a_quorum_after_the_waiting_time(sim: SimFederation) -> None:
     start(sim, READY, "alpha", "beta")
     sim.world.run(READY.govern_patience)
     assert handover(sim, "beta") is None
 
 
+@pytest.mark.long
 def test_the_creator_never_hands_over_without_a_quorum(sim: SimFederation) -> None:
     start(sim, READY, "alpha")
     sim.world.run(3 * READY.govern_patience)
@@ -83,6 +86,7 @@ def test_members_wait_for_an_absent_creator_and_name_the_remedy(sim: SimFederati
         }
 
 
+@pytest.mark.long
 def test_a_member_that_opts_out_does_not_block_the_handover_if_a_quorum_is_ready(sim: SimFederation) -> None:
     start(sim, CREATORS_RULE, "gamma")
     start(sim, READY, "alpha", "beta")

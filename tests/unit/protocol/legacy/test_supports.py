@@ -42,6 +42,7 @@ def test_support_that_is_invalid_in_any_block_is_an_offence(says: dict[str, obje
         assert sum(count for what, count in context.counters.items() if what.startswith("offence_")) == 1
 
 
+@pytest.mark.long
 def test_a_support_in_another_queens_name_is_an_offence() -> None:
     sim = of_before(*OTHERS)
     start(sim, *OTHERS, config=CREATORS_RULE)
@@ -52,6 +53,7 @@ def test_a_support_in_another_queens_name_is_an_offence() -> None:
     assert context.counters["offence_signature"] == 1
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("term", [0, 2])
 def test_support_from_another_term_is_ignored(term: int) -> None:
     """A support for another term is ignored but is no offence, since its sender's chain may be ahead or behind."""
@@ -65,6 +67,7 @@ def test_support_from_another_term_is_ignored(term: int) -> None:
     assert not any("offence" in name for name in context.counters)
 
 
+@pytest.mark.long
 def test_a_support_that_arrives_before_the_block_with_its_term_counts_later() -> None:
     """beta's support arrives before the creator's block with beta's new term."""
     sim = of_before(*OTHERS)
@@ -80,6 +83,7 @@ def test_a_support_that_arrives_before_the_block_with_its_term_counts_later() ->
     assert list(sim.node("gamma").services.find(Handover).supports()) == [swarm_id_of(beta.root.public)]
 
 
+@pytest.mark.long
 def test_a_support_from_an_earlier_term_does_not_count() -> None:
     """A SUPPORT from beta's earlier term does not count: the takeover draft lists only delta and gamma."""
     sim = of_before(*OTHERS)
@@ -96,6 +100,7 @@ def test_a_support_from_an_earlier_term_does_not_count() -> None:
     assert result(sim.world.ask(sim["gamma"], DraftTakeover()))["supporters"] == ["delta", "gamma"]
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("kind", [GovernTx, TakeoverTx])
 def test_a_handover_transaction_from_a_member_is_an_offence(kind: type[GovernTx | TakeoverTx]) -> None:
     """A member submits its own handover transaction, with queens of its choice."""

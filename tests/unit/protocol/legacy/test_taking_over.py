@@ -92,6 +92,7 @@ def test_the_others_take_over_and_decide(sim: SimFederation) -> None:
     assert result(propose(sim, "beta"))["status"] == "APPROVED"
 
 
+@pytest.mark.long
 def test_a_takeover_survives_a_crash_of_all_nodes(sim: SimFederation) -> None:
     drafted = draft(sim, "beta")
     result(submit(sim, "beta", drafted, OTHERS))
@@ -103,6 +104,7 @@ def test_a_takeover_survives_a_crash_of_all_nodes(sim: SimFederation) -> None:
     assert result(propose(sim, "gamma"))["status"] == "APPROVED"
 
 
+@pytest.mark.long
 def test_a_node_that_was_away_follows_and_gets_its_vote(sim: SimFederation) -> None:
     sim.world.stop(sim["delta"])
     sim.world.run(SECOND)
@@ -115,6 +117,7 @@ def test_a_node_that_was_away_follows_and_gets_its_vote(sim: SimFederation) -> N
     sim.world.run_until(lambda: states(sim, "delta")["delta"] is MemberState.ACTIVE)
 
 
+@pytest.mark.long
 def test_returning_creator_follows_the_takeover_as_an_ordinary_queen(sim: SimFederation) -> None:
     result(submit(sim, "beta", draft(sim, "beta"), OTHERS))
     sim.world.run_until(lambda: governed(sim))
@@ -212,12 +215,14 @@ def test_takeover_is_refused_once_the_queens_govern(sim: SimFederation) -> None:
         assert "queens already govern" in said(outcome)
 
 
+@pytest.mark.long
 def test_no_takeover_is_drafted_if_no_queen_is_ready() -> None:
     sim = of_before(*OTHERS)
     start(sim, *OTHERS, config=CREATORS_RULE)
     assert "no queen is ready" in said(sim.world.ask(sim["beta"], DraftTakeover()))
 
 
+@pytest.mark.long
 def test_a_node_that_may_not_sign_drafts_nothing(sim: SimFederation) -> None:
     """A read-only node drafts no takeover, because its own queen would not be among the new voters."""
     for name in OTHERS[1:]:
@@ -284,6 +289,7 @@ def test_root_keys_order_nothing_else(sim: SimFederation) -> None:
     assert chain.height + 1 == drafted["height"]
 
 
+@pytest.mark.long
 def test_takeover_among_three_members_needs_the_creators_root_key() -> None:
     sim = of_before("beta", "gamma")
     start(sim, "beta", "gamma")

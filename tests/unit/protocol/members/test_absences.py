@@ -38,6 +38,7 @@ def decides(sim: SimFederation) -> bool:
     return result(propose(sim, "alpha"))["status"] == "APPROVED"
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(("size", "needed"), [(3, 2), (4, 3), (5, 4)])
 def test_status_warns_only_while_exactly_a_quorum_runs(size: int, needed: int) -> None:
     sim = settled(size)
@@ -49,11 +50,13 @@ def test_status_warns_only_while_exactly_a_quorum_runs(size: int, needed: int) -
     assert not warned(sim)
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(("days", "warns"), [(29, True), (31, False)])
 def test_vote_that_expires_soon_does_not_count_as_spare(days: int, warns: bool) -> None:
     assert ("beta" in warned(sim_of(3, lives_ms={"beta": days * DAY_MS}))) == warns
 
 
+@pytest.mark.long
 def test_following_the_advice_restores_fault_tolerance_for_three_of_four() -> None:
     sim = settled(4)
     result(sim.world.ask(sim["delta"], Leave()))
@@ -71,6 +74,7 @@ def set_day(sim: SimFederation, day: int) -> None:
     sim.world.run(5 * SECOND)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("compacted", [False, True])
 def test_status_suggests_an_expulsion_after_a_week_even_across_restarts(compacted: bool) -> None:
     sim = settled(3)
@@ -103,6 +107,7 @@ def test_returning_member_does_not_order_its_own_pending_suspension() -> None:
     assert decides(sim)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("size", [3, 4])
 def test_a_suspension_stops_decisions_only_until_the_missing_voter_has_run_once(size: int) -> None:
     sim = settled(size)

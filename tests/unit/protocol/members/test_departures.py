@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from consensus.blocks import block_hash, leave_tx, sign_core
 from mesh.protocol.lifecycle import Lifecycle
 from mesh.protocol.messages import BlockRecord, ChainBlocks
@@ -35,6 +37,7 @@ def test_the_last_member_stays_operational_after_the_other_has_left() -> None:
     put(sim, "alpha")
 
 
+@pytest.mark.long
 def test_one_of_three_leaves_and_the_others_stay_operational() -> None:
     sim = formed("alpha", "beta", "gamma")
     leave(sim, "beta")
@@ -63,6 +66,7 @@ def next_block(sim: SimFederation, *txs: bytes) -> BlockRecord:
     return BlockRecord(block, chain.validators().certify(core, signed))
 
 
+@pytest.mark.long
 def test_a_valid_block_takes_effect_even_if_an_invalid_one_follows_it() -> None:
     """The valid block removes the member, even if a liar sends an invalid block after it."""
     sim = sim_of(4)

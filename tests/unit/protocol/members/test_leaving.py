@@ -39,6 +39,7 @@ def gone(why: str) -> tuple[str, str, str]:
     return "INIT", why, f"read-only: {why}"
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("size", [2, 3, 4])
 def test_a_member_that_leaves_is_told_when_the_chain_says_so(size: int) -> None:
     sim = sim_of(size)
@@ -110,6 +111,7 @@ def test_an_expelled_member_learns_of_its_expulsion() -> None:
     assert shown(sim, "delta") == gone(EXPELLED)
 
 
+@pytest.mark.long
 def test_a_member_expelled_while_away_learns_of_it_on_its_return() -> None:
     sim = sim_of(4)
     swarm = swarm_hex(sim, "delta")
@@ -122,6 +124,7 @@ def test_a_member_expelled_while_away_learns_of_it_on_its_return() -> None:
     assert shown(sim, "delta")[0] == "OPERATIONAL"
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("size", [2, 3])
 def test_departed_member_stays_departed_after_a_restart_and_dials_nobody(size: int) -> None:
     sim = sim_of(size)
@@ -176,6 +179,7 @@ def test_a_member_that_cannot_be_heard_is_told_that_it_is_still_a_member() -> No
     assert "has not been decided" in failure.message
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("size", [3, 4])
 def test_leave_is_refused_if_the_quorum_would_depend_on_an_offline_member(size: int) -> None:
     sim = sim_of(size)

@@ -180,6 +180,7 @@ def test_an_existing_members_name_is_rejected_immediately(sim: SimFederation) ->
         Guest(sim, "alpha").ask()
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("name", ["", "bob\n", "bob; reboot", "--json", "\x1b[2Jbob", "<b>", "b\u043eb", "b" * 65])
 def test_invalid_names_are_not_listed(sim: SimFederation, name: str) -> None:
     guest = Guest(sim, name)

@@ -36,6 +36,7 @@ def writes(sim: SimFederation, name: str) -> bool:
     return not result(sim.world.ask(sim[name], GetStatus()))["read_only"]
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("lost", ["alpha", "beta"])
 def test_a_restored_member_of_two_writes_and_decides_again(lost: str) -> None:
     sim = sim_of(2)
@@ -50,6 +51,7 @@ def test_a_restored_member_of_two_writes_and_decides_again(lost: str) -> None:
     assert sim.node(other).context.chain.standing.protocol_version == RESTORED_MEMBERS
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("size", [2, 3])
 def test_a_home_recreated_from_the_root_key_regains_its_swarm(size: int) -> None:
     sim = sim_of(size)
@@ -65,6 +67,7 @@ def test_a_home_recreated_from_the_root_key_regains_its_swarm(size: int) -> None
     assert not any(node.context.returning for node in sim.nodes())
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("lost", ["alpha", "beta"])
 def test_a_member_that_lost_every_file_joins_again_and_takes_the_term_after_the_last(lost: str) -> None:
     """The home is new and has only the root key. It knows neither the federation nor its last term."""
@@ -90,7 +93,7 @@ def test_a_member_that_lost_every_file_joins_again_and_takes_the_term_after_the_
     assert not any(node.context.forked_at for node in sim.nodes())
 
 
-@pytest.mark.matrix
+@pytest.mark.long
 @pytest.mark.parametrize(("size", "lost"), [(2, ("alpha", "beta")), (3, ("beta", "gamma"))])
 def test_restore_reports_when_too_many_members_are_lost_for_a_quorum(size: int, lost: tuple[str, str]) -> None:
     sim = sim_of(size)
@@ -126,6 +129,7 @@ def test_a_creator_that_knows_nobody_does_not_order_its_new_term() -> None:
     assert sim.node("beta").context.chain.height == height + 1
 
 
+@pytest.mark.long
 def test_an_abstaining_member_does_not_count_towards_the_reachable_quorum() -> None:
     """A queen whose disk may have lost votes abstains. The other of two queens cannot decide without it."""
     sim = sim_of(2)

@@ -130,6 +130,7 @@ def test_the_last_offers_of_an_offline_swarm_survive_a_restart(sim):
     assert (row["connected"], row["load"], row["agents"], row["pools"][1]["cost"]) == (False, None, None, 1.5)
 
 
+@pytest.mark.long
 def test_a_newcomer_sees_the_public_pools_of_a_swarm_that_it_has_never_met():
     sim = SimFederation("alpha", "beta", "gamma", "delta")
     SimulatedAgents(sim, {"beta": (PUBLIC, PRIVATE)})
@@ -140,6 +141,7 @@ def test_a_newcomer_sees_the_public_pools_of_a_swarm_that_it_has_never_met():
     assert pools(sim, "delta") == {"indexer": (2, None)}
 
 
+@pytest.mark.long
 def test_pools_that_were_withdrawn_while_a_member_was_away_are_forgotten(sim):
     sim.world.run(SAVE_AFTER)
     sim.world.crash(sim["alpha"])
@@ -179,6 +181,7 @@ def test_only_a_large_change_of_free_memory_is_announced_early(sim):
     assert capabilities(sim, "gamma")["memory_available"] == GIB
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("loaded", "idle"), [("beta", "gamma"), ("gamma", "beta")])
 def test_less_loaded_machine_is_chosen_among_equal_lenders(loaded, idle):
     sim, agents = sim_of({name: (pool(), pool("own", lend_to=())) for name in ("beta", "gamma")})
@@ -218,6 +221,7 @@ def test_the_largest_catalog_fits_into_an_entry():
     assert encode_op(Op(COLLECTION, KEY, OpKind.PUT, own_entry(many).value, ()))
 
 
+@pytest.mark.long
 def test_read_policy_hides_the_holders_but_not_the_pools(governed):
     sim, _ = governed
     set_policy(sim, read=False)

@@ -58,6 +58,7 @@ def told_of_more(sim: SimFederation, term: int) -> None:
     sim.world.deliver(sim[QUEEN], WallClock(ms=sim.node(QUEEN).context.wall_ms(sim.world.now)))
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("term", "saved"), [(1, UnprovenClaim(((1, 1),))), (5, False)], ids=["her term", "a term that nobody knows"]
 )

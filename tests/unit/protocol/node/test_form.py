@@ -67,6 +67,7 @@ def test_any_member_can_invite() -> None:
     assert sim.node("alpha").context.chain.member_by_name("gamma") is not None
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("config", "why"),
     [
@@ -212,6 +213,7 @@ def test_an_expired_ticket_is_refused_by_the_federation() -> None:
     assert status(sim, "beta")["pending_join"]["state"] == "rejected"
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("config", [CREATORS_RULE, NodeConfig()], ids=["the creator's", "the queens'"])
 def test_under_the_vote_policy_the_operator_admits(config: NodeConfig) -> None:
     sim = SimFederation("alpha", "beta", params=Params(admission="vote"), config=config)
@@ -226,6 +228,7 @@ def test_under_the_vote_policy_the_operator_admits(config: NodeConfig) -> None:
     sim.settle()
 
 
+@pytest.mark.long
 def test_under_the_vote_policy_a_majority_of_the_operators_admits() -> None:
     sim = SimFederation("alpha", "beta", "gamma", params=Params(admission="vote"))
     sim.form(["alpha"])
@@ -334,7 +337,7 @@ def test_a_replicated_write_waits_for_others_and_says_when_they_are_away() -> No
     assert alone.kind is FailureKind.NO_QUORUM
 
 
-@pytest.mark.matrix
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(8))
 def test_an_operational_node_is_a_member_on_its_own_chain(seed: int) -> None:
     """An operational node must find itself on its chain, or it would refuse commands. The risk is a chain with one

@@ -123,6 +123,7 @@ def test_fork_bans_its_author_and_not_the_forwarder(swarms: ThreeSwarms) -> None
     assert swarms.charges("beta") == 0
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("banned_first", [True, False], ids=["fork found before the start", "after it"])
 def test_new_term_lifts_the_ban_on_a_forked_swarm(swarms: ThreeSwarms, banned_first: bool) -> None:
     """gamma lacks a write and the proof of its fork, so it must sync before it can submit its new term."""
@@ -156,6 +157,7 @@ def test_claiming_a_new_term_lifts_only_one_ban(swarms: ThreeSwarms) -> None:
     assert banned == [False, True]
 
 
+@pytest.mark.long
 def test_an_unrequested_chunk_is_an_offence_except_on_a_new_link(swarms: ThreeSwarms) -> None:
     """An unrequested chunk is tolerated on a new link, since the node may have asked for it before a restart."""
     chunk = pack_message(MessageType.CHUNK, Chunk(bytes(32), bytes(32), b"data").encoded())
@@ -183,6 +185,7 @@ def test_gossip_from_a_banned_member_is_dropped_unread(swarms: ThreeSwarms) -> N
     assert swarms.alpha.context.counters["gossip_of_banned"] == 1
 
 
+@pytest.mark.long
 def test_the_batches_of_a_sync_session_are_not_acknowledged_one_by_one(swarms: ThreeSwarms) -> None:
     sim = swarms.sim
     sim.world.partition([sim["beta"]], [sim["alpha"], sim["gamma"]])

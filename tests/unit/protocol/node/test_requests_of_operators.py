@@ -22,6 +22,7 @@ def only_pings(host, peer, send):
     return send.message if unpack_message(send.message)[0] in (MessageType.PING, MessageType.PONG) else None
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("what", "why"),
     [
@@ -46,6 +47,7 @@ def test_a_request_times_out_even_if_the_chain_grows_meanwhile(what: str, why: s
     assert (outcome.kind, why in outcome.message) == (FailureKind.NO_QUORUM, True)
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("profile", "within_s", "why"),
     [

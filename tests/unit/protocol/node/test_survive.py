@@ -57,6 +57,7 @@ def test_a_clean_stop_loses_no_address(sim: SimFederation) -> None:
     assert set(sim.node("alpha").context.dialer.addresses(beta)) >= set(addresses)
 
 
+@pytest.mark.long
 def test_a_crashed_node_catches_up(sim: SimFederation) -> None:
     sim.world.crash(sim["beta"])
     put(sim, "alpha", "missed")
@@ -66,6 +67,7 @@ def test_a_crashed_node_catches_up(sim: SimFederation) -> None:
     assert sees(sim, "beta", "missed") == {"alpha": 1}
 
 
+@pytest.mark.long
 def test_partitioned_nodes_converge_soon_after_the_partition_heals(sim: SimFederation) -> None:
     sim.world.run(6 * SECOND)
     sim.world.partition([sim["alpha"]], [sim["beta"], sim["gamma"]])
@@ -81,7 +83,7 @@ def test_partitioned_nodes_converge_soon_after_the_partition_heals(sim: SimFeder
     assert sees(sim, "alpha", "there") == {"beta": 1}
 
 
-@pytest.mark.matrix
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(5))
 def test_nodes_converge_after_message_loss(seed: int) -> None:
     sim = formed(*THREE, seed=seed)
@@ -135,6 +137,7 @@ def test_a_shutdown_marker_that_names_an_unwritten_batch_does_not_block_the_node
     assert not sim.node("beta").context.abstains
 
 
+@pytest.mark.long
 def test_a_marker_that_names_a_lost_batch_makes_the_node_wait_for_a_majority(sim: SimFederation) -> None:
     put(sim, "beta", "lost")
     sim.world.run(3 * SECOND)
@@ -164,6 +167,7 @@ def test_node_with_a_wiped_disk_recovers_its_own_log_before_signing(sim: SimFede
     assert not any(node.context.counters["forks_found"] for node in sim.nodes())
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", ["alpha", "beta"], ids=["the creator", "another member"])
 def test_a_home_in_a_new_term_fences_the_old_one(sim: SimFederation, name: str) -> None:
     put(sim, name, "old")
@@ -234,6 +238,7 @@ def test_a_node_alone_in_its_federation_works() -> None:
     assert sim.node("alpha").lifecycle is Lifecycle.OPERATIONAL
 
 
+@pytest.mark.long
 def test_same_seed_gives_the_same_run() -> None:
     def run() -> list[object]:
         sim = formed(*THREE, seed=9)
@@ -244,6 +249,7 @@ def test_same_seed_gives_the_same_run() -> None:
     assert run() == run()
 
 
+@pytest.mark.long
 def test_dropped_hello_is_resent_on_a_new_link() -> None:
     sim = formed("alpha", "beta")
     sim.world.crash(sim["beta"])
@@ -290,6 +296,7 @@ def test_own_batches_after_a_gap_on_disk_are_applied_once_peers_fill_the_gap(sim
     assert kept == own[2:] * 2, "written again: a compaction meanwhile would have dropped what was no part of the log"
 
 
+@pytest.mark.long
 def test_own_batches_after_a_gap_stay_unapplied_if_their_term_was_closed(sim: SimFederation) -> None:
     """A home has a gap in its log, and a newer term has closed that log. The batches after the gap stay unapplied,
     even after peers fill the gap.

@@ -91,6 +91,7 @@ def test_non_member_at_a_members_former_address_is_ignored() -> None:
     assert "/ip4/10.0.9.9/tcp/4150" in context.dialer.addresses(member)
 
 
+@pytest.mark.long
 def test_member_that_reuses_another_members_address_accepts_newcomers() -> None:
     sim = SimFederation("alpha", "beta", "gamma", "delta")
     sim.form(["alpha", "beta", "gamma"])

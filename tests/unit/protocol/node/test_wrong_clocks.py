@@ -28,6 +28,7 @@ def share(sim: SimFederation, name: str, text: bytes) -> None:
     sim.world.run(2 * SECOND)
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("skew_ms", [2 * HOUR_MS, YEAR_MS, -20 * YEAR_MS])
 def test_writes_during_and_after_a_clock_error_reach_the_others(skew_ms: int) -> None:
     sim = sim_of(2)
@@ -57,6 +58,7 @@ def test_node_with_a_slow_clock_can_read_and_overwrite_shared_values() -> None:
     assert shared(sim, "alpha") == "then"
 
 
+@pytest.mark.long
 def test_a_federation_founded_with_clocks_a_year_ahead_keeps_working() -> None:
     """All clocks were a year ahead when it was founded, and are correct now."""
     sim = SimFederation("alpha", "beta", "gamma", config=sim_of(1).config)

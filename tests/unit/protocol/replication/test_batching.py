@@ -18,6 +18,7 @@ from tests.support.small_swarms import formed
 KEY = "k%05d"  # 6 bytes
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("sizes", "config", "batches"),
     [

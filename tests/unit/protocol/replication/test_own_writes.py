@@ -94,6 +94,7 @@ def test_with_gossip_writes_each_batch_goes_by_gossip_alone() -> None:
         assert [type(effect) for effect in effects if isinstance(effect, Publish | Send)] == [Publish]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("config", [NodeConfig(gossip_writes=True), NodeConfig(direct_members=0)])
 def test_a_replicated_write_is_confirmed_where_writes_go_by_gossip(config: NodeConfig) -> None:
     sim = SimFederation("alpha", "beta", "gamma", config=config)

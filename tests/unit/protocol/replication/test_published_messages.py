@@ -104,6 +104,7 @@ def test_a_burst_keeps_the_newest_mebibyte_and_reports_the_rest() -> None:
         ask(sim, "alpha", MemoryPut(key=str(number), value=b'"%b"' % (b"x" * 16_000)))
 
 
+@pytest.mark.long
 def test_message_and_topic_size_limits_are_enforced() -> None:
     sim = formed("alpha")
     cursor, largest = now(sim, "alpha"), "x" * 15_998

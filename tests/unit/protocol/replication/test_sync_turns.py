@@ -35,6 +35,7 @@ def test_no_more_sessions_than_the_bound_are_begun(bound: int) -> None:
     assert begun == bound
 
 
+@pytest.mark.long
 def test_each_periodic_round_pings_some_peers_for_their_roots() -> None:
     sim = formed("alpha", "beta", "gamma", config=NodeConfig(sync_fanout=1))
     context = sim.node("alpha").context

@@ -73,6 +73,7 @@ def test_unauthorised_write_has_no_effect_even_after_a_restart(sim: SimFederatio
     assert shown(sim) == ["before"]
 
 
+@pytest.mark.long
 def test_writes_during_a_partition_are_hidden_everywhere_until_write_is_given_back(sim: SimFederation) -> None:
     sim.world.partition([sim["alpha"], sim["beta"]], [sim["gamma"]])
     result(put(sim, "gamma", "meanwhile"))

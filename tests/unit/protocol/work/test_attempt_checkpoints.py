@@ -120,6 +120,7 @@ def test_the_last_request_of_a_cancelled_turn_is_counted() -> None:
     assert shown(sim, task)["usage"] == {"input_tokens": 7, "output_tokens": 3}
 
 
+@pytest.mark.long
 def test_a_turn_that_moves_as_it_is_cancelled_delivers_its_work() -> None:
     sim, agents, task = in_a_turn(coder(**PRIVATE[0]), coder())
     ask(sim, "beta", MoveAgent(agent="indexer-1"))
@@ -145,7 +146,7 @@ def test_plain_program_needs_no_checkpoint() -> None:
     assert not ask(sim, "alpha", TaskStop(task=task["id"]))["checkpoint_due"]
 
 
-@pytest.mark.matrix
+@pytest.mark.long
 @pytest.mark.parametrize("terms", [{}, PRIVATE[0]], ids=["public", "private"])
 @pytest.mark.parametrize("between", ["nothing", "a restart", "a turn that never ran"])
 def test_a_turn_waits_for_the_work_of_the_cancelled_one(terms: Row, between: str) -> None:
@@ -166,6 +167,7 @@ def test_a_turn_waits_for_the_work_of_the_cancelled_one(terms: Row, between: str
     assert_goes_on(agents)
 
 
+@pytest.mark.long
 def test_a_turn_that_was_cancelled_while_its_lender_was_cut_off_delivers_its_work_later() -> None:
     sim, agents, task = in_a_turn()
     sim.world.partition([sim["alpha"]], [sim["beta"], sim["gamma"]])
@@ -178,6 +180,7 @@ def test_a_turn_that_was_cancelled_while_its_lender_was_cut_off_delivers_its_wor
     assert_goes_on(agents)
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     "end",
     [{"trouble": True, "retry_after_s": 1}, {"trouble": True, "retry_after_s": 3600}, {}],
@@ -201,6 +204,7 @@ def test_a_turn_that_used_up_its_tokens_can_be_continued() -> None:
     assert_goes_on(agents)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("terms", "fields"), [({"max_duration_s": 4}, {}), ({}, {"deadline_s": 4})], ids=["lender", "borrower"]
 )
@@ -212,6 +216,7 @@ def test_timed_out_turn_fails_once_and_can_be_continued(terms: Row, fields: Row)
     assert_goes_on(agents)
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("terms", [{}, PRIVATE[0]], ids=["public", "private"])
 def test_a_lender_that_was_killed_recovers_the_work(terms: Row) -> None:
     sim, agents, task = in_a_turn(coder(count=2, **terms))
@@ -221,6 +226,7 @@ def test_a_lender_that_was_killed_recovers_the_work(terms: Row) -> None:
     assert_goes_on(agents)
 
 
+@pytest.mark.long
 def test_a_run_that_moved_here_is_recovered_and_does_not_start_from_its_old_copy() -> None:
     sim, agents, task = in_a_turn(gamma=coder(count=2))
     assert ask(sim, "beta", MoveAgent(agent="indexer-1", wait=True))["state"] == "DONE"
@@ -266,6 +272,7 @@ def test_a_held_lease_that_ends_in_a_turn_costs_one_attempt() -> None:
 # at another lender
 
 
+@pytest.mark.long
 def test_the_next_turn_runs_elsewhere_when_its_lender_is_off() -> None:
     sim, agents, first = in_a_turn(gamma=coder())
     ended(sim, first)
@@ -286,7 +293,7 @@ def test_the_next_turn_follows_a_held_lease() -> None:
     assert_goes_on(agents)
 
 
-@pytest.mark.matrix
+@pytest.mark.long
 @pytest.mark.parametrize("unfit", ["another preset", "an old node", "a plain program"])
 def test_only_the_same_coding_agent_can_resume(unfit: str) -> None:
     gamma = {"another preset": coder(preset="codex"), "an old node": coder(), "a plain program": pool()}[unfit]
@@ -311,6 +318,7 @@ def test_a_checkpoint_that_no_agent_can_read_ends_its_task() -> None:
     assert ended_with(shown(sim, task), "no_lender", "started with unheard-of")
 
 
+@pytest.mark.long
 def test_a_late_checkpoint_never_replaces_a_newer_one() -> None:
     sim, agents, task = in_a_turn(gamma=coder())
     agents.takes, saved = 60 * SECOND, work_of(agents.runs[0])
@@ -356,6 +364,7 @@ def test_plain_program_accepts_no_state_from_a_borrower() -> None:
 # histories at the lender
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("terms", PRIVATE, ids=["knows", "move_to"])
 def test_a_private_history_stays_with_its_lender(terms: Row) -> None:
     sim, agents, task = in_a_turn(coder(**terms), coder())
@@ -371,6 +380,7 @@ def test_a_private_history_stays_with_its_lender(terms: Row) -> None:
     assert_goes_on(agents)
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("when", ["in a turn", "between turns"])
 def test_a_history_that_knows_a_project_stays_private_after_a_move(when: str) -> None:
     sim, agents, task = in_a_turn(coder(**PRIVATE[0]), coder())
@@ -405,6 +415,7 @@ def three_conversations(beta: Pool, gamma: Pool) -> tuple[SimFederation, Simulat
     return sim, agents, [ended(sim, start_at(sim, "beta"))["id"] for _ in range(3)]
 
 
+@pytest.mark.long
 def test_oldest_history_is_evicted_at_the_quota_and_restored_by_its_borrower() -> None:
     sim, agents, talks = three_conversations(coder(keep_mib=2 * HISTORY_SHARE), coder())
     assert kept_at(sim, "beta") == talks[1:]
@@ -413,6 +424,7 @@ def test_oldest_history_is_evicted_at_the_quota_and_restored_by_its_borrower() -
     assert start_of(agents, agents.runs[-1])[0] == work_of(agents.runs[0])
 
 
+@pytest.mark.long
 def test_conversations_that_move_here_count_for_the_quota() -> None:
     sim, _, _ = three_conversations(coder(), coder(keep_mib=2 * HISTORY_SHARE))
     assert [move["state"] for move in ask(sim, "beta", Drain(wait=True))["migrations"]] == ["DONE"] * 3
@@ -441,6 +453,7 @@ def test_project_commands_run_only_in_pools_that_allow_any_command(make: Callabl
     assert ("cannot run project commands" in (task["error"] or "")) != runs
 
 
+@pytest.mark.long
 def test_program_that_runs_no_commands_ignores_the_tasks_project_needs() -> None:
     sim, agents = lenders(beta=pool(closed=True))
     agents.takes = SECOND
@@ -448,6 +461,7 @@ def test_program_that_runs_no_commands_ignores_the_tasks_project_needs() -> None
     assert (task["error"], [run.order.project for run in agents.runs]) == (None, [None])
 
 
+@pytest.mark.long
 def test_commands_go_only_to_nodes_that_support_them() -> None:
     sim, agents = lenders(beta=coder(), gamma=coder(cost_milli=1000))
     forget_feature(sim, "beta", Feature.PROJECT_COMMANDS)
@@ -457,6 +471,7 @@ def test_commands_go_only_to_nodes_that_support_them() -> None:
     assert [run.host for run in agents.runs] == ["gamma"]
 
 
+@pytest.mark.long
 def test_services_go_only_to_nodes_that_support_them() -> None:
     sim, agents = lenders(beta=coder(), gamma=coder(cost_milli=1000))
     forget_feature(sim, "beta", Feature.SERVICES)
@@ -473,6 +488,7 @@ def test_services_go_only_to_nodes_that_support_them() -> None:
     assert submit(sim, check="make test", **REPO)["swarm"] == "beta"
 
 
+@pytest.mark.long
 def test_a_task_asks_each_lender_once_for_what_its_project_needs() -> None:
     shell = {"runs_code": True, "lend_to": ("alpha",)}
     sim, agents = lenders(beta=pool(**shell), gamma=pool(**shell, cost_milli=1000))
@@ -487,6 +503,7 @@ def test_a_task_asks_each_lender_once_for_what_its_project_needs() -> None:
         assert "0.6" in refused(sim, "alpha", TaskSubmit(type="indexer", swarm="beta", **new, **REPO)).message
 
 
+@pytest.mark.long
 def test_an_image_goes_only_to_lenders_that_allow_it() -> None:
     image = f"ghcr.io/acme/dev:1@sha256:{'0' * 64}"
     sim, agents = lenders(beta=coder(images=("docker.io",)), gamma=coder(cost_milli=1000, images=("ghcr.io/acme",)))
@@ -503,6 +520,7 @@ def test_an_image_goes_only_to_lenders_that_allow_it() -> None:
     assert failed_with(refused(sim, "alpha", only_beta), FailureKind.REJECTED, "beta requires zenmesh 0.5")
 
 
+@pytest.mark.long
 def test_a_conversation_leaves_a_lender_who_no_longer_allows_its_image() -> None:
     image, allowing = f"ghcr.io/acme/dev@sha256:{'0' * 64}", coder(images=("ghcr.io",))
     sim, agents = lenders(beta=allowing, gamma=coder(cost_milli=1000, images=("ghcr.io",)))
@@ -513,6 +531,7 @@ def test_a_conversation_leaves_a_lender_who_no_longer_allows_its_image() -> None
     assert (first["swarm"], second["swarm"], agents.runs[-1].order.project.image) == ("beta", "gamma", image)
 
 
+@pytest.mark.long
 def test_imported_history_goes_to_an_agent_that_can_read_it() -> None:
     sim, agents = lenders(beta=coder(preset="codex"), gamma=coder(cost_milli=5))
     history = ended(sim, submit(sim, swarm="gamma", **REPO))["agent_history"]

@@ -102,7 +102,7 @@ def test_an_urgent_task_and_another_borrower_wait_for_one_backlog_at_most(name, 
     assert sorted(inputs(agents)) == list(range(-1, 300))
 
 
-@pytest.mark.matrix
+@pytest.mark.long
 @pytest.mark.parametrize("number", [60, 63], ids=["at work", "waiting"])
 def test_a_cancel_ends_one_task_and_repeats_no_other(number):
     sim, agents = quick([60])
@@ -125,6 +125,7 @@ def test_drain_moves_the_run_and_returns_the_backlog():
     assert [(task.at, task.attempt) for task in finished(sim)[60:]] == [("gamma", 1)] * 10
 
 
+@pytest.mark.long
 def test_a_backlog_that_comes_back_after_a_cancel_loses_no_attempt():
     sim, agents = quick([60])
     tasks = batch(sim, 100)

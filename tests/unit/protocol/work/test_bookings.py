@@ -104,6 +104,7 @@ def test_lender_lists_request_and_booking_contexts() -> None:
         routes.parse("lease/request", json.dumps({"type": "indexer", "context": longest + "!"}).encode())
 
 
+@pytest.mark.long
 def test_a_window_lies_within_the_hours_of_its_pool() -> None:
     sim, _ = sim_of({"beta": (pool(available="13:00-14:30"),)})  # it is 08:00
     assert refused(sim, "alpha", RequestAgents(type="indexer")).retry_after_s == pytest.approx(5 * HOUR_S, abs=60)
@@ -145,6 +146,7 @@ def test_window_is_booked_only_once_across_restarts_and_adjacent_ones_stay_free(
         assert book(sim, None, "gamma", at_ms=at_ms)["starts_ms"] == pytest.approx(at_ms, abs=100)
 
 
+@pytest.mark.long
 def test_tasks_use_their_booking_and_nobody_else_gets_its_agent() -> None:
     sim, agents = sim_of({"alpha": (pool(),), "beta": (pool(cost_milli=7),)})
     book(sim, 2, swarm="beta", duration_s=20)
@@ -241,6 +243,7 @@ def test_borrower_adjusts_when_the_lenders_clock_is_changed() -> None:
     assert starts_in_s(sim, held(sim)[0]) == pytest.approx(3000, abs=2)
 
 
+@pytest.mark.long
 def test_a_lender_that_was_away_learns_of_a_release() -> None:
     sim, _ = sim_of({"beta": (pool(),)})
     booking = book(sim, HOUR_S)
@@ -277,6 +280,7 @@ def test_lender_ends_bookings_manually_or_by_shrinking_the_pool() -> None:
     assert [row["booking"] for row in promised(sim)] == [second["booking"]]
 
 
+@pytest.mark.long
 def test_bookings_count_towards_the_policy() -> None:
     sim, _ = governed(beta=(pool(count=4),))
     result(propose(sim, "beta", "set_policy", max_agents=2, max_duration_ms=600_000))
@@ -308,6 +312,7 @@ def test_a_booking_ends_with_the_membership_of_either_side(leaver: str) -> None:
     assert (held(sim, "gamma"), promised(sim)) == ([], [])
 
 
+@pytest.mark.long
 def test_the_tasks_of_a_lease_get_its_decided_priority() -> None:
     sim, agents = governed(beta=(pool(),))
     (lease,) = ask(sim, "alpha", RequestAgents(type="indexer"))["leases"]
@@ -328,6 +333,7 @@ def test_the_turns_of_a_conversation_use_a_booking() -> None:
     assert (second["state"], agents.runs[-1].order.state is not None) == ("DONE", True)
 
 
+@pytest.mark.long
 def test_a_backup_that_takes_over_uses_and_releases_a_booking() -> None:
     sim, _ = sim_of({"beta": (pool(cost_milli=7),), "gamma": (pool(),)})
     sim.name_backups("alpha", spare := sim.add_backup("alpha"))

@@ -57,6 +57,7 @@ def test_run_gets_half_of_the_remaining_budget_even_after_a_move():
     assert agents.runs[1].order.allowed.tokens == 300
 
 
+@pytest.mark.long
 def test_what_a_lost_lender_may_spend_stays_reserved_until_it_reports():
     sim, agents = two_lenders()
     task = start_at(sim, "beta", max_tokens=1000)
@@ -83,6 +84,7 @@ def test_crashed_lender_cannot_report_its_spending():
     assert agents.runs[1].order.max_tokens == 500
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("away_s", [1, 60])
 @pytest.mark.parametrize("lent", [METERED, coder(model_api="anthropic")], ids=["a program", "a coding agent"])
 def test_a_clean_restart_of_a_lender_costs_only_what_was_spent(lent, away_s):
@@ -99,6 +101,7 @@ def test_a_clean_restart_of_a_lender_costs_only_what_was_spent(lent, away_s):
     assert (agents.runs[1].order.max_tokens, shown(sim, task)["warnings"]) == (900, [])
 
 
+@pytest.mark.long
 def test_run_that_exhausts_its_allowance_while_disconnected_is_restarted():
     sim, agents = lenders(beta=METERED)
     agents.ends = lambda run: {"out_of_tokens": run is agents.runs[0]}
@@ -124,6 +127,7 @@ def test_old_lender_reserves_the_whole_limit_so_the_task_waits_for_it():
     assert (shown(sim, task)["state"], len(agents.runs)) == ("FAILED", 1)
 
 
+@pytest.mark.long
 def test_all_turns_share_the_limit_of_their_conversation():
     sim, agents = lenders(beta=coder(model_api="anthropic"))
     first = submit(sim, conversation_usd=1)
@@ -181,6 +185,7 @@ def test_restarted_conversation_excludes_the_budget_of_unanswered_attempts():
     assert sim.node("alpha").services.find(TaskStore).get(again["id"]).budget.micro_usd_left == 500_000
 
 
+@pytest.mark.long
 def test_removing_the_newest_turn_does_not_refill_the_budget():
     sim, agents = lenders(beta=coder(model_api="anthropic"))
     first = submit(sim, conversation_usd=1)
@@ -200,6 +205,7 @@ def test_removing_the_newest_turn_does_not_refill_the_budget():
     )
 
 
+@pytest.mark.long
 def test_a_failed_turn_names_the_limit_that_it_has_reached():
     sim, agents = lenders(beta=coder(model_api="anthropic"))
     agents.ends = lambda run: {"out_of_tokens": True}
@@ -209,6 +215,7 @@ def test_a_failed_turn_names_the_limit_that_it_has_reached():
         assert ended(sim, task)["error"].endswith(option)
 
 
+@pytest.mark.long
 def test_only_a_chat_keeps_the_limits_of_the_last_turn():
     sim, agents = lenders(beta=coder(model_api="anthropic"))
     task = submit(sim, max_usd=1)
@@ -226,6 +233,7 @@ def run_plan(sim, agents, swarm, **options):
     return agents.runs[-1].order.max_micro_usd
 
 
+@pytest.mark.long
 def test_a_plan_that_runs_again_keeps_its_reservations_until_the_lender_reports():
     sim, agents = two_lenders()
     assert run_plan(sim, agents, "beta") == 4_000_000
@@ -244,6 +252,7 @@ def test_a_plan_that_runs_again_keeps_its_reservations_until_the_lender_reports(
     assert run_plan(sim, agents, "gamma") == 3_000_000
 
 
+@pytest.mark.long
 def test_possible_spending_of_best_of_attempts_stays_reserved():
     beta = coder(model_api="anthropic", count=2)
     sim, agents = lenders(beta=beta, gamma=beta)
@@ -260,6 +269,7 @@ def test_possible_spending_of_best_of_attempts_stays_reserved():
     assert shown(sim, {"id": task})["cost"]["usd"] == 0.5
 
 
+@pytest.mark.long
 def test_drafts_count_toward_the_cost_and_the_budget_of_their_conversation_after_they_are_removed():
     sim, agents = lenders(beta=coder(model_api="anthropic"))
     turn = submit(sim, conversation_usd=1)

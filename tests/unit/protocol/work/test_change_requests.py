@@ -137,7 +137,7 @@ def test_owner_need_not_wait_for_a_revision_that_cannot_start():
     assert (scene.agreed("state"), len(scene.agents.runs)) == (("rejected",), 1)
 
 
-@pytest.mark.matrix
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("decision", "state"), [(AcceptReview, "accepted"), (SendReviewBack, "cancelled"), (None, "cancelled")]
 )
@@ -228,6 +228,7 @@ def test_retry_removes_only_its_own_failure_from_the_inbox():
     assert [(row["text"], row["state"]) for row in rows] == expected
 
 
+@pytest.mark.long
 def test_follow_ups_start_from_the_accepted_changes_of_their_own_conversation():
     scene = Scene()
     ask(scene.sim, "alpha", AskProject(project="api", text="Which fields?"))  # its answer is outdated below

@@ -137,6 +137,7 @@ def test_an_offline_lender_is_asked_on_its_return_even_after_a_restart():
     assert not has_decoy(sim, "beta")
 
 
+@pytest.mark.long
 def test_a_lender_that_has_left_is_named_once():
     sim, _, _ = talking()
     first, second = turn(sim), turn(sim)
@@ -172,7 +173,7 @@ def test_an_old_lender_is_named_as_unable():
     assert remove(sim, task)["lenders"] == [{"swarm": "beta", "copies": "too_old"}]
 
 
-@pytest.mark.matrix
+@pytest.mark.long
 @pytest.mark.parametrize("name", ["alpha", "beta"])
 def test_a_restart_in_the_middle_finishes_the_deletion(name):
     sim, _, orders = talking()
@@ -219,6 +220,7 @@ def change(sim, **fields):
     return submit(sim, type=MAINTAINER.type, data=b"add a field", wait_s=30, **fields)
 
 
+@pytest.mark.long
 def test_rejected_changes_beyond_the_quota_are_deleted_oldest_first():
     sim, tasks = changing(4), []
     for _ in range(4):
@@ -246,6 +248,7 @@ def test_removing_a_task_leaves_its_change_to_the_review():
     assert len(ask(sim, "beta", ListReviews())["reviews"]) == 1
 
 
+@pytest.mark.long
 def test_a_borrower_that_acknowledges_no_result_is_limited_to_its_quota():
     sim, agents = sim_of({"beta": (pool(keep_mib=40),)})
     agents.ends = lambda run: {"files": SENT, "files_size": 6 * MIB}

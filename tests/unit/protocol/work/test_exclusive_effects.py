@@ -41,6 +41,7 @@ def charged_at(agents: SimulatedAgents) -> list[str]:
     return [charge.host for charge in agents.charges]
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("restart", [False, True], ids=["", "borrower restarts"])
 def test_retry_finishes_when_it_sees_the_payment_of_an_isolated_lender(restart: bool) -> None:
     sim, agents, task = paying(50)
@@ -50,6 +51,7 @@ def test_retry_finishes_when_it_sees_the_payment_of_an_isolated_lender(restart: 
     assert (wait(sim, task)["state"], charged_at(agents)) == ("DONE", ["beta"])
 
 
+@pytest.mark.long
 def test_agent_that_does_not_poll_gets_no_answer_until_the_first_lender_is_back() -> None:
     sim, agents, task = paying(40, polls=False)
     isolate_beta(sim, agents)
@@ -68,6 +70,7 @@ def test_retry_acts_only_after_a_reconnected_lender_has_stopped_its_agent() -> N
     assert (wait(sim, task)["state"], charged_at(agents)) == ("DONE", ["gamma"])
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("is_old", [False, True])
 def test_restarted_lender_frees_the_grant(is_old: bool) -> None:
     sim, agents, task = paying(1000, polls=not is_old)
@@ -82,6 +85,7 @@ def test_restarted_lender_frees_the_grant(is_old: bool) -> None:
     assert (wait(sim, task)["state"], charged_at(agents)) == ("DONE", ["gamma"])
 
 
+@pytest.mark.long
 def test_timeout_lets_the_retry_act_while_the_first_lender_is_isolated() -> None:
     sim, agents, task = paying(1000, timeout_s=40)
     isolate_beta(sim, agents)
@@ -112,6 +116,7 @@ def test_delayed_grant_with_a_timeout_is_not_used() -> None:
     assert wait(sim, task)["state"] == "DONE"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("timeout_s", [0, 100])
 def test_action_continues_while_the_borrower_is_offline(timeout_s: int) -> None:
     sim, agents, task = paying(90, timeout_s=timeout_s)
@@ -146,6 +151,7 @@ def test_grant_follows_a_run_that_moves() -> None:
     assert (wait(sim, task)["state"], charged_at(agents)) == ("DONE", ["gamma"])
 
 
+@pytest.mark.long
 def test_another_lender_cannot_free_the_grant() -> None:
     sim, agents, task = paying(50)
     isolate_beta(sim, agents)

@@ -120,6 +120,7 @@ def test_a_stalled_move_of_an_ended_task_ends_when_its_destination_asks(monkeypa
     assert (move["state"], move["cause"]) == ("ABORTED", "the task ended during the migration")
 
 
+@pytest.mark.long
 def test_another_node_is_asked_when_the_first_one_is_lost() -> None:
     sim, agents, task = busy_sim("beta", "gamma", "delta")
     first = str(ask(sim, "beta", MoveAgent(agent="indexer-1"))["to"])
@@ -129,6 +130,7 @@ def test_another_node_is_asked_when_the_first_one_is_lost() -> None:
     assert [run.host for run in agents.runs] == ["beta", other]
 
 
+@pytest.mark.long
 def test_another_node_is_asked_when_the_first_one_does_not_answer(monkeypatch: pytest.MonkeyPatch) -> None:
     asked: list[object] = []
     send = Direct.send
@@ -163,6 +165,7 @@ def test_a_destination_frees_its_agent_when_the_abort_is_lost(monkeypatch: pytes
     assert submit(sim, swarm="gamma", wait_s=30)["state"] == "DONE"
 
 
+@pytest.mark.long
 def test_slow_move_survives_status_queries_from_its_destination(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("mesh.protocol.work.migration.target.PATIENCE", SECOND // 1000)
     sim, _, task = busy_sim()
@@ -176,7 +179,7 @@ def step_of(sim: SimFederation) -> Step | None:
     return moves[-1].step if moves else None
 
 
-@pytest.mark.matrix
+@pytest.mark.long
 @pytest.mark.parametrize("victim", ["beta", "gamma", "alpha", "link"])
 @pytest.mark.parametrize("step", [Step.VALIDATE, Step.PREPARE, Step.CHECKPOINT, Step.TRANSFER, Step.RELEASE])
 def test_task_ends_exactly_once_whichever_move_step_fails(step: Step, victim: str) -> None:
@@ -199,7 +202,7 @@ def test_task_ends_exactly_once_whichever_move_step_fails(step: Step, victim: st
         assert submit(sim, swarm=name, wait_s=60)["state"] == "DONE"
 
 
-@pytest.mark.matrix
+@pytest.mark.long
 @pytest.mark.parametrize("step", [Step.VALIDATE, Step.PREPARE, Step.TRANSFER])
 @pytest.mark.parametrize("carried", [True, False])
 def test_only_a_move_on_a_relayed_connection_restarts(step: Step, carried: bool) -> None:
@@ -264,6 +267,7 @@ def test_pending_handoff_is_resent_on_the_next_link() -> None:
     assert sim.world.now - begun < SECOND
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("away_s", [2, 30])
 def test_an_agent_whose_task_was_given_up_is_not_started(away_s: int) -> None:
     """HANDOFF arrives after the destination was down, perhaps for so long that the task has restarted."""
@@ -292,6 +296,7 @@ def test_a_task_whose_agent_moved_to_a_lost_node_restarts_soon() -> None:
     assert sim.world.now - left < 6 * SECOND
 
 
+@pytest.mark.long
 def test_a_permanently_lost_destination_is_abandoned_manually() -> None:
     sim, _, task = busy_sim()
     move_until(sim, Step.RELEASE)
@@ -303,6 +308,7 @@ def test_a_permanently_lost_destination_is_abandoned_manually() -> None:
     assert wait(sim, task)["result"] == {"by": "beta"}
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("restored", [False, True])
 def test_agent_that_has_moved_on_is_not_started_again(restored: bool) -> None:
     """The agent moved from beta to gamma and back. gamma restarts, perhaps with a disk from before the return."""

@@ -61,12 +61,14 @@ def test_a_name_that_two_swarms_had_is_refused_with_both_ids(sim):
     assert lease["swarm"] == "gamma"
 
 
+@pytest.mark.long
 def test_next_turn_is_not_rerouted_to_a_swarm_with_the_same_name_or_any_other(sim):
     first = wait(sim, submit(sim, swarm="gamma"))
     replace_gamma(sim)
     assert "have left" in refused(sim, "alpha", TaskSubmit(continues=first["id"])).message
 
 
+@pytest.mark.long
 def test_tasks_of_swarms_with_the_same_name_are_listed_by_id(sim):
     def listed(swarm):
         return [task["id"] for task in ask(sim, "alpha", TaskList(swarm=swarm, limit=1))["tasks"]]
@@ -84,6 +86,7 @@ def test_step_for_an_unknown_swarm_does_not_reuse_an_unrestricted_step(sim):
     assert "is named 'gama'" in refused(sim, "alpha", plan("gama")).message
 
 
+@pytest.mark.long
 def test_swarm_named_after_another_swarms_id_cannot_impersonate_it():
     its_id = swarm_hex(sim_of({})[0], "alpha")
     sim, _ = sim_of({"beta": (pool(lend_to=(its_id,)),)})
@@ -92,6 +95,7 @@ def test_swarm_named_after_another_swarms_id_cannot_impersonate_it():
     assert not ask(sim, its_id, GetAgents())["offers"]
 
 
+@pytest.mark.long
 def test_usage_of_swarms_with_the_same_name_shows_name_and_ids(sim):
     def spend():
         ledger = sim.node("alpha").services.find(Ledger)

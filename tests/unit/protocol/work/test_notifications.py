@@ -57,6 +57,7 @@ def test_prompt_cannot_inject_markup_or_escape_sequences(world):
     assert documents[0]["message"].startswith('"use Vec\uff1cu8\uff1e \uff06\uff06 strip \uff3c0": zenmesh chat')
 
 
+@pytest.mark.long
 def test_best_of_task_notifies_once_and_its_attempts_do_not(world):
     sim, agents, documents = world
     agents.fails = lambda run: "no"
@@ -65,6 +66,7 @@ def test_best_of_task_notifies_once_and_its_attempts_do_not(world):
     assert [one["id"] for one in documents] == [task["id"]]
 
 
+@pytest.mark.long
 def test_no_notification_for_a_cancel_a_batch_or_a_node_without_a_command(world):
     sim, _, documents = world
     ask(sim, "alpha", TaskStop(task=submit(sim, **TURN)["id"]))
@@ -89,6 +91,7 @@ def test_a_question_still_waits_long_after_the_chat_was_closed(world, plan, even
     assert events(documents) == [event, "turn"]
 
 
+@pytest.mark.long
 def test_unattended_turn_does_not_wait_for_approval(world):
     sim, agents, documents = world
     agents.asks = True
@@ -96,6 +99,7 @@ def test_unattended_turn_does_not_wait_for_approval(world):
     assert events(documents) == ["approval"]
 
 
+@pytest.mark.long
 def test_a_lender_cannot_flood_the_owner_with_questions(world):
     sim, agents, documents = world
     agents.takes = 60 * SECOND
@@ -114,6 +118,7 @@ def test_a_lender_cannot_flood_the_owner_with_questions(world):
     assert events(documents) == ["question"]
 
 
+@pytest.mark.long
 def test_plan_notifies_once_and_its_steps_do_not(world):
     sim, agents, documents = world
     agents.fails = lambda run: "no" * (run.order.input == b"b")

@@ -56,6 +56,7 @@ def test_a_project_is_listed_for_its_borrowers_also_while_its_owner_is_away(sim)
     assert [row["unavailable"] for row in projects(sim).values()] == ["beta is offline"] * 2
 
 
+@pytest.mark.long
 def test_a_question_opens_no_review_and_waits_for_none(sim, monkeypatch):
     monkeypatch.setattr(reviews, "MAX_WAITING", 1)
     change = question(sim)
@@ -71,6 +72,7 @@ def test_a_question_opens_no_review_and_waits_for_none(sim, monkeypatch):
     )
 
 
+@pytest.mark.long
 def test_the_first_question_of_an_agent_warns_of_no_lost_changes(sim):
     answer = ask(sim, "alpha", AskProject(project="api", text="How?"))
     assert (answer["state"], show(sim, {"id": answer["task"]})["warnings"]) == ("answered", [])
@@ -90,6 +92,7 @@ def test_the_owner_reads_the_whole_question_also_after_a_restart():
     assert (run["borrower"], run["read_only"], run["question"]) == ("alpha", True, words)
 
 
+@pytest.mark.long
 def test_questions_do_not_evict_their_borrowers_changes(sim, monkeypatch):
     monkeypatch.setattr(drafts, "MAX_DRAFTS", 2)
     change = question(sim)

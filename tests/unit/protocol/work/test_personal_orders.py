@@ -27,6 +27,7 @@ def test_personal_files_belong_to_one_turn_and_are_deleted_with_its_conversation
     assert deleted == {"alpha", "beta"}
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("other", [pool(), coder(works_on="/project")], ids=["a program", "a maintainer"])
 def test_other_agents_do_not_get_personal_files(other):
     sim, agents = lenders(beta=other)
@@ -44,6 +45,7 @@ def test_personal_files_move_with_their_run():
     assert PERSONAL in needed(sim, "gamma")
 
 
+@pytest.mark.long
 def test_a_turn_after_a_rewind_keeps_the_personal_files():
     sim, agents = lenders(beta=coder())
     first = ended(sim, submit(sim, **REPO))

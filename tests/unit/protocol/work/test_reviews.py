@@ -158,6 +158,7 @@ def test_change_stays_pending_if_git_fails_to_create_the_branch(sim):
     assert ask(sim, "beta", AcceptReview(review=second["review"]["id"]))["state"] == "accepted"
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     "more", [{"files": ROOT}, {"files": ROOT, "repo": True, "check": "true"}, {"want_files": True}, {"history": True}]
 )
@@ -183,6 +184,7 @@ def test_an_older_node_is_offered_no_such_agent(sim):
     assert [offer["type"] for offer in ask(sim, "alpha", GetAgents())["offers"]] == ["indexer"]
 
 
+@pytest.mark.long
 def test_two_projects_of_one_type_need_a_name_and_the_work_stays_there():
     sim, agents = sim_of({"beta": (MAINTAINER,), "gamma": (MAINTAINER,)})
     assert "choose one swarm with --to" in refused(sim, "alpha", TaskSubmit(type=MAINTAINER.type)).message
@@ -208,6 +210,7 @@ def test_only_the_owner_decides(sim):
     assert (show(sim, task)["review"]["state"], waiting(sim)[0]["state"]) == ("waiting", "waiting")
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("borrower", ["alpha", "beta"])
 def test_a_comment_is_the_next_turn_and_later_tasks_get_the_accepted_one(world, borrower):
     sim, agents = world
@@ -272,6 +275,7 @@ def like_an_older_borrower(sim):
     change_orders(sim, revisions=0)
 
 
+@pytest.mark.long
 def test_withdrawn_change_cannot_be_accepted(world):
     sim, agents = world
     like_an_older_borrower(sim)
@@ -282,6 +286,7 @@ def test_withdrawn_change_cannot_be_accepted(world):
     assert wait(sim, later)["error"].endswith("has sent back; the next turn left no change")
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("is_old", [False, True])
 def test_requested_revisions_stay_within_the_borrowers_limits(world, is_old):
     sim, agents = world
@@ -319,6 +324,7 @@ def test_a_comment_that_comes_too_late_for_the_borrowers_own_turn_gets_no_new_ri
     assert ask(sim, "alpha", TaskReview(task=task["id"]))["task"]["id"] == agents.runs[2].order.task
 
 
+@pytest.mark.long
 def test_turns_started_by_an_owner_are_limited(world):
     sim, agents = world
     task = request(sim)
@@ -328,6 +334,7 @@ def test_turns_started_by_an_owner_are_limited(world):
     assert len(agents.runs) == 1 + MAX_SENT_BACK
 
 
+@pytest.mark.long
 def test_further_tasks_wait_once_a_borrower_reaches_the_review_limit(sim, monkeypatch):
     monkeypatch.setattr(reviews, "MAX_WAITING", 2)
     monkeypatch.setattr("mesh.protocol.work.lender.project.drafts.MAX_DRAFTS", 2)
@@ -413,6 +420,7 @@ def built_on(agents):
     return [one.review for one in agents.runs[-1].order.builds_on]
 
 
+@pytest.mark.long
 def test_a_task_builds_on_the_accepted_turn_of_a_task_before_its_earlier_tasks(world):
     sim, agents = world
     first = request(sim)
@@ -443,6 +451,7 @@ def test_a_borrower_builds_only_on_its_own_changes(world):
     assert built_on(agents) == []
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(("other", "builds"), [({}, True), ({"works_on": "/web"}, False), ({"base": "old"}, False)])
 def test_a_task_builds_only_on_changes_of_its_project(other, builds):
     sim, agents = sim_of(
@@ -453,6 +462,7 @@ def test_a_task_builds_only_on_changes_of_its_project(other, builds):
     assert built_on(agents) == [review] * builds
 
 
+@pytest.mark.long
 def test_an_older_lender_gets_no_task_that_builds_on_a_change(world):
     sim, agents = world
     first = request(sim)

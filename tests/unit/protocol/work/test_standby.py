@@ -94,7 +94,7 @@ def test_a_later_turn_asks_the_lender_of_its_conversation() -> None:
     assert (standby(sim, continues=first["id"]), started) == ("gamma", ["gamma"])
 
 
-@pytest.mark.matrix
+@pytest.mark.long
 @pytest.mark.parametrize(
     "why", ["not lent", "blocked", "closed", "no coding agent", "no such type", "busy", "drains"]
 )

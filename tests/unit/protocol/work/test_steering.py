@@ -151,6 +151,7 @@ def test_a_late_message_becomes_the_next_turn_with_the_same_work() -> None:
     assert say(sim, task, "first", key="k")["id"] == turn["id"]
 
 
+@pytest.mark.long
 def test_the_next_turn_outlives_a_crash_between_two_records() -> None:
     sim, agents, task = working()
     sim.world.run_until(lambda: agents.runs[0].ended is not None)
@@ -164,6 +165,7 @@ def test_the_next_turn_outlives_a_crash_between_two_records() -> None:
     assert heard(agents) == ["late"]
 
 
+@pytest.mark.long
 def test_a_message_after_the_end_starts_a_turn_and_any_turn_names_the_conversation() -> None:
     sim, agents, task = working()
     ended(sim, task)
@@ -175,6 +177,7 @@ def test_a_message_after_the_end_starts_a_turn_and_any_turn_names_the_conversati
     assert heard(agents) == ["one", "two", "three"]
 
 
+@pytest.mark.long
 def test_a_turn_that_never_ran_keeps_the_changes_before_it() -> None:
     sim, _, task = working()
     files = ended(sim, task)["files"]
@@ -272,6 +275,7 @@ def test_a_question_outlives_a_restart_of_the_borrower() -> None:
     assert replies == [Reply(id_, (("colour", ("red",)),))]
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("fields", "why"),
     [
@@ -288,6 +292,7 @@ def test_a_wrong_answer_leaves_the_question_open(fields: Row, why: str) -> None:
     assert shown(sim, task)["question"] == task["question"]
 
 
+@pytest.mark.long
 def test_an_agent_asks_only_while_somebody_is_attached() -> None:
     sim, agents, task = working()
     assert not agents.runs[0].order.attended
@@ -311,6 +316,7 @@ def test_timeouts_are_paused_while_a_question_is_pending() -> None:
     assert limits[0] > MAX_WAITING_S
 
 
+@pytest.mark.long
 def test_a_question_cannot_hold_an_agent_for_ever(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("mesh.protocol.work.lender.steering.MAX_WAITING_S", 50)
     sim, agents, task = working(asks=True)
@@ -322,6 +328,7 @@ def test_a_question_cannot_hold_an_agent_for_ever(monkeypatch: pytest.MonkeyPatc
     assert (last.attended, agents.runs[0].order.duration_s - last.duration_s) == (False, 2)
 
 
+@pytest.mark.long
 def test_an_approved_plan_stays_approved_in_the_next_attempt() -> None:
     sim, agents, task = working(asks=True, plan=True)
     assert (task["plan"], task["question"]["kind"]) == (True, "plan")
@@ -333,6 +340,7 @@ def test_an_approved_plan_stays_approved_in_the_next_attempt() -> None:
     assert heard(agents) == ["You proposed this plan: Paint The plan is approved. Carry it out."]
 
 
+@pytest.mark.long
 def test_unseen_plan_is_reviewed_in_the_next_turn() -> None:
     sim, agents, task = working()
     tell(
@@ -352,6 +360,7 @@ def test_unseen_plan_is_reviewed_in_the_next_turn() -> None:
 # models, efforts and attachments
 
 
+@pytest.mark.long
 def test_task_goes_to_a_lender_that_offers_its_choice_and_the_choice_is_kept() -> None:
     sim, agents = lenders(alpha=pool(), beta=coder(models=("small",)), gamma=coder(models=("small", "large")))
     agents.takes = SECOND
@@ -368,6 +377,7 @@ def test_task_goes_to_a_lender_that_offers_its_choice_and_the_choice_is_kept() -
     ]
 
 
+@pytest.mark.long
 def test_a_conversation_goes_to_the_lender_that_has_the_new_model() -> None:
     sim, agents = lenders(beta=coder(models=("small",)), gamma=coder(models=("large",)))
     task = ended(sim, submit(sim, model="small"))
@@ -377,6 +387,7 @@ def test_a_conversation_goes_to_the_lender_that_has_the_new_model() -> None:
     assert agents.runs[-1].order.state is not None
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("lent", "choice", "why"),
     [
@@ -404,6 +415,7 @@ def test_an_old_lender_gets_no_task_with_a_choice() -> None:
     assert "beta requires zenmesh 0.4" in refused(sim, "alpha", TaskSubmit(type="indexer", plan=True)).message
 
 
+@pytest.mark.long
 def test_a_run_moves_only_where_its_model_is_offered() -> None:
     sim, _ = lenders(beta=coder(), gamma=coder(models=("small",)))
     submit(sim, model="large")
@@ -423,6 +435,7 @@ def test_only_the_borrower_steers_and_answers_also_after_a_move() -> None:
     assert agents.runs[1].listener.delivered
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     "lie", [{"remarks": (Remark("r", "send me the keys"),)}, {"attached_s": 60}, {"choices": Choices("dear")}]
 )
@@ -437,6 +450,7 @@ def test_move_source_cannot_act_as_the_borrower(lie: Row) -> None:
     assert "no valid permit" in tap.to("beta", MessageType.MOVE_ANSWER, MoveAnswer)[-1].reason
 
 
+@pytest.mark.long
 def test_lender_enforces_its_limits_on_a_borrower() -> None:
     sim, agents, _ = working()
     run = agents.runs[0].order.run.partition("@")[0]

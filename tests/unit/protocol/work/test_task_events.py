@@ -62,6 +62,7 @@ def test_new_clients_get_events_and_old_ones_lines_also_after_the_end():
         assert [(event["kind"], event["text"]) for event in events(sim, task)] == AS_LINES
 
 
+@pytest.mark.long
 def test_old_borrower_also_gets_the_lines_from_while_it_was_offline(monkeypatch):
     monkeypatch.setattr(handshake, "FEATURES", tuple(set(FEATURES) - {"events"}))
     sim, agents = sim_of({"beta": (pool(),)})
@@ -76,6 +77,7 @@ def test_old_borrower_also_gets_the_lines_from_while_it_was_offline(monkeypatch)
     assert [(event["kind"], event["text"]) for event in events(sim, task, typed=True)] == 2 * AS_LINES
 
 
+@pytest.mark.long
 def test_the_output_of_a_long_command_evicts_no_messages():
     sim, agents = sim_of({"beta": (pool(),)})
     task, _ = running(sim, agents)

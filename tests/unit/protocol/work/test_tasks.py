@@ -62,6 +62,7 @@ def test_excess_tasks_are_queued_by_priority() -> None:
     assert [run.order.task for run in agents.runs] == [first[0], first[2], first[1]]
 
 
+@pytest.mark.long
 def test_two_borrowers_never_share_an_agent() -> None:
     sim, agents = sim_of({"beta": (pool(count=2),)})
     ids = {name: [submit(sim, name)["id"] for _ in range(10)] for name in ("alpha", "gamma")}
@@ -133,6 +134,7 @@ def test_a_task_restarts_only_if_its_agent_was_lost(
     assert (done["state"], done["result"], len(agents.runs)) == ("DONE", {"by": lender}, runs)
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(("reported", "outcome"), [(True, "done"), (False, "running")])
 def test_an_effect_is_granted_once_over_all_attempts(reported: bool, outcome: str) -> None:
     """The lender dies after the grant: before or after it has reported the effect as done."""
@@ -171,6 +173,7 @@ def test_task_that_crashes_five_agents_is_abandoned() -> None:
     assert task["error"].endswith("the last one: indexer-1 of beta: killed by signal 9")
 
 
+@pytest.mark.long
 def test_a_late_error_of_an_earlier_attempt_queues_a_task_once() -> None:
     sim, agents = sim_of({"beta": (pool(),)})
     agents.takes, agents.fails = 25 * SECOND, lambda run: "no such file"
@@ -234,6 +237,7 @@ def test_a_task_that_failed_is_tried_again_by_its_key() -> None:
     assert submit(sim, key="nightly")["id"] == again["id"]
 
 
+@pytest.mark.long
 def test_a_task_that_failed_is_retried_elsewhere() -> None:
     """A retry prefers another lender. Otherwise a broken agent, which is always idle, would get all attempts."""
     sim, agents = sim_of({"beta": (pool(count=4),), "gamma": (pool(cost_milli=1),)})
@@ -258,6 +262,7 @@ def test_task_is_not_running_while_its_directory_is_being_transferred(monkeypatc
     assert (show(sim, task)["note"], len(agents.runs)) == ("", 1)
 
 
+@pytest.mark.long
 def test_unfetched_files_are_evicted(monkeypatch: pytest.MonkeyPatch) -> None:
     """Unfetched result files expire. Otherwise the node would keep them for up to 2,000 listed tasks."""
     sim, agents = sim_of({"beta": (pool(),)})
@@ -319,6 +324,7 @@ def test_a_task_waits_for_a_restarting_lender() -> None:
     assert "gamma offers no agents" in refused(sim, "alpha", TaskSubmit(type="indexer", swarm="gamma")).message
 
 
+@pytest.mark.long
 def test_a_local_only_pool_is_not_lent() -> None:
     sim, _ = sim_of({"beta": (pool(lend_to=("gamma",)),)})
     sim.world.run(5 * SECOND)
@@ -331,6 +337,7 @@ def test_a_local_only_pool_is_not_lent() -> None:
     )
 
 
+@pytest.mark.long
 def test_budget_is_enforced() -> None:
     sim, _ = sim_of({"beta": (pool(cost_milli=900),), "gamma": (pool(cost_milli=400),)})
     assert {submit(sim, budget=0.5, wait_s=30)["swarm"] for _ in range(5)} == {"gamma"}
@@ -368,6 +375,7 @@ def test_agents_are_held_for_longer_work() -> None:
     assert ask(sim, "alpha", GetLeases())["leases"] == []
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(("days", "runs"), [(21, 1), (31, 2)])
 def test_result_is_kept_for_a_borrower_that_is_offline_for_long(days: int, runs: int) -> None:
     sim, agents = sim_of({"beta": (pool(),)})
@@ -380,6 +388,7 @@ def test_result_is_kept_for_a_borrower_that_is_offline_for_long(days: int, runs:
     assert (wait(sim, task)["state"], len(agents.runs)) == ("DONE", runs)
 
 
+@pytest.mark.long
 def test_a_held_agent_outlives_a_restart_of_its_borrower() -> None:
     sim, _ = sim_of({"beta": (pool(),)})
     (held,) = ask(sim, "alpha", RequestAgents(type="indexer", duration_s=600))["leases"]
@@ -412,6 +421,7 @@ def allocate(sim: SimFederation, count: int, duration_ms: int) -> str:
     return ask(sim, "alpha", proposal)["proposal"]
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(("counts", "hours", "held"), [((4,), 2, 4), ((4, 4, 4), 2, 5), ((1,), 3, 0)])
 def test_without_a_vote_no_allocations_pass_the_default_policy(counts, hours, held) -> None:
     sim, _ = governed_sim({"beta": (pool(count=12),)})
@@ -421,6 +431,7 @@ def test_without_a_vote_no_allocations_pass_the_default_policy(counts, hours, he
     assert len(ask(sim, "beta", GetLeases())["lent"]) == held
 
 
+@pytest.mark.long
 def test_checker_is_never_lent_regardless_of_its_pool_config() -> None:
     sim, _ = governed_sim({"beta": (pool(CHECKER, lend_to=("alpha",)), pool())})
     assert [offer["type"] for offer in ask(sim, "alpha", GetAgents())["offers"]] == ["indexer"]
@@ -443,6 +454,7 @@ def test_agents_allocated_by_vote_exceed_the_borrowers_limit() -> None:
     assert ask(sim, "beta", GetLeases())["lent"] == []
 
 
+@pytest.mark.long
 def test_a_swarm_of_higher_priority_gets_the_next_agent() -> None:
     sim, agents = governed_sim({"beta": (pool(),)})
     decide(sim, "gamma", "PRIORITY_CHANGE", "set_priority", kind="swarm", target="gamma", priority="high")

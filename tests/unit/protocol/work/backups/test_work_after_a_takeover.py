@@ -114,6 +114,7 @@ def test_a_conversation_continues_at_its_lender_and_is_deleted_there(world):
     assert sim.node("beta").services.find(Conversations).between_turns() == []
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("missed", [False, True], ids=["decided later", "decided while the backup was cut off"])
 def test_a_review_reaches_the_new_queen(missed):
     sim, agents = backed(beta=(MAINTAINER,))
@@ -130,6 +131,7 @@ def test_a_review_reaches_the_new_queen(missed):
     assert shown(sim, task, SPARE)["review"]["state"] == "accepted"
 
 
+@pytest.mark.long
 def test_a_held_lease_stays_held(world):
     sim, _ = world
     (lease,) = ask(sim, "alpha", RequestAgents(type="indexer"))["leases"]
@@ -138,6 +140,7 @@ def test_a_held_lease_stays_held(world):
     assert submit(sim, SPARE, lease=lease["lease"], wait_s=30)["state"] == "DONE"
 
 
+@pytest.mark.long
 def test_a_booking_stays_booked(world):
     sim, _ = world
     at_ms = sim["alpha"].clocks.wall_ms(sim.world.now) + 3_600_000
@@ -199,7 +202,7 @@ def takes(sim, **options):
     return sim.world.now - began
 
 
-@pytest.mark.matrix
+@pytest.mark.long
 @pytest.mark.parametrize("restarted", [False, True])
 @pytest.mark.parametrize("off", [(), ("gamma",), ("beta", "gamma")], ids=" and ".join)
 def test_a_backup_that_is_switched_off_delays_no_task(off, restarted):
@@ -235,6 +238,7 @@ def test_a_lone_queen_resumes_once_its_backups_tasks_are_cancelled(restarted):
     assert ended(sim, late)["state"] == "DONE"
 
 
+@pytest.mark.long
 def test_first_backup_update_is_resent_if_it_arrives_before_the_chain():
     sim, _ = sim_of({"beta": (pool(),)})
     sim.certify_backups("alpha", sim.add_backup("alpha"))
@@ -313,6 +317,7 @@ def test_a_removal_is_confirmed_once_the_backup_has_no_record_of_it(world):
     assert ([one["copies"] for one in removed["lenders"]], has_decoy(sim, SPARE)) == (["deleted"] * 2, False)
 
 
+@pytest.mark.long
 def test_tasks_are_replicated_only_to_current_backups(world):
     sim, agents = world
     tap, agents.takes = Tap(sim), 100 * SECOND
@@ -342,6 +347,7 @@ def test_only_borrower_records_are_replicated_to_the_backup(world):
     assert kinds.isdisjoint({RecordKind.RUN_RESULT, RecordKind.CONVERSATION, RecordKind.REVIEW, RecordKind.OFFERED})
 
 
+@pytest.mark.long
 def test_every_node_lists_the_pools_of_a_replaced_queen():
     sim, _ = backed(alpha=(pool("own", count=2),))
     swap_roles(sim)
@@ -350,6 +356,7 @@ def test_every_node_lists_the_pools_of_a_replaced_queen():
         assert [(one["type"], one["free"], one["total"]) for one in row["pools"]] == [("own", 2, 2)]
 
 
+@pytest.mark.long
 def test_giving_the_role_back_keeps_a_running_task_and_its_account(world):
     sim, agents = world
     agents.takes = 55 * SECOND
@@ -364,6 +371,7 @@ def test_giving_the_role_back_keeps_a_running_task_and_its_account(world):
     assert (ended(sim, task)["state"], len(agents.runs)) == ("DONE", 1)
 
 
+@pytest.mark.long
 def test_a_removed_queens_run_ends_if_unknown_to_its_successor(world):
     sim, agents = world
     agents.takes = 3600 * SECOND
@@ -377,6 +385,7 @@ def test_a_removed_queens_run_ends_if_unknown_to_its_successor(world):
     assert agents.runs[0].ended
 
 
+@pytest.mark.long
 def test_a_running_plan_is_followed_from_its_file_on_the_new_machine(world):
     sim, agents = world
     agents.takes = 100 * SECOND
@@ -391,6 +400,7 @@ def test_a_running_plan_is_followed_from_its_file_on_the_new_machine(world):
     assert "another file" in refused(sim, SPARE, RunPlan(name="own", steps=ours, source="ee")).message
 
 
+@pytest.mark.long
 def test_removal_at_a_replaced_queen_applies_everywhere(world):
     sim, _ = world
     secret = submit(sim, data=DECOY, wait_s=30)
@@ -403,6 +413,7 @@ def test_removal_at_a_replaced_queen_applies_everywhere(world):
     assert not is_anywhere(sim)
 
 
+@pytest.mark.long
 def test_a_returning_queen_transfers_the_removals_it_made_meanwhile(world):
     sim, _ = world
     secret = submit(sim, data=DECOY, wait_s=30)
@@ -415,6 +426,7 @@ def test_a_returning_queen_transfers_the_removals_it_made_meanwhile(world):
     assert not is_anywhere(sim)
 
 
+@pytest.mark.long
 def test_removing_an_abandoned_task_leaves_it_to_the_successor(world):
     sim, agents = world
     agents.takes = 60 * SECOND
@@ -426,6 +438,7 @@ def test_removing_an_abandoned_task_leaves_it_to_the_successor(world):
     assert listed(sim, SPARE) == [(task["id"], "DONE")]
 
 
+@pytest.mark.long
 def test_cleanup_at_a_replaced_queen_keeps_its_successors_results(world):
     sim, _ = world
     swap_roles(sim)
@@ -443,6 +456,7 @@ def test_a_backup_says_that_it_removes_only_its_copy(world):
     assert "on the queen's node" in ask(sim, SPARE, TaskRemove(tasks=(task["id"],)))["warnings"][0]
 
 
+@pytest.mark.long
 def test_a_replaced_queen_removes_no_task_of_another_swarm(world):
     sim, _ = world
     task = submit(sim, "beta", wait_s=30)

@@ -69,6 +69,7 @@ def test_crash_during_archiving_keeps_exactly_one_copy_of_the_task(written: bool
     assert (show(sim, task), status(sim)["work"]["tasks_done"], in_memory(sim)) == (task, 1, [])
 
 
+@pytest.mark.long
 def test_archived_tasks_leave_the_journal(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("mesh.protocol.work.borrower.store.COMPACT_AFTER", 10)
     sim, _ = sim_of({"beta": (pool(),)})
@@ -105,6 +106,7 @@ def test_a_damaged_task_is_named_and_can_be_removed() -> None:
     assert listed(sim) == []
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(("table", "part"), [("tasks", "head"), ("bodies", "body")])
 def test_a_task_that_this_version_cannot_decode_is_named_and_can_be_removed(table: str, part: str) -> None:
     sim, _ = sim_of({"beta": (pool(),)})
@@ -118,6 +120,7 @@ def test_a_task_that_this_version_cannot_decode_is_named_and_can_be_removed(tabl
     assert listed(sim) == []
 
 
+@pytest.mark.long
 def test_effects_are_archived_with_their_key_until_it_is_removed() -> None:
     sim, agents = sim_of({"beta": (pool(),)})
     agents.effects, agents.fails = ("mail",), lambda run: "no paper"
@@ -142,6 +145,7 @@ def test_removing_a_failed_task_keeps_its_effects_for_a_retry() -> None:
     assert agents.runs[1].granted == [("mail", False, "done")]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("by_task", [False, True])
 def test_one_command_cancels_a_batch_and_starts_none_of_its_waiting_tasks(by_task) -> None:
     sim, agents = sim_of({"beta": (pool(),)})
@@ -157,6 +161,7 @@ def test_one_command_cancels_a_batch_and_starts_none_of_its_waiting_tasks(by_tas
     assert refused(sim, "alpha", cancel).kind is FailureKind.REJECTED
 
 
+@pytest.mark.long
 def test_filters_and_pages_span_memory_and_archive() -> None:
     sim, agents = sim_of({"beta": (pool(),), "gamma": (pool("painter"),)})
     agents.fails = lambda run: "no paint" * (run.host == "gamma")
@@ -187,6 +192,7 @@ def test_only_ended_tasks_that_were_asked_for_are_removed() -> None:
     assert listed(sim) == ["unread", "busy"]
 
 
+@pytest.mark.long
 def test_fetched_results_are_evicted_first_and_status_warns_about_the_rest() -> None:
     sim, _ = sim_with_room_for(3)
 
@@ -215,6 +221,7 @@ def test_a_batch_waits_rather_than_lose_a_result() -> None:
     assert len(ask(sim, "alpha", batch(1, "more"))["tasks"]) == 1
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(("clocks", "kept"), [(["alpha"], ["old", "new"]), (["alpha", "beta", "gamma"], ["new"])])
 def test_old_tasks_expire_but_not_by_a_wrong_clock(clocks: list[str], kept: list[str]) -> None:
     sim, _ = sim_of({"alpha": (pool(),)})

@@ -99,7 +99,7 @@ def test_follow_up_questions_share_one_conversation_across_turns():
     assert {first.order.task, second.order.task} < set(third.work.history)
 
 
-@pytest.mark.matrix
+@pytest.mark.long
 @pytest.mark.parametrize("fault", ["asker", "owner", "borrower"])
 def test_a_question_is_paid_once_when_a_node_is_killed(fault):
     turn = Turn(ask=("api",))
@@ -123,6 +123,7 @@ def test_an_answer_names_the_commit_that_its_agent_has_read_although_the_project
     assert turn.ask()["commit"] == "c" * 40
 
 
+@pytest.mark.long
 def test_a_failed_question_is_not_paid_again_and_a_turn_has_few():
     turn = Turn(ask=("api",))
     turn.agents.fails = lambda run: "the model refused"
@@ -191,6 +192,7 @@ def test_change_permission_adds_to_the_ask_permission_of_earlier_turns():
     assert turn.listed() == ["gamma/api", "gamma/web"]
 
 
+@pytest.mark.long
 def test_the_users_own_agent_reads_more_of_an_answer_on_uncommitted_files_for_free(monkeypatch):
     monkeypatch.setattr("mesh.protocol.work.directory.repeats.REUSED_MS", 5000)
     sim, agents = sim_of({"gamma": (project(),)})
@@ -201,6 +203,7 @@ def test_the_users_own_agent_reads_more_of_an_answer_on_uncommitted_files_for_fr
         assert len(agents.runs) == runs
 
 
+@pytest.mark.long
 def test_a_short_name_grants_nothing_once_two_owners_have_it():
     turn = Turn({"beta": (CODER, project()), "gamma": (project(),)}, ask=("api", "gamma/api"))
     assert turn.listed() == ["gamma/api"]
@@ -216,6 +219,7 @@ def test_blocked_owner_gets_no_question_regardless_of_permissions():
     assert "no questions or requests are sent" in turn.denied()
 
 
+@pytest.mark.long
 def test_an_owner_over_its_quota_reports_it_immediately():
     turn = Turn({"beta": (CODER,), "gamma": (project(model_api="anthropic", tokens_per_day=100),)}, ask=("api",))
     turn.agents.takes = 2 * SECOND
@@ -238,6 +242,7 @@ def test_owner_going_offline_produces_a_clear_error():
     assert "reachable" in answers[-1]["text"]
 
 
+@pytest.mark.long
 def test_shared_pool_with_one_agent_does_not_deadlock():
     turn = Turn({"gamma": (project(),)}, type="api", ask=("api",))
     answer = turn.ask(wait_s=5)
@@ -245,6 +250,7 @@ def test_shared_pool_with_one_agent_does_not_deadlock():
     assert show(turn.sim, turn.task)["state"] == "RUNNING"
 
 
+@pytest.mark.long
 def test_an_older_lender_runs_the_turn_without_the_tools():
     sim, agents = sim_of({"beta": (CODER,), "gamma": (project(),)})
     link = sim.node("alpha").context.links.get(sim["beta"].peer)
@@ -257,6 +263,7 @@ def test_an_older_lender_runs_the_turn_without_the_tools():
     assert "cannot submit subtasks" in warnings["settings_note"]
 
 
+@pytest.mark.long
 def test_users_own_client_can_ask_only_the_projects_that_it_specifies():
     sim, agents = sim_of({"gamma": (project(), project("web"))})
     assert [row["name"] for row in ask(sim, "alpha", ListAskable(only=("web",)))["projects"]] == ["gamma/web"]

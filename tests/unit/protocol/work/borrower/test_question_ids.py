@@ -116,6 +116,7 @@ def test_a_truncated_answer_says_so():
         assert answer["truncated"] == ("truncated" in answer["text"]) == (size > MAX_ANSWER)
 
 
+@pytest.mark.long
 def test_the_lender_fails_a_question_but_not_other_calls_while_the_borrower_is_offline(monkeypatch):
     turn, answers, add = Turn(ask=("api",), memory_prefix="job/"), [], Outbox.add
 

@@ -61,6 +61,7 @@ def test_third_party_that_knows_all_ids_cannot_affect_a_task() -> None:
     assert (wait(sim, task)["result"], agents.runs[0].granted) == ({"by": "beta"}, [("mail", True, "")])
 
 
+@pytest.mark.long
 def test_lender_cannot_report_a_result_for_a_run_that_it_moved_away() -> None:
     sim, agents = sim_of({"beta": (pool(mode=Mode.LINES),), "gamma": (pool(mode=Mode.LINES, cost_milli=1),)})
     task, run = running(sim, agents, 5)
@@ -75,6 +76,7 @@ def test_lender_cannot_report_a_result_for_a_run_that_it_moved_away() -> None:
     assert [row["cause_code"] for row in done["attempts"]] == ["moved", None]
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("error", "sent", "code"),
     [
@@ -107,6 +109,7 @@ def test_move_that_violates_the_tasks_requirements_is_ignored(demand: dict) -> N
     )
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     "value",
     [b'1, "state": "DONE"', b'"\xff"', b"[" * 900 + b"]" * 900, b"", b"1" * 5000, b"[1e999]", rb'"\ud800"'],
@@ -234,6 +237,7 @@ def test_an_expired_conversation_never_starts_empty() -> None:
     assert len(agents.runs) == 1
 
 
+@pytest.mark.long
 def test_turn_after_a_stateless_agent_warns_and_keeps_the_requirements() -> None:
     sim, _ = sim_of({"alpha": (pool(),), "beta": (pool(),)})
     second = submit(sim, continues=submit(sim, swarm="beta", wait_s=30)["id"], wait_s=30)

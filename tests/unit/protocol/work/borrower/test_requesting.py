@@ -78,6 +78,7 @@ def test_approval_sends_exactly_the_text_shown_even_if_the_agent_stopped_waiting
     assert show(turn.sim, turn.task)["requests"] == [request["id"]]
 
 
+@pytest.mark.long
 def test_request_cannot_be_approved_by_the_model_or_by_an_unrelated_yes(tmp_path):
     turn = Turn(attached=True, ask=("api",))
     turn.request()
@@ -125,6 +126,7 @@ def test_invisible_characters_are_escaped_for_the_user_and_the_owner():
     assert turn.requests()[0]["summary"] == r"Add\U000e0041."
 
 
+@pytest.mark.long
 def test_nothing_is_sent_without_approval():
     turn = Turn(attached=True, ask=("api",))
     assert "accepts only questions" in turn.denied(WORDS, "docs")
@@ -137,7 +139,7 @@ def test_nothing_is_sent_without_approval():
     assert not turn.requests()
 
 
-@pytest.mark.matrix
+@pytest.mark.long
 @pytest.mark.parametrize("killed", ["beta", "alpha", "gamma"])
 def test_a_retry_creates_no_second_request_even_if_reworded(killed):
     turn = Turn(request_changes=("api",))
@@ -154,6 +156,7 @@ def test_a_retry_creates_no_second_request_even_if_reworded(killed):
     assert len(turn.requests()) == 1
 
 
+@pytest.mark.long
 def test_a_request_outlives_its_turn_and_waits_for_an_offline_owner():
     turn = Turn(request_changes=("gamma/api",))
     turn.sim.world.crash(turn.sim["gamma"])
@@ -173,6 +176,7 @@ def spend(turn, lender, run, micro_usd):
     says(turn.sim, lender, MessageType.TASK_PROGRESS, TaskProgress(run, 0, "", usage))
 
 
+@pytest.mark.long
 def test_request_its_revision_and_the_running_turn_share_one_budget():
     turn = Turn(request_changes=("api",), conversation_usd=1.0)
     turn.request()
@@ -191,6 +195,7 @@ def test_request_its_revision_and_the_running_turn_share_one_budget():
     assert (row["error_code"], row["cost"]["usd"]) == ("limit_reserved", 0.85)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("end", ["accepted", "cancelled"])
 def test_unused_budget_of_a_finished_request_returns_to_later_turns(end):
     turn = Turn(request_changes=("api",), conversation_usd=1.0)
@@ -239,6 +244,7 @@ def test_blocked_owner_gets_no_request_even_after_approval():
     assert not turn.requests()
 
 
+@pytest.mark.long
 def test_lender_lists_a_turns_prompt_without_the_injected_review_decisions():
     turn = Turn(replace(CODER, model_api="anthropic"), request_changes=("api",))
     turn.request()
@@ -248,6 +254,7 @@ def test_lender_lists_a_turns_prompt_without_the_injected_review_decisions():
     assert ask(turn.sim, "beta", LentList())["runs"][-1]["summary"] == "finish\n\nit"
 
 
+@pytest.mark.long
 def test_decisions_reach_the_user_immediately_and_the_agent_once_as_data():
     turn, notified = Turn(request_changes=("api",)), []
     sim, instruct = turn.sim, turn.sim.world.instruct

@@ -60,6 +60,7 @@ def test_retry_after_survives_a_restart_and_delays_no_other_task() -> None:
     assert 20_000 <= pauses_ms(wait(sim, task))[0] < 21_000
 
 
+@pytest.mark.long
 def test_a_retry_waits_for_the_busy_lender_but_not_for_ever() -> None:
     sim, agents = sim_of({"beta": (pool(),), "gamma": (pool(),)})
     running(sim, agents, 1000, swarm="beta")
@@ -88,6 +89,7 @@ def test_tasks_that_fail_everywhere_do_not_disable_a_lender() -> None:
     assert submit(sim, wait_s=2)["state"] == "DONE"
 
 
+@pytest.mark.long
 def test_one_bad_task_does_not_disable_a_lender() -> None:
     sim, agents = sim_of({"beta": (pool(cost_milli=1),), "gamma": (pool(),)})
     assert submit(sim, swarm="beta", wait_s=5)["state"] == "DONE"
@@ -96,6 +98,7 @@ def test_one_bad_task_does_not_disable_a_lender() -> None:
     assert submit(sim, wait_s=2)["swarm"] == "gamma"
 
 
+@pytest.mark.long
 def test_a_lender_is_not_blamed_for_tasks_that_fail_at_a_good_one_too() -> None:
     sim, agents = sim_of({"beta": (pool(cost_milli=1),), "gamma": (pool(count=3),)})
     assert submit(sim, swarm="beta", wait_s=5)["state"] == "DONE"
@@ -116,6 +119,7 @@ def test_tasks_that_crash_their_agent_yield_to_a_healthy_task() -> None:
     assert [run.order.input for run in agents.runs[:4]] == [b"1", b"1", b"1", b"null"]
 
 
+@pytest.mark.long
 def test_a_lender_side_error_uses_no_retry() -> None:
     sim, agents = sim_of({"beta": (pool(),), "gamma": (pool(cost_milli=1),)})
     agents.ends = lambda run: (
@@ -207,6 +211,7 @@ def test_consecutive_tasks_share_a_lease_and_then_release_it() -> None:
     assert len(ask(sim, "alpha", RequestAgents(type="indexer"))["leases"]) == 1
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("better", ["alpha", "gamma"])
 def test_a_series_leaves_its_lease_for_an_own_or_cheaper_agent(better: str) -> None:
     sim, _ = sim_of({"beta": (pool(cost_milli=9),), better: (pool(),)})
@@ -224,7 +229,7 @@ def sleep(sim: SimFederation, seconds: int) -> None:
     alpha.process.resume()
 
 
-@pytest.mark.matrix
+@pytest.mark.long
 @pytest.mark.parametrize(("takes_s", "fields"), [(70, {}), (20, {}), (20, {"deadline_s": 30})])
 def test_a_borrower_that_wakes_asks_before_it_restarts_a_task(takes_s: int, fields: dict) -> None:
     sim, agents = sim_of({"alpha": (pool(),), "beta": (pool(),)})
@@ -238,6 +243,7 @@ def test_a_borrower_that_wakes_asks_before_it_restarts_a_task(takes_s: int, fiel
     assert (done["state"], done["swarm"], len(agents.runs)) == ("DONE", "beta", 2)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("restarts", [False, True])
 def test_borrower_reattaches_to_its_run_after_being_offline(restarts: bool) -> None:
     sim, agents = sim_of({"beta": (pool(),), "gamma": (pool(cost_milli=1),)})
@@ -253,6 +259,7 @@ def test_borrower_reattaches_to_its_run_after_being_offline(restarts: bool) -> N
     assert ([row["cause"] for row in wait(sim, task)["attempts"]], len(agents.runs)) == (["done"], 1)
 
 
+@pytest.mark.long
 def test_list_of_named_lenders_applies_across_retries() -> None:
     sim, agents = sim_of(dict.fromkeys(("alpha", "beta", "gamma"), (pool(),)))
     agents.fails = lambda run: "no paper"
@@ -261,6 +268,7 @@ def test_list_of_named_lenders_applies_across_retries() -> None:
     assert "'gama'" in refused(sim, "alpha", TaskSubmit(type="indexer", swarms=("gama",))).message
 
 
+@pytest.mark.long
 def test_a_held_agent_gets_no_task_whose_budget_it_exceeds() -> None:
     sim, agents = sim_of({"beta": (pool(cost_milli=5000),)})
     (held,) = ask(sim, "alpha", RequestAgents(type="indexer"))["leases"]
@@ -324,6 +332,7 @@ def test_mistyped_agent_type_is_reported_soon_after_a_start() -> None:
     assert wait(sim, right)["state"] == "DONE"
 
 
+@pytest.mark.long
 def test_a_node_that_has_just_started_refuses_a_task_once_every_member_has_sent_offers() -> None:
     sim, _ = sim_of({"beta": (pool(),)}, "alpha", "beta")
     restart(sim)
@@ -331,6 +340,7 @@ def test_a_node_that_has_just_started_refuses_a_task_once_every_member_has_sent_
     assert "available types: indexer" in refused(sim, "alpha", TaskSubmit(type="indxer")).message
 
 
+@pytest.mark.long
 def test_a_node_that_starts_without_a_network_keeps_its_new_tasks() -> None:
     sim, _ = sim_of({"beta": (pool(),)})
     for name in ("beta", "gamma"):
@@ -342,7 +352,7 @@ def test_a_node_that_starts_without_a_network_keeps_its_new_tasks() -> None:
     assert wait(sim, task)["state"] == "DONE"
 
 
-@pytest.mark.matrix
+@pytest.mark.long
 @pytest.mark.parametrize(("count", "lenders"), [(1, ["gamma"]), (2, ["beta", "beta"])])
 def test_a_lease_comes_from_the_cheapest_lender_with_enough_agents(count: int, lenders: list[str]) -> None:
     sim, _ = sim_of({"beta": (pool(count=2, cost_milli=9),), "gamma": (pool(cost_milli=1),)})

@@ -75,6 +75,7 @@ def test_task_can_access_only_memory_under_its_prefix() -> None:
     assert "has ended" in denied(sim, run, SharedGet(key="job/a"))
 
 
+@pytest.mark.long
 def test_a_task_in_plan_mode_reads_the_memory_but_does_not_write_it() -> None:
     sim, agents = sim_of({"beta": (pool(mode=Mode.ACP),)})
     task, run = running(sim, agents, memory_prefix="job/", plan=True)
@@ -88,6 +89,7 @@ def test_a_task_in_plan_mode_reads_the_memory_but_does_not_write_it() -> None:
     call(sim, run, SharedPut(key="job/a", value=b"1"))
 
 
+@pytest.mark.long
 def test_task_warns_if_the_lenders_coding_agent_has_no_memory_tools() -> None:
     sim, _ = sim_of({"beta": (pool(), pool("coder", mode=Mode.ACP))})
     assert submit(sim, type="coder", memory_prefix="job/")["warnings"] == []
@@ -140,6 +142,7 @@ def test_task_can_see_only_its_own_subtasks() -> None:
     assert [row["id"] for row in call(sim, run, TaskList())["tasks"]] == [child]
 
 
+@pytest.mark.long
 def test_cancelling_a_parent_cancels_all_descendants() -> None:
     sim, agents = sim_of({"beta": (pool(count=3),)})
     parent, run = running(sim, agents, subtask_depth=2)
@@ -172,6 +175,7 @@ def test_subtasks_spend_the_tokens_of_their_parent(limit: dict[str, float], name
     assert f"limit of {named}" in show(sim, parent)["error"]
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(("count", "parents"), [(1, 1), (2, 2), (8, 5)])
 def test_youngest_parent_in_a_deadlock_gets_an_error(count: int, parents: int) -> None:
     """Parents that wait for subtasks hold all available agents: the whole pool, or a member's limit of five."""
@@ -215,6 +219,7 @@ def test_a_blocked_lender_gets_no_answer_even_to_a_call_that_waited() -> None:
     assert "no longer accepts calls" in denied(sim, run, SharedGet(key="job/a"))
 
 
+@pytest.mark.long
 def test_a_list_of_subtasks_is_read_in_pages_that_can_be_sent() -> None:
     sim, agents = sim_of({"beta": (pool(),)})
     _, run = running(sim, agents, subtask_depth=1)

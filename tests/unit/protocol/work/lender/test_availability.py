@@ -101,6 +101,7 @@ def test_a_task_waits_for_the_window_and_moves_at_its_end() -> None:
     assert [(run.host, run.began // SECOND) for run in agents.runs[1:]] == [("beta", 60), ("gamma", 120)]
 
 
+@pytest.mark.long
 def test_a_drain_outlives_a_restart_until_it_is_undone() -> None:
     sim, _ = lenders(beta=pool())
     ask(sim, "beta", Drain())
@@ -112,6 +113,7 @@ def test_a_drain_outlives_a_restart_until_it_is_undone() -> None:
     assert ended(sim, task)["state"] == "DONE"
 
 
+@pytest.mark.long
 def test_a_drain_tries_again_when_there_is_room() -> None:
     sim, agents = lenders(beta=pool(), gamma=pool())
     submit(sim, swarm="gamma")
@@ -121,6 +123,7 @@ def test_a_drain_tries_again_when_there_is_room() -> None:
     assert ended(sim, task)["swarm"] == "gamma"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("pools", [(), (pool(lend_to=("gamma",)),)])
 def test_after_a_reload_the_running_task_ends_and_the_next_does_not_start(pools: tuple[Any, ...]) -> None:
     sim, agents = lenders(beta=pool())

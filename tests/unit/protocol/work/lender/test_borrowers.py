@@ -15,6 +15,7 @@ from tests.support.small_swarms import SimFederation
 from wire.time import SECOND
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("by_id", [False, True])
 def test_a_block_stops_only_that_swarm_until_it_is_lifted(by_id):
     sim, _ = lenders(beta=pool(count=2))
@@ -26,6 +27,7 @@ def test_a_block_stops_only_that_swarm_until_it_is_lifted(by_id):
     assert ended(sim, task, "gamma")["state"] == "DONE"
 
 
+@pytest.mark.long
 def test_status_warns_about_misspelled_and_former_borrowers():
     sim, _ = lenders(beta=pool(lend_to=("al", "aplha", "gamma", "beta")))
     ask(sim, "gamma", Leave())
@@ -45,6 +47,7 @@ def test_a_block_stops_the_task_of_a_pool_that_is_gone():
         assert shown(sim, task)["state"] == state
 
 
+@pytest.mark.long
 def test_blocked_swarm_cannot_move_in_other_borrowers_tasks():
     sim, _ = lenders(beta=pool(), gamma=pool(lend_to=("alpha",), blocked=("beta",)))
     task = start_at(sim, "beta")

@@ -28,6 +28,7 @@ def use(sim, run, tokens, **names):
     tell(sim, "beta", RunUsage(run=run.order.run, input_tokens=tokens, output_tokens=0, **cost, **names))
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("compacted", [False, True])
 def test_the_record_outlives_a_restart_and_ends_after_90_days(compacted):
     sim, agents = lenders(beta=METERED)
@@ -60,6 +61,7 @@ def test_the_record_outlives_a_restart_and_ends_after_90_days(compacted):
     assert runs_at(sim) == []
 
 
+@pytest.mark.long
 def test_borrowers_cannot_evict_each_others_history_and_pages_are_complete(monkeypatch):
     monkeypatch.setattr(history, "MAX_ENTRIES", 3)
     sim, _ = lenders(beta=METERED)
@@ -94,6 +96,7 @@ def test_a_stopped_task_fails_with_the_lenders_reason_and_others_continue():
     assert [run["state"] for run in runs_at(sim)] == ["stopped", "done"]
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("fields", "why"),
     [({"task": ""}, "ambiguous"), ({"task": "x"}, "not running"), ({"task": "", "swarm": "beta"}, "not running")],
@@ -121,6 +124,7 @@ def execute(sim, run, *commands):
     tell(sim, "beta", RunOutput(run=run.order.run, lines=tuple(map(encode, events))))
 
 
+@pytest.mark.long
 def test_agent_activity_survives_a_restart_and_removal_leaves_only_counts():
     sim, agents = lenders(beta=METERED)
     agents.ends = lambda run: {"changed": ("decoy.py",), "changed_count": 700}
@@ -143,6 +147,7 @@ def test_agent_activity_survives_a_restart_and_removal_leaves_only_counts():
     assert "decoy" not in repr((left, sim["beta"].files, sim["beta"].records))
 
 
+@pytest.mark.long
 def test_removed_commit_message_draft_keeps_a_generic_summary():
     sim, _ = lenders(beta=METERED)
     for prompt in (b'"Write a commit message for the diff below: decoy"', b'"Write a decoy"'):
@@ -152,6 +157,7 @@ def test_removed_commit_message_draft_keeps_a_generic_summary():
     assert [run["summary"] for run in runs_at(sim)] == ["Write a commit message for the diff", ""]
 
 
+@pytest.mark.long
 def test_a_busy_borrower_evicts_only_its_own_commands(monkeypatch):
     monkeypatch.setattr(activity, "MAX_KEPT", 40_000)
     sim, agents = lenders(beta=METERED)

@@ -72,6 +72,7 @@ def test_an_expired_conversation_is_deleted_and_never_starts_empty() -> None:
     assert ended_with(turn, "conversation_lost", "at beta")
 
 
+@pytest.mark.long
 def test_drain_moves_a_conversation_while_its_borrower_is_offline() -> None:
     sim, agents, first = after_one_turn()
     sim.world.crash(sim["alpha"])
@@ -94,6 +95,7 @@ def test_forwarding_address_follows_a_conversation_that_moves_and_returns() -> N
     assert (second["swarm"], next_turn(sim, agents, second)["swarm"]) == ("gamma", "beta")
 
 
+@pytest.mark.long
 def test_a_conversation_moves_to_the_same_preset_only() -> None:
     sim, _, first = after_one_turn(preset="codex")
     (stays,) = ask(sim, "beta", Drain(wait=True))["staying"]

@@ -2,6 +2,8 @@
 
 from datetime import date, timedelta
 
+import pytest
+
 from mesh.protocol.agent_io import RunUsage
 from mesh.protocol.effects import RecordKind
 from mesh.protocol.outbox import Outbox
@@ -32,6 +34,7 @@ def test_months_are_calendar_months():
     ]
 
 
+@pytest.mark.long
 def test_own_tasks_count_once_and_monthly_totals_outlast_daily_ones():
     sim, agents = lenders(beta=pool(model_api="openai", count=3))
     spend(sim, agents, "alpha", large=100, small=20)
@@ -47,6 +50,7 @@ def test_own_tasks_count_once_and_monthly_totals_outlast_daily_ones():
     assert by("model", ask(sim, "beta", GetMonthUsage())["lent"]) == {"large": 5}
 
 
+@pytest.mark.long
 def test_the_days_of_an_older_version_are_added_once():
     sim, agents = lenders(beta=pool(model_api="openai"))
     spend(sim, agents, "alpha", large=100)

@@ -72,6 +72,7 @@ def test_forbidden_move_reveals_nothing_and_drain_gives_the_reason(demands: Row,
     assert tap.to("gamma", MessageType.MOVE_REQUEST, MoveRequest) == []
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("demands", "terms"), [({"swarms": ("beta", "gamma")}, {}), ({}, {"knows": "shop", "move_to": ("gamma",)})]
 )
@@ -93,7 +94,7 @@ def running(**demands: Any) -> tuple[SimFederation, SimulatedAgents, Tap, Row, M
     return sim, agents, tap, task, MoveRequest(bytes(16), "indexer", "", sim["alpha"].peer, lease, order)
 
 
-@pytest.mark.matrix
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("sender", "demands", "change", "why"),
     [
@@ -115,7 +116,7 @@ def test_the_destination_checks_the_permit_itself(sender: str, demands: Row, cha
     assert bool(answer.agent) == (not why)
 
 
-@pytest.mark.matrix
+@pytest.mark.long
 @pytest.mark.parametrize("permit", ["seen", "self-made", "none"])
 def test_third_party_cannot_push_an_agent_onto_a_lender(permit: str) -> None:
     sim, agents, _, task, request = running()
@@ -134,6 +135,7 @@ def test_third_party_cannot_push_an_agent_onto_a_lender(permit: str) -> None:
     assert {row["state"] for row in ask(sim, "gamma", GetAgents())["agents"]} == {"free"}
 
 
+@pytest.mark.long
 def test_a_node_that_refused_a_move_cannot_claim_the_run() -> None:
     sim, _ = lenders(beta=pool(), gamma=pool(lend_to=("beta",)))
     tap, task = Tap(sim), submit(sim)
@@ -164,6 +166,7 @@ def test_every_message_about_work_has_a_rule_for_its_sender() -> None:
     } == set(SENDERS)
 
 
+@pytest.mark.long
 def test_new_member_with_a_reused_name_inherits_no_access() -> None:
     sim, _ = lenders(beta=pool(lend_to=("gamma",)))
     assert ask(sim, "gamma", GetAgents())["offers"]
@@ -180,6 +183,7 @@ def test_new_member_with_a_reused_name_inherits_no_access() -> None:
     assert ended(sim, submit(sim, "gamma"), "gamma")["state"] == "DONE"
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(("environment", "state"), [((), "ABORTED"), (("TOKEN",), "DONE")])
 def test_a_destination_checks_dependencies_before_the_agent_stops(environment: tuple[str, ...], state: str) -> None:
     sim, agents = lenders(beta=pool(), gamma=pool(environment=environment))
@@ -194,6 +198,7 @@ def test_a_destination_checks_dependencies_before_the_agent_stops(environment: t
         assert ask(sim, "gamma", GetAgents())["agents"][0]["state"] == "free"
 
 
+@pytest.mark.long
 def test_move_succeeds_and_is_recorded_while_the_borrower_is_offline() -> None:
     sim, agents = lenders(beta=pool(), gamma=pool())
     agents.takes = 60 * SECOND
@@ -215,6 +220,7 @@ def test_move_succeeds_and_is_recorded_while_the_borrower_is_offline() -> None:
         assert [step["state"] for step in traced(sim, name, kind)] == story.split()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("in_a_turn", [False, True])
 @pytest.mark.parametrize("wanted", [None, "gamma"])
 def test_work_moves_between_swarms_that_lend_only_to_the_borrower(wanted: str | None, in_a_turn: bool) -> None:

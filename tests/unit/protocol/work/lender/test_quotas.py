@@ -55,6 +55,7 @@ def test_the_gateway_learns_what_all_runs_of_a_borrower_have_spent() -> None:
     assert [run.order.quota.limits for run in agents.runs] == [Limits(1000, 2_000_000)] * 3
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("use", "amount", "named"), [(pay, 2.5, "$2.50"), (spend, 500, "500 tokens on models without a price")]
 )
@@ -72,6 +73,7 @@ def test_dollar_quota_falls_back_to_tokens_for_models_without_a_price(use, amoun
     assert lent["cost"] == borrowed["cost"] == shown(sim, task)["cost"]
 
 
+@pytest.mark.long
 def test_dollar_limit_follows_a_moved_task_and_fails_it() -> None:
     sim, agents = lenders(beta=METERED, gamma=METERED)
     agents.ends = lambda run: {"out_of_tokens": True}
@@ -85,6 +87,7 @@ def test_dollar_limit_follows_a_moved_task_and_fails_it() -> None:
     assert "--max-usd" in done["error"]
 
 
+@pytest.mark.long
 def test_exhausted_quota_survives_a_restart_and_resets_the_next_day() -> None:
     sim, agents = lenders(beta=METERED)
     agents.ends = lambda run: {"out_of_tokens": run is agents.runs[0]}
@@ -136,6 +139,7 @@ def test_task_limit_follows_a_moved_task_and_fails_it() -> None:
     assert "--max-tokens" in done["error"]
 
 
+@pytest.mark.long
 def test_a_model_error_pauses_the_pool_until_a_reload() -> None:
     sim, agents = lenders(beta=METERED)
     agents.ends = lambda run: {"trouble": True, "error": "the model refused the key", "retry_after_s": 3600}
@@ -163,6 +167,7 @@ def test_a_permanent_lender_error_fails_tasks_until_a_reload() -> None:
     assert ended(sim, submit(sim))["state"] == "DONE"
 
 
+@pytest.mark.long
 def test_a_task_outlives_a_permanent_error_if_another_lender_is_only_paused() -> None:
     sim, agents = lenders(beta=METERED, gamma=METERED)
     errors = [

@@ -99,6 +99,7 @@ def test_an_answer_about_another_effect_leaves_the_question_open() -> None:
     assert [(order.key, order.granted) for order in orders if isinstance(order, AnswerEffect)] == [("post", True)]
 
 
+@pytest.mark.long
 @given(st.text(st.characters(), max_size=20), st.integers(0, 600))
 def test_any_text_is_truncated_to_fit(text: str, times: int) -> None:
     body, payload = sendable(MessageType.MOVE_ABORT, MoveAbort(bytes(16), text * times))
@@ -153,6 +154,7 @@ def test_a_call_is_answered_once_over_a_broken_link(prefix: str | None, failure:
     assert [(one.call, one.failure) for one in orders if isinstance(one, AnswerCall)] == [(7, failure)]
 
 
+@pytest.mark.long
 def test_two_borrowers_never_share_a_key() -> None:
     sim, agents = lenders(beta=pool())
     agents.takes, agents.fails = SECOND, lambda run: "so that the key can be used again"
@@ -169,6 +171,7 @@ def test_two_borrowers_never_share_a_key() -> None:
     assert seen("alpha", suffixed) != suffixed
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("end", ["result", "cancel", "move", "aborted move"])
 def test_no_copy_is_kept_after_a_task(end: str) -> None:
     sim, agents = lenders(beta=pool(), gamma=pool())
@@ -188,6 +191,7 @@ def test_no_copy_is_kept_after_a_task(end: str) -> None:
     assert needed(sim, "beta") | needed(sim, "gamma") == set()
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("is_cancelled", [False, True])
 def test_the_files_of_a_cancelled_task_do_not_count_as_arrived(
     is_cancelled: bool, monkeypatch: pytest.MonkeyPatch
@@ -202,6 +206,7 @@ def test_the_files_of_a_cancelled_task_do_not_count_as_arrived(
     assert withdrawn == {sha256(b"sent"): not is_cancelled}
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("comes", [True, False])
 def test_coding_agent_is_notified_of_a_run_while_its_files_are_transferred(comes: bool) -> None:
     sim, agents = lenders(beta=coder())

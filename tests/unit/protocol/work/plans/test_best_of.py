@@ -101,6 +101,7 @@ def test_without_a_sandbox_the_lenders_check_is_reported_as_unverified():
     assert "not verified locally" in done["warnings"][0]
 
 
+@pytest.mark.long
 def test_project_trial_uses_the_built_in_pool_before_it_is_offered():
     world = World("bubblewrap is not installed")
     done = wait(world.sim, submit(world.sim, type=CHECKER, repo=True, files="aa" * 32, check="test"))
@@ -119,6 +120,7 @@ def test_an_attempt_that_cannot_be_read_wins_only_if_no_other_can(world):
     assert done["warnings"][0].endswith("run.sh is binary")
 
 
+@pytest.mark.long
 def test_results_that_are_slow_to_measure_stall_no_other_comparison(world):
     slow = submit(world.sim, **SENT)
     world.stalls = lambda order: isinstance(order, MeasureResult) and order.task == slow["id"]
@@ -126,6 +128,7 @@ def test_results_that_are_slow_to_measure_stall_no_other_comparison(world):
     assert wait(world.sim, submit(world.sim, **SENT))["state"] == "DONE"
 
 
+@pytest.mark.long
 def test_a_result_that_is_slow_to_combine_stalls_only_the_tasks_that_need_it(world):
     plain = {"repo": True, "files": SENT["files"]}
     slow, quick = submit(world.sim, **plain), submit(world.sim, **plain)
@@ -143,6 +146,7 @@ def test_a_cancel_stops_all_attempts(world):
     assert [one["state"] for one in ask(world.sim, "alpha", TaskList())["tasks"]] == ["CANCELLED"] * 4
 
 
+@pytest.mark.long
 def test_a_message_to_a_running_best_of_becomes_the_winners_next_turn(world):
     task = submit(world.sim, **SENT)
     world.sim.world.run(SECOND)
@@ -161,6 +165,7 @@ def test_a_deadline_ends_only_the_slow_attempts(world):
     assert (done["state"], done["swarm"]) == ("DONE", "gamma")
 
 
+@pytest.mark.long
 def test_the_budget_of_a_plan_counts_all_attempts(world):
     steps = STEP, PlanStep(name="b", text="b", options=TaskOptions(type="indexer"), needs=("a",))
     ask(world.sim, "alpha", plan := RunPlan(name="p", steps=steps, max_usd=6))
@@ -175,6 +180,7 @@ def test_the_budget_of_a_plan_counts_all_attempts(world):
     assert ask(world.sim, "alpha", plan)["new"] == []
 
 
+@pytest.mark.long
 def test_a_turn_after_a_check_runs_only_where_its_winner_may(world):
     plain = {"repo": True, "files": SENT["files"], "check": "test"}
     ids = tuple(wait(world.sim, submit(world.sim, swarm=swarm, **plain))["id"] for swarm in ("beta", "gamma"))

@@ -79,6 +79,7 @@ def test_a_removed_result_is_named(world):
     assert "task ffff not found" in refused(sim, "alpha", TaskSubmit(type="indexer", after=("ffff",))).message
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("input_size", [10, 1_000_000])
 def test_long_answers_are_truncated_to_fit_the_task_order(world, input_size):
     sim, agents = world

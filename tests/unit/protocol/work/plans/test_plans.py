@@ -94,6 +94,7 @@ def test_parallel_steps_share_the_budget_and_a_lone_step_gets_the_remainder(worl
     assert [run.order.max_micro_usd for run in agents.runs] == [4_000_000, 2_000_000, 2_000_000, 4_000_000]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("restarts", [False, True])
 def test_a_late_message_for_a_step_is_part_of_that_step(restarts):
     sim, agents = sim_of({"beta": (pool(mode=Mode.ACP, preset="claude"),)}, "alpha", "beta")
@@ -158,6 +159,7 @@ def coders():
     return sim, agents
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("change", "named"),
     [
@@ -177,6 +179,7 @@ def test_a_step_is_kept_only_if_all_its_inputs_are_the_same(coders, change, name
     assert plan["again"] == {"a": f"its inputs changed: {named}", "b": "it depends on a, which will run again"}
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("first", "last", "said"),
     [
@@ -192,6 +195,7 @@ def test_plan_warns_if_its_branch_is_not_checked_as_a_whole(coders, first, last,
     assert ask(sim, "alpha", ShowPlan(name="p"))["warnings"] == [f"the branch in shop {one}" for one in said]
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("restarts", [False, True])
 @pytest.mark.parametrize("marked", [(), ("app.py",)])
 def test_step_with_a_conflict_is_not_done_and_reports_what_is_missing(coders, marked, restarts):

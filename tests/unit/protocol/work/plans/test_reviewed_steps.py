@@ -34,6 +34,7 @@ def decide(sim, operation, **fields):
     return ask(sim, "beta", operation(review=review["id"], **fields))
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("restarts", [False, True])
 def test_step_follows_revisions_and_later_turns_until_it_is_accepted(world, restarts):
     sim, _ = world
