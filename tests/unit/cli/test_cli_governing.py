@@ -187,11 +187,13 @@ def test_empty_proposal_and_decision_lists_are_reported(tmp_path: Path) -> None:
 
 def test_a_decision_is_printed_or_written_once(alpha: Machine, beta: Machine, tmp_path: Path) -> None:
     decided = alpha.json(*PRIORITY, "--wait")
-    assert beta.json("decisions", "--id", decided["proposal"][:10]) == decided
+    shown = beta.json("decisions", "--id", decided["proposal"][:10])
+    assert shown | {"proof": decided["proof"]} == decided  # each node may have a different quorum's signatures
+    assert [part["block"] for part in shown["proof"]] == [part["block"] for part in decided["proof"]]
     file = tmp_path / "d.json"
     written = beta.json("decisions", "--id", decided["proposal"], "--output", str(file))
     assert (written["file"], "proof" in written) == (str(file), False)
-    assert json.loads(file.read_text()) | {"votes": decided["votes"]} == decided
+    assert json.loads(file.read_text()) | {"votes": shown["votes"]} == shown
     assert "votes" not in json.loads(file.read_text())  # earlier releases verify it too
     again = beta("decisions", "--id", decided["proposal"], "--output", str(file))
     assert (again.code, "already exists" in again.err) == (2, True)
