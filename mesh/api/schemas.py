@@ -48,7 +48,7 @@ def schema_of(*kinds: type) -> Schema:
 
 
 def components(*kinds: type) -> tuple[tuple[Schema, ...], dict[str, Schema]]:
-    """Return a schema for each of `kinds`, and the object schemas that they refer to, by name."""
+    """Return a schema for each of `kinds`, and a mapping from name to schema for the objects that they reference."""
     schemas, named = msgspec.json.schema_components(kinds, schema_hook=_any_value, ref_template="{name}")
     classes = {(kind.__name__, *sorted(fields)): kind for kind, fields in _classes_in(kinds).items()}
     for schema in named.values():

@@ -348,7 +348,7 @@ class _Listener:
         self._inside: dict[_Client, None] = {}
 
     async def admit(self, stream: trio.SocketStream) -> None:
-        """Serve one client until either side closes. No client input can make this raise."""
+        """Serve one client until either side closes the connection. Client input never causes an exception."""
         client = _Client(idle_since=trio.current_time())
         self._inside[client] = None
         try:

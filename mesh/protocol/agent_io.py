@@ -149,7 +149,7 @@ class Pool:
     def runs_commands(self) -> bool:
         """Whether borrowers can already run arbitrary commands in this pool.
 
-        If they can, also running their setup and check commands adds no risk.
+        In such a pool, running a borrower's setup and check commands adds no risk.
         """
         shell = self.mode is Mode.ONCE and len(self.command) == 1 and self.command[0].rpartition("/")[2] in _SHELLS
         return self.mode is Mode.ACP or self.runs_code or (self.closed and shell)
@@ -174,7 +174,7 @@ def abilities_of(pool: Pool) -> tuple[Ability, ...]:
 def models_of(pool: Pool) -> tuple[str, ...]:
     """Return the models that a borrower may choose, with the default first.
 
-    An empty list allows any model that the agent supports.
+    An empty list means that the borrower may choose any model that the agent supports.
     """
     return pool.models if pool.coding_agent else ()
 
@@ -425,7 +425,10 @@ class Chat(msgspec.Struct, frozen=True, array_like=True):
 
 
 class ReportAgents(msgspec.Struct, frozen=True, kw_only=True):
-    """Request `AgentReady` for each idle agent and `AgentGone` for each failed one. Sent when the node starts."""
+    """Ask the runtime to report `AgentReady` for each idle agent and `AgentGone` for each failed agent.
+
+    The node sends this order when it starts.
+    """
 
 
 class ExpectRun(msgspec.Struct, frozen=True, kw_only=True):
@@ -445,7 +448,10 @@ class ExpectRun(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class StartStandby(msgspec.Struct, frozen=True, kw_only=True):
-    """Keep one of a pool's processes ready for `warm_s` seconds, because a task is expected. There is no response."""
+    """Keep one of a pool's processes ready for `warm_s` seconds, because a task is expected.
+
+    The runtime sends no response to this order.
+    """
 
     type: str
 
@@ -759,7 +765,7 @@ class RunCall(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class RunCopied(msgspec.Struct, frozen=True, kw_only=True):
-    """Reports the root hash and size of a copy of the run's directories, or an `error`.
+    """Reports the result of copying a run's directories: the copy's root hash and size, or an `error`.
 
     `final` is set if the agent had stopped when the copy was made.
     """
@@ -772,7 +778,7 @@ class RunCopied(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class EffectAsked(msgspec.Struct, frozen=True, kw_only=True):
-    """The agent requests permission for a once-only side effect, and waits for `AnswerEffect`."""
+    """The agent requests permission for an at-most-once side effect, and waits for `AnswerEffect`."""
 
     run: str
     key: str
@@ -781,14 +787,17 @@ class EffectAsked(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class EffectDone(msgspec.Struct, frozen=True, kw_only=True):
-    """Reports that the agent has performed the once-only effect `key`."""
+    """Reports that the agent has performed the at-most-once side effect `key`."""
 
     run: str
     key: str
 
 
 class EffectReleased(msgspec.Struct, frozen=True, kw_only=True):
-    """Reports that the agent has given up the once-only effect `key`, without knowing whether it took place."""
+    """Reports that the agent has abandoned the at-most-once side effect `key`.
+
+    The agent does not know whether the side effect took place.
+    """
 
     run: str
     key: str

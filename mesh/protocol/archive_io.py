@@ -108,7 +108,7 @@ class TaskArchive(Protocol):
     """Read access to the task archive. Every method may raise StoreError."""
 
     def heads(self, search: Search, limit: int) -> list[bytes]:
-        """Return the heads of the most recent matching tasks, newest first."""
+        """Return the summaries (`ArchivedTask.head`) of the most recent matching tasks, newest first."""
         ...
 
     def body(self, id_: str) -> bytes | None: ...

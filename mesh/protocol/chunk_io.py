@@ -23,9 +23,10 @@ class FindMissing(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class MissingFound(msgspec.Struct, frozen=True, kw_only=True):
-    """The response to `FindMissing`, which lists some of a directory's missing chunks.
+    """The response to `FindMissing`. `names` lists some of the directory's missing chunks.
 
-    If `error` is set, the directory can never be completed. Otherwise, an empty `names` means that it is complete.
+    If `error` is set, the directory can never be completed. If there is no error and `names` is empty, the directory
+    is complete.
     """
 
     root: bytes
@@ -135,7 +136,7 @@ class CombineResults(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ResultsCombined(msgspec.Struct, frozen=True, kw_only=True):
-    """The answer to `CombineResults`: the beginning of each task's diff and the merged changes, or an error."""
+    """The response to `CombineResults`: the merged changes and the first part of each task's diff, or an error."""
 
     task: str
     diffs: dict[str, bytes] = {}

@@ -88,7 +88,7 @@ class SaveFile(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Compact(msgspec.Struct, frozen=True, kw_only=True):
-    """Durably save `snapshots`, which maps names to bytes, then drop the existing journal, which they supersede."""
+    """Durably save `snapshots` (a mapping from name to bytes), then discard the journal that they replace."""
 
     snapshots: Mapping[str, bytes]
 
@@ -138,7 +138,7 @@ class Disconnect(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Trust(msgspec.Struct, frozen=True, kw_only=True):
-    """Lift or restore the strict limits that apply to non-member links."""
+    """Exempt `peer` from the strict limits on non-member links, or reapply the limits if `trusted` is false."""
 
     peer: PeerId
     trusted: bool
@@ -176,7 +176,7 @@ class Deliberate(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Conclude(msgspec.Struct, frozen=True, kw_only=True):
-    """Cancel the `Deliberate` for `proposal` (a hex ID), because it was decided or has expired."""
+    """Cancel the `Deliberate` effect for `proposal` (a hex ID), because the proposal was decided or has expired."""
 
     proposal: str
 
@@ -213,7 +213,10 @@ class Instruct(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Settle(msgspec.Struct, frozen=True, kw_only=True):
-    """Mark the store as trusted again, after other members have confirmed that it has everything this node signed."""
+    """Mark this node's store as trusted again.
+
+    This is emitted once other members have confirmed that the store contains everything that this node signed.
+    """
 
 
 class Halt(msgspec.Struct, frozen=True, kw_only=True):

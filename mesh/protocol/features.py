@@ -137,7 +137,10 @@ def needed_for(*features: Feature) -> str:
 
 
 def release_of(software: str, features: Container[str]) -> str:
-    """Return a node's version from its HELLO. For another implementation, return the name that it reports."""
+    """Return the zenmesh version that a node reported in its HELLO.
+
+    If the node runs a different implementation of the protocol, return the software name that it reported.
+    """
     if software != _UNNUMBERED:
         return software.removeprefix("zenmesh/")
     known = [one for one in Feature if one in features]

@@ -1,4 +1,4 @@
-"""The parts of the system that a closed sandbox exposes: its programs, and the settings that they need.
+"""Lists the system programs that a closed sandbox exposes, and the settings files that those programs need.
 
 Settings files are listed individually, because even world-readable files may contain tokens: for example pip.conf,
 npmrc, gitconfig, environment and Maven's settings.xml. A listed file is still hidden if it is not world-readable.
@@ -57,7 +57,7 @@ def closed_path() -> list[str]:
 
 
 def shown_and_hidden() -> tuple[tuple[str, ...], tuple[Path, ...]]:
-    """Return the system settings paths that a closed sandbox exposes, and the secret paths within them to hide."""
+    """Return (shown, hidden): the settings paths that a closed sandbox exposes, and the secrets inside them."""
     return _look(int(time.monotonic() // FRESH_S))
 
 

@@ -1,7 +1,7 @@
 """Resolves a command name to the program that the user's shell would run.
 
-A version manager's shim does not work in the sandbox, because it reads the manager's settings and writes to its
-directory. The manager is therefore queried once, and the pool uses the program that the manager selects.
+A version manager's shim does not work in the sandbox, because the shim reads the manager's settings and writes to the
+manager's directory. The manager is therefore queried once, and the pool uses the program that the manager selects.
 """
 
 from __future__ import annotations

@@ -85,7 +85,7 @@ def is_environment(directory: str | Path) -> bool:
 
 
 def activation_scripts(readable: Iterable[str]) -> Iterator[Path]:
-    """Yield the activation scripts and `.env` files in each venv `bin` directory in `readable`."""
+    """Yield the activation scripts and `.env` files of each directory in `readable` that is a venv's `bin`."""
     for directory in map(Path, readable):
         if directory.name == "bin" and os.path.exists(directory.with_name("pyvenv.cfg")):
             with suppress(OSError):

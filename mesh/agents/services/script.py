@@ -112,10 +112,11 @@ finish $?
 def around(
     services: Sequence[Service], directory: Path, home: Path, files: Path, *, is_setup: bool, shares_ports: bool
 ) -> tuple[str, ...]:
-    """Return the command prefix that starts `services` in order around a command, or () if none is needed.
+    """Return a command prefix that starts `services` in order, runs the command, and then stops the services.
 
-    The services run in the directory `files`, and store their data and logs in `directory`. All paths are sandbox
-    paths. `shares_ports` means that the services use the machine's network rather than an isolated one.
+    Return () if there are no services to start. The services run in the directory `files`, and store their data and
+    logs in `directory`. All paths are sandbox paths. `shares_ports` means that the services use the machine's network
+    rather than an isolated one.
     """
     chosen = [one for one in services if not (is_setup and one.after_setup)]
     words = [
@@ -130,6 +131,6 @@ def described(services: Sequence[Service], directory: Path) -> str:
     listed = "\n".join(f"- {one.name}: `{one.command.strip()}`" for one in services)
     return (
         "The project's services are already running, so do not start them. They are restarted for each turn and for"
-        f" the check, with the data that the setup left. Each has its $SERVICE_DATA in {directory}/NAME, and its log"
-        f" in {directory}/NAME.log.\n{listed}"
+        f" the check, from the data saved by the setup command. Each service stores its data in {directory}/NAME"
+        f" ($SERVICE_DATA), and writes its log to {directory}/NAME.log.\n{listed}"
     )

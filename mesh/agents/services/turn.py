@@ -47,7 +47,7 @@ async def running(prefix: Sequence[str], directory: str) -> AsyncIterator[Starte
 
 
 async def _pass_on(reports: asyncio.StreamReader) -> str:
-    """Copy the output of the script that runs the services to standard error, which the borrower sees.
+    """Copy the service script's output to standard error, so that the borrower sees it.
 
     Return the last part of that output.
     """

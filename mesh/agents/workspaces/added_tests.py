@@ -71,7 +71,7 @@ def _imported(statement: str) -> Iterator[tuple[str, ...]]:
 
 
 def _without_new_tests(lines: list[str], known: set[str]) -> list[str]:
-    """Return `lines` with the newly added tests and their annotations removed.
+    """Return `lines` without the newly added tests and their annotations, such as decorators and comments.
 
     `known` contains the names of the tests in the original file. Tests with these names are always kept. A new test
     that reuses such a name would override the original test, so it must remain visible as a change.

@@ -165,7 +165,7 @@ class Cache:
             return True
 
     def touch(self, entry: Entry) -> None:
-        """Record a use of `entry`. The time persists across restarts."""
+        """Set the last-used time of `entry` to now. This timestamp persists across restarts."""
         entry.used = time.time()
         with suppress(OSError):
             os.utime(entry.path)
@@ -186,7 +186,7 @@ class Cache:
         return entry.size
 
     def later(self, work: Work) -> None:
-        """Queue `work` to run in the background under `serve`. Call this only from the trio thread."""
+        """Queue `work` for the `serve` loop to run in the background. Call this only from the trio thread."""
         self._later.send_nowait(work)
 
     # removing entries

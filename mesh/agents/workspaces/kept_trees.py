@@ -101,7 +101,7 @@ class KeptTrees:
         self._cache.later(partial(self._check_ahead, tree))
 
     def expect(self, order: ExpectRun, store: ChunkStore) -> None:
-        """Start writing a repository to disk while it is still downloading, for a run that is about to arrive.
+        """Prepare for an expected run by writing its repository to disk while the download is still in progress.
 
         If `order` says that the run has been withdrawn, stop writing. Only one repository is written this way at a
         time.
@@ -159,7 +159,7 @@ class KeptTrees:
                 tree = self._add(self._directory / os.urandom(8).hex(), (order.borrower, origin), size, order.owner)
                 await self._fill(tree, root, chunks)
         except Exception as error:  # the run then writes its own tree, and reports any error
-            _LOGGER.debug("failed to write a repository during its download: %s", error)
+            _LOGGER.debug("failed to write a repository to disk while downloading it: %s", error)
         finally:
             self._expected = None
 
@@ -186,7 +186,7 @@ class KeptTrees:
         return False
 
     async def _check_ahead(self, tree: _Tree) -> None:
-        """In the background, remove the files that the agent modified from a cached repository tree.
+        """Clean a cached repository tree in the background, by removing the files that the agent modified.
 
         If that fails, the whole tree is dropped from the cache.
         """

@@ -119,7 +119,10 @@ class KeptWorkspaces:
         return _read_about(target) if self._cache.take(self._path(key), target) else None
 
     async def keep_copy(self, key: Key, directory: Path, about: EntryInfo) -> bool:
-        """Copy a directory into the cache, and return True if it fits. It must not be modified during the copy."""
+        """Copy `directory` into the cache. Return False if the copy fails or does not fit.
+
+        The directory must not be modified while it is being copied.
+        """
         size = await in_thread(size_of, directory)
         if (copy := await self._copy(key, directory, size)) is not None:
             if (outdated := self._cache.get(self._path(key.spare))) is not None:
@@ -160,7 +163,8 @@ class KeptWorkspaces:
     async def _copy(self, key: Key, source: Path, size: int) -> Path | None:
         """Copy `source` to a temporary directory and return its path, or None if the copy fails or does not fit.
 
-        `cp -a` preserves modes, times, hard links and holes, does not follow symlinks, and shares blocks if it can.
+        `cp -a` preserves modes, timestamps, hard links and sparse files, and does not follow symlinks. It makes
+        copy-on-write clones when it can.
         """
         copy = self._directory / ".partial" / os.urandom(8).hex()
         try:

@@ -1,4 +1,7 @@
-"""Copies a lender's project (`lend --knows`) for agents to read. It includes the files that `--repo` would send."""
+"""Copies a lender's project (`lend --knows`) for agents to read.
+
+The copy contains the same files that `--repo` would send.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +21,10 @@ _UPDATING = threading.Lock()  # the agents of a pool share its copy
 
 
 def known_files(source: Path, hidden: Iterable[Path] = ()) -> dict[str, os.stat_result]:
-    """Return the files and symlinks in `source` that borrowers may read, by relative path, excluding `hidden`."""
+    """Return the files and symlinks in `source` that borrowers may read, keyed by relative path.
+
+    Paths under `hidden` are excluded.
+    """
     top = os.path.realpath(source)
     secrets = tuple(os.path.realpath(path) + "/" for path in hidden)
     is_real = cache(lambda directory: os.path.realpath(directory) == directory)

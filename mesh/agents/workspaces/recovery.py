@@ -54,9 +54,10 @@ _NOTES = {  # the file of each note, then the files that it replaces
 
 
 def note(side: Path, fact: Running | RunEnded | KeptPaths) -> None:
-    """Write `fact` to a crash recovery file in the directory `side`, and delete outdated ones. This blocks.
+    """Write `fact` to a crash recovery file in the directory `side`, and delete outdated recovery files.
 
-    Errors are ignored. If the file is missing after a crash, the borrower falls back to its last checkpoint.
+    This blocks. Errors are ignored. If the file is missing after a crash, the borrower falls back to its last
+    checkpoint.
     """
     name, *others = _NOTES[type(fact)]
     with suppress(OSError, UnicodeError):
@@ -84,8 +85,8 @@ def was_planning(side: Path) -> bool:
 def take_left(side: Path) -> KeptPaths | None:
     """Read and delete the recovery file for a workspace that was left in place between turns. This blocks.
 
-    Return None if there is no such file. It is deleted before the workspace is moved, so that a half-moved workspace
-    is never reused after a crash.
+    Return None if there is no such file. The file is deleted before the workspace is moved, so that a half-moved
+    workspace is never reused after a crash.
     """
     with suppress(OSError, msgspec.DecodeError):
         text = (side / LEFT).read_bytes()

@@ -1,6 +1,7 @@
-"""Calls a function in a separate process, so that its memory use does not grow the node.
+"""Calls a function in a separate process, so that the function does not increase the node's memory use.
 
-Both ends are the node's own code, joined by private pipes, so they can use pickle. The process exits with the node.
+Using pickle is safe here, because both processes run the node's own code and communicate over private pipes. The
+child process exits when the node does.
 """
 
 from __future__ import annotations

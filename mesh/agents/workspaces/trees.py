@@ -84,7 +84,7 @@ def write_ahead(root: bytes, chunks: ArrivingChunks, kept: Path) -> None:
 
 
 def check(kept: Path, trash: Trash, was_filtered: bool = False) -> None:
-    """Remove every file that the agent may have modified from the cached repository tree `kept`.
+    """Clean the cached repository tree `kept` by removing every file that the agent may have modified.
 
     Set `was_filtered` if the agent ran under the seccomp filter (see `sandbox/seccomp.py`). Such an agent cannot
     change a file's contents without also changing its ctime. Raises OSError, ZenmeshError and msgspec.DecodeError.

@@ -49,7 +49,7 @@ class WarmWorkspaces:
         hold.released.set()
 
     async def recall(self, key: Key) -> None:
-        """Make the agent that holds the workspace `key` release it, and wait until it has.
+        """Ask the agent that holds the workspace `key` to release it, and wait until the workspace is released.
 
         This is needed when a different agent receives the conversation's next turn.
         """

@@ -106,7 +106,7 @@ class OwnProject:
         return BasePacked(run=order.run, root=root, start=start)
 
     def _image_of(self, base: bytes) -> str:
-        """Return the project's image as configured in `base`, pinned to its current digest. This blocks."""
+        """Return the container image configured in the snapshot `base`, pinned to the image's digest. This blocks."""
         read, pool = partial(packed_file, base, self._store), self._pool
         setting = settings_in(read(FILE), FILE, LOGGER.debug).get("image")
         if setting is None and not pool.images:

@@ -113,7 +113,7 @@ class Workspace:
             _make(directory)
 
     def adopt(self, standby: Workspace) -> None:
-        """Take over the directories of a preloaded standby process, and move this agent's files into them."""
+        """Take over a preloaded standby process's directories, and move this agent's files into those directories."""
         self._trash.take(self._scratch)
         self._use(standby._scratch)
         standby._use(standby.side / "scratch")
@@ -189,7 +189,7 @@ class Workspace:
             self._trash.take(other.tmp)
 
     def load_baseline(self) -> None:
-        """Load the baseline that `save_baseline` wrote, on this node or on the one that the run moved from."""
+        """Load the baseline that `save_baseline` wrote. If the run migrated, another node wrote the baseline."""
         if self._baseline_file.exists():
             self.baseline = files.Baseline.load(self._baseline_file.read_bytes(), self.task)
             self._baseline_file.unlink()
@@ -220,8 +220,7 @@ class Workspace:
             move_contents(self._arriving / directory.name, directory)
 
     def keep_guest(self) -> None:
-        """Make the `work` directory that arrived with a run from another node this agent's permanent `work`
-        directory.
+        """Keep a migrated run's `work` directory as this agent's permanent `work` directory.
 
         The agent's original `work` directory was moved aside when the run arrived. If the original is not empty, this
         method does nothing, so that its files are not lost.
@@ -294,7 +293,7 @@ class Workspace:
                 stamps[path] = stamp(file.lstat())
 
     def apply(self, changes: bytes, as_new: bool = False) -> None:
-        """Apply an earlier attempt's changes to the `task` directory. They are included in this attempt's result.
+        """Apply an earlier attempt's changes to the `task` directory, so that this attempt's result includes them.
 
         If `as_new` is true, the changed files' mtimes are set to the current time.
         """
@@ -332,9 +331,7 @@ class Workspace:
         return files.snapshot(directory, self._store, tell, caps)
 
     def untouched(self) -> Untouched:
-        """Return a new `Untouched` object to pass to `disk_usage`, which records the task's unmodified paths in
-        it.
-        """
+        """Return a new `Untouched` object. `disk_usage` uses this object to record the task's unmodified paths."""
         return Untouched(self.baseline.stamps, os.fsencode(self.task.name) + b"/")
 
     def disk_usage(self, untouched: Untouched | None = None) -> int:

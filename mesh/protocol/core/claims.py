@@ -43,7 +43,7 @@ def height_of_many(context: Context) -> int:
 
 
 def ahead(context: Context, now: Instant) -> list[Link]:
-    """Return the links to members that credibly claim to have a longer chain than this node.
+    """Return the links to members that credibly claim that their chain is longer than this node's chain.
 
     A claim is credible if enough members make it that at least one of them must be honest. Any other claim is
     believed only for `claim_patience`, which gives the member time to send the blocks.

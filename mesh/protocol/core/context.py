@@ -70,7 +70,7 @@ class WallReading:
     at: Instant
 
     def now(self, now: Instant) -> int:
-        """Return the wall time at `now`, in milliseconds since 1970."""
+        """Convert the monotonic time `now` to wall clock time, in milliseconds since 1970."""
         return self.ms + (now - self.at) // 1_000
 
     def near(self, ms: int, now: Instant) -> bool:
@@ -129,7 +129,10 @@ class Context:
         return self.wall.now(now)
 
     def chain_ms(self, now: Instant) -> int:
-        """Return the time for deadlines, tickets and certificates: the wall clock, or chain time if it is later."""
+        """Return the current time that is used to check deadlines, tickets and certificates.
+
+        This is the wall clock time or the chain's time, whichever is later.
+        """
         return self.chain.clock(now, self.wall_ms(now))
 
     def latest_stamp(self, now: Instant) -> int:
@@ -204,7 +207,7 @@ class Context:
         return self.swarm_of(self.successor_of(peer))
 
     def speaks_for(self, peer: PeerId) -> tuple[PeerId, ...]:
-        """Return the nodes whose submitted tasks `peer` is responsible for.
+        """Return the peer IDs of the nodes that `peer` represents as the submitter of tasks.
 
         The result is `peer` itself, followed by the former queens that it replaced. It is empty if `peer` has itself
         been replaced.
@@ -262,12 +265,12 @@ class Context:
         return self._voters_near
 
     def backup(self) -> Backup | None:
-        """Return this node's entry in the chain, if it is a backup queen."""
+        """Return this node's backup entry on the chain, or None if this node is not a backup queen."""
         self._refresh()
         return self._backup
 
     def own_backups(self) -> tuple[Backup, ...]:
-        """Return this node's backups, if it is the queen on the chain."""
+        """Return this swarm's backups if the chain lists this node as the queen. Otherwise return ()."""
         member = self.chain.member(self.me.swarm)
         return member.backups if member is not None and member.peer == self.me.peer else ()
 

@@ -85,7 +85,10 @@ class Direct:
         return True
 
     def knows(self, peer: PeerId, feature: Feature) -> bool:
-        """Whether `peer` supports `feature`: it is this node, or is connected and listed the feature in its HELLO."""
+        """Whether `peer` supports `feature`.
+
+        This node supports every feature. Any other peer must be connected and have listed the feature in its HELLO.
+        """
         link = self._context.links.get(peer)
         return peer == self._context.me.peer or (link is not None and feature in link.features)
 

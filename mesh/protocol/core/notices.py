@@ -114,7 +114,10 @@ class VotingChanged(Struct, frozen=True):
 
 
 class VotesWait(Struct, frozen=True):
-    """New proposals are waiting for this node's operator to vote. `rows` are as in `zenmesh proposals`."""
+    """New proposals are waiting for this node's operator to vote.
+
+    `rows` describes the proposals in the format that `zenmesh proposals` uses.
+    """
 
     rows: list[results.OpenProposal]
 

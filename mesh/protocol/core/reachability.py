@@ -156,9 +156,9 @@ def reach(context: Context, now: Instant) -> Reach:
 
 
 def common_reach(context: Context, now: Instant) -> Reach:
-    """Like `reach`, but also requires that the reachable members can reach a quorum themselves.
+    """Like `reach`, but also check whether each reachable member can itself reach a quorum.
 
-    If too few of them can, the result reports no quorum.
+    If too few members can reach a quorum, the result reports that there is no quorum.
     """
     voters, seen = context.chain.validators(), reach(context, now)
     heard = [v.swarm for v in voters.validators if in_reach(context, v.swarm, now)]
@@ -231,9 +231,9 @@ def quorum_loss(context: Context, now: Instant) -> str:
     if seen.refusal or grown.reached(seen.weight, seen.total):
         return ""
     return (
-        f"with one more member, a decision would require {grown.needed(seen.total)} of {seen.total} voting weight,"
-        f" and too few voters are reachable: waiting for {', '.join(seen.away)}; start their nodes, or expel members"
-        " that are permanently gone"
+        f"too few voters are reachable to add one more member (waiting for {', '.join(seen.away)}). Decisions would"
+        f" require {grown.needed(seen.total)} of {seen.total} voting weight. Start the missing voters' nodes, or"
+        " expel members that are permanently gone"
     )
 
 
@@ -288,7 +288,7 @@ def in_reach(context: Context, swarm: SwarmId, now: Instant) -> bool:
 
 
 def answered_lately(context: Context, swarm: SwarmId, now: Instant) -> bool:
-    """Return True if `swarm` answered within the contact window, or is this node's own."""
+    """Return True if `swarm` responded within the contact window, or if it is this node's own swarm."""
     if swarm == context.me.swarm:
         return True
     link = context.links.of_swarm(swarm)
@@ -306,5 +306,8 @@ def is_large_mesh(context: Context) -> bool:
 
 
 def is_randomly_selected(context: Context) -> bool:
-    """Randomly decide whether this node does a job that needs only a few nodes. Always True in a small federation."""
+    """Randomly decide whether this node should perform an action that only a few nodes need to perform.
+
+    In a small federation, always return True.
+    """
     return not is_large(context) or context.rng.randbelow(context.population()) < FEW

@@ -83,7 +83,7 @@ class Service:
         return {}
 
     def notices(self) -> Mapping[type[msgspec.Struct], OnNotice]:
-        """Return the handlers for runtime events, the bodies of `Notice` events, and other services' notices."""
+        """Return the service's handlers for runtime events, for `Notice` bodies, and for other services' notices."""
         return {}
 
     def restore(self, kind: RecordKind, body: bytes) -> bool:
@@ -100,7 +100,7 @@ class Service:
     def begin(self, now: Instant, out: Outbox) -> None:
         """Called when the node starts, after all records have been restored from disk.
 
-        When a backup takes over as queen, it calls `restore` and `begin` again on its borrower services.
+        When a backup node takes over as queen, `restore` and `begin` are called again on its borrower services.
         """
 
     def linked(self, link: Link, now: Instant, out: Outbox) -> None:
@@ -130,5 +130,8 @@ class Service:
         return ()
 
     def workload(self) -> Mapping[str, int]:
-        """Return counts of tasks, agents and tokens, for `work` in `status`, for metrics and for member reports."""
+        """Return counts of tasks, agents and tokens.
+
+        The counts appear in the `work` field of `status`, in metrics and in member reports.
+        """
         return {}

@@ -83,6 +83,7 @@ def old_rules(context: Context) -> str:
     ]
     looked = f"; first review the members that claim a weight above 1: {', '.join(heavy)}" if heavy else ""
     return (
-        "this federation uses rules version 1, which lets a new member choose its own voting weight, so one stolen"
-        f" ticket could take over the federation: upgrade all nodes, then run `zenmesh propose {decide}`{looked}"
+        "this federation uses rules version 1, which lets a new member choose its own voting weight. Anyone with a"
+        " stolen ticket could therefore take over the federation: upgrade all nodes, then run"
+        f" `zenmesh propose {decide}`{looked}"
     )

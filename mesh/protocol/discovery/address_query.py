@@ -55,7 +55,7 @@ class AddressQuery(Service):
         self._set_timer(now)
 
     def linked(self, link: Link, now: Instant, out: Outbox) -> None:
-        """Query a new link immediately, since its peer may know addresses that the other peers do not."""
+        """Ask a newly connected peer for missing addresses, since it may know some that the other peers do not."""
         if self._last is None or now >= self._last + self._context.config.seek_pause:
             self._ask(link, now, out)
 

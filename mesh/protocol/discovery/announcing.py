@@ -162,7 +162,10 @@ class Announcing(Service):
             timers.set("capabilities", max(now + _GATHER, self._quiet_until), self._announce_news)
 
     def _announce_news(self, now: Instant, out: Outbox) -> None:
-        """Announce changed capabilities, unless they have already changed back, as they do after a short task."""
+        """Announce this node's capabilities if they still differ from the last announcement.
+
+        After a short task, for example, the capabilities may already have returned to their announced values.
+        """
         if self._context.queen and is_news(self.capabilities, self._announced):
             self._quiet_until = now + max(_PAUSE, self._context.live_population() * _PAUSE_PER_MEMBER)
             self._announce(now, out)
@@ -286,7 +289,7 @@ class Announcing(Service):
         self._context.dialer.learn(PeerId(member.peer), addresses, "announcement", now)
 
     def chain_grew(self, now: Instant, out: Outbox) -> None:
-        """Retry the buffered announcements against the longer chain, and drop forged ones."""
+        """Verify the buffered announcements again now that the chain has grown, and drop any that are forged."""
         held, self._held = self._held, {}
         for raw in held.values():
             with suppress(RemoteError):
@@ -327,7 +330,7 @@ class Announcing(Service):
         """Whether the swarm's current queen signed `envelope`.
 
         Return False if `term` is not the swarm's current term on our chain. Raises BadSignature if the term is
-        current but another key signed.
+        current but the envelope was signed with a different key.
         """
         member = self._context.chain.member(SwarmId(swarm))
         if member is None or member.term != term:

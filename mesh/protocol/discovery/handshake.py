@@ -229,7 +229,7 @@ class Handshake(Service):
             out.notify(Linked(link))
 
     def _may_return(self, hello: Hello) -> bool:
-        """Return True if the peer claims to be a member's queen in a later term than the one on the chain."""
+        """Return True if the peer claims to be a member's queen, in a term that the chain has not reached yet."""
         member = self._context.chain.member(SwarmId(hello.swarm))
         return member is not None and hello.term > member.term
 
@@ -312,10 +312,11 @@ class Handshake(Service):
             self.refuse(link, NOT_A_MEMBER, "the connecting node is not a member of this federation", out)
 
     def _append(self, link: Link, message: ChainBlocks, out: Outbox) -> bool:
-        """Append and persist new blocks, and return whether the chain grew. A gap triggers a request for more.
+        """Append and persist new blocks, and return whether the chain grew.
 
-        Raises RemoteError if the first new block is invalid. If a later block is invalid, the sender is penalized and
-        the blocks before it are kept.
+        If there is a gap before the received blocks, the missing blocks are requested. Raises RemoteError if the
+        first new block is invalid. If a later block is invalid, the sender is penalized and the blocks before it are
+        kept.
         """
         chain = self._context.chain
         link.shows(message.height, chain.height)
@@ -469,7 +470,10 @@ class Handshake(Service):
         self._context.links.belongs(link, self._context.swarm_of(link.peer), self._queen(link.peer))
 
     def _held_of(self, swarm: SwarmId | None) -> HeldRow | None:
-        """Return the head of our copy of the swarm's log, for the latest term of which we have any entries."""
+        """Return the head of this node's copy of the swarm's log.
+
+        Each term has its own log. This uses the latest term for which this node has any entries.
+        """
         member = self._context.chain.member(swarm) if swarm is not None else None
         newest = self._context.replica.row(Author(member.swarm, member.term)) if member is not None else None
         if newest is None:  # we hold nothing of the current term yet

@@ -122,7 +122,7 @@ class Relays(Service):
         return list(dict.fromkeys([*self._configured, *self._learnt]))
 
     def drop(self, relay: RelayAddress, now: Instant) -> dict[str, object]:
-        """Schedule disconnecting from a relay that this swarm has decided to stop using.
+        """Schedule a disconnect from `relay`, because this swarm has decided to stop using it.
 
         Return the result for the `relays/drop` command.
         """
@@ -198,8 +198,7 @@ class Relays(Service):
     def _keep(self, relays: list[RelayAddress], now: Instant, out: Outbox) -> None:
         """Replace the list of learnt relays with `relays`, and persist it.
 
-        If a relay has accepted this node with a member token, any address of that relay with a guest token is
-        omitted.
+        An entry with a guest token is omitted if the same relay has already accepted this node's member token.
         """
         admitted = {relay.peer for relay in self._shared()}
         wanted = [relay for relay in dict.fromkeys(relays) if not self._dropped(relay.peer)]

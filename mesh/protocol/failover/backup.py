@@ -97,7 +97,7 @@ class BackupQueen(Service):
             self._driver.submit(self._asked, now, out)
 
     def _evidence(self, member: Member, now: Instant) -> FailureEvidence | None:
-        """Return the evidence that the queen has failed, or None if it has not."""
+        """Return the evidence that the queen has failed, or None if no failure has been confirmed."""
         if member.state is not MemberState.SUSPENDED:
             return self._detector.evidence(member.swarm, self._context.chain_ms(now))
         profile = self._context.config.profile

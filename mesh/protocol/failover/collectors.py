@@ -2,8 +2,9 @@
 
 If every voter sent its accusation to all others, one failure would cost each node a message from each voter. So
 accusations go to one *collector*: the next responsive voter after the accused. As soon as the accusations confirm the
-failure, the collector forwards them to all members in one frame. They are signed, so a faulty collector can withhold
-them but not forge them. An accuser that sees no confirmation in time sends its accusation on all links itself.
+failure, the collector forwards them to all members in one frame. Accusations are signed, so a faulty collector can
+withhold them but not forge them. An accuser that sees no confirmation in time sends its accusation on all links
+itself.
 """
 
 from __future__ import annotations
@@ -28,7 +29,8 @@ def collector_of(context: Context, accused: SwarmId, voters: ValidatorSet) -> Sw
 def first_recipients(context: Context, accused: SwarmId, voters: ValidatorSet) -> list[Link]:
     """Return the links that receive an accusation immediately.
 
-    These lead to the collector, to the accused and its backups, and to nodes that do not support collectors.
+    These are the links to the collector, to the accused swarm's queen and backups, and to nodes that do not support
+    collectors.
     """
     named = accused, collector_of(context, accused, voters)
     return [link for link in context.links.members() if link.swarm in named or Feature.COLLECTOR not in link.features]

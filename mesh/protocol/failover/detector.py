@@ -130,7 +130,10 @@ class Detector(Service):
         return self.condition(swarm, now)[0]
 
     def condition(self, swarm: SwarmId, now: Instant) -> tuple[Health, Instant | None]:
-        """Return a member's health, and the time at which it went silent or failed (None if it is active)."""
+        """Return a member's health, and the time at which the member went silent or failed.
+
+        The time is None if the member is active.
+        """
         voters = self._context.chain.validators()
         if self._me() is None or voters.validator(swarm) is None:
             since = self._probes.unheard_since(swarm, now)
@@ -188,7 +191,7 @@ class Detector(Service):
             self._context.timers.set(TIMER, now, self.look)
 
     def look(self, now: Instant, out: Outbox) -> None:
-        """Check the other voters, accusing silent ones and withdrawing accusations against those that respond."""
+        """Accuse the voters that are silent, and withdraw accusations against voters that are responding again."""
         if self._epoch is None:
             self._cases = {}
             self._probes.reset(now)
@@ -321,7 +324,7 @@ class Detector(Service):
         _send(backups, [raw], out)  # a backup must be informed as early as the others
 
     def _collect(self, swarm: SwarmId, now: Instant, out: Outbox) -> None:
-        """If this node is the collector and the accusations confirm the failure, forward them to all members."""
+        """Forward the accusations to all members, if this node is the collector and the failure is confirmed."""
         context, case = self._context, self._cases[swarm]
         voters, wall_ms = context.chain.validators(), context.chain_ms(now)
         lately = case.forwarded_at is not None and now < case.forwarded_at + context.config.accuse_again
@@ -397,7 +400,7 @@ class Detector(Service):
     # confirming
 
     def _confirm(self, swarm: SwarmId, case: Case, voters: ValidatorSet, now: Instant, out: Outbox) -> None:
-        """Mark a voter as failed once enough weight accuses it.
+        """Mark a voter as failed once its accusers together have enough voting weight.
 
         The voter must also have missed one of this node's probes. Accusations stay valid for minutes, so without this
         check a recovered voter would be marked as failed again whenever a probe to it is in flight.
@@ -412,7 +415,7 @@ class Detector(Service):
     # refuting
 
     def _refute(self, body: Accusation, out: Outbox) -> None:
-        """Refute an accusation against this node by raising its incarnation."""
+        """Refute an accusation against this node by increasing this node's incarnation number."""
         context = self._context
         if body.incarnation < context.incarnation or self._driver.abstaining:
             return
@@ -439,7 +442,7 @@ class Detector(Service):
         return known.incarnation if known is not None and known.term == term else 0
 
     def _forward_refutation(self, swarm: SwarmId, accuser: SwarmId, out: Outbox) -> None:
-        """Forward the heartbeat in which `swarm` refuted an accusation to an accuser that has missed it.
+        """Send `accuser` the heartbeat in which `swarm` refuted an accusation, because `accuser` missed it.
 
         Every member that received the accusation could forward the heartbeat. To avoid a flood in a large federation,
         only a few randomly selected members do.

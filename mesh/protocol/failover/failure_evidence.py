@@ -74,7 +74,10 @@ class Case:
 
 
 def proof(accused: SwarmId, against: Words, voters: ValidatorSet, wall_ms: int) -> Words:
-    """Return the freshest accusations that together confirm the failure, or all of them if they do not suffice."""
+    """Select accusations, freshest first, until there are enough to confirm the failure.
+
+    If there are too few to confirm the failure, return all of the accusations.
+    """
     chosen: Words = {}
     for accuser, said in sorted(against.items(), key=lambda word: _doubtful(word[1][0].made_ms, wall_ms)):
         chosen[accuser] = said

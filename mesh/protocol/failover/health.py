@@ -71,7 +71,10 @@ class Verdicts:
                 pass
 
     def against(self, member: Member) -> Verdict | None:
-        """Return the verdict on a SUSPENDED or QUARANTINED member, or None if this node lacks the block with it."""
+        """Return the verdict on a SUSPENDED or QUARANTINED member.
+
+        Return None if this node does not have the block that contains the verdict.
+        """
         if member.state is MemberState.SUSPENDED:
             return self._suspended.get(member.swarm)
         keys = [term.queen_key for term in member.terms.values()]  # of all terms: the key may have changed since

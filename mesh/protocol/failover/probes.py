@@ -157,7 +157,7 @@ class Probes(Service):
             self._silent_since = {swarm: since + late for swarm, since in self._silent_since.items()}
 
     def _since(self, swarm: SwarmId, before: Instant | None, now: Instant) -> Instant | None:
-        """Return the time at which a swarm went silent according to its link, or None if it is responding."""
+        """Return the time at which `swarm` went silent, based on its link. Return None if the swarm is responding."""
         link = self._context.links.of_swarm(swarm)
         if link is not None:
             if link.ping_sent is None:
@@ -197,7 +197,7 @@ class Probes(Service):
         return silent * config.profile.probe // ASKS_PER_PERIOD if silent > config.probed_links else 0
 
     def on_request(self, link: Link, request: ProbeRequest, now: Instant) -> None:
-        """Ping a member on behalf of the peer on `link`, and remember to report the response.
+        """Ping a member on behalf of the peer on `link`, and record that this peer is waiting for the result.
 
         The request is ignored if this node is not connected to that member.
         """

@@ -160,7 +160,7 @@ class Watchlist(Service):
             links.ask(silent.peer, now)
 
     def _count_alarm(self, now: Instant) -> bool:
-        """Count an alarm from any node against the shared rate limit. Return False if it is exhausted."""
+        """Count an alarm from any node against the shared rate limit. Return False if the limit has been reached."""
         if self._alarms.wait(now):
             return False
         self._alarms.spend(self._alarm_cost, now)

@@ -24,7 +24,10 @@ class Cast(NamedTuple):
 
 
 def cast_on(chain: Chain, proposal: ProposalId, until: int) -> Cast:
-    """Return the ballots on a proposal up to the height `until`. Only blocks that contain its ID are decoded."""
+    """Return the ballots cast on a proposal, up to the block height `until`.
+
+    Only blocks that contain the proposal's ID are decoded.
+    """
     found: list[BallotBody] = []
     for height, block in chain.backwards(until):
         txs = cbor.decode_as(block, Block, MAX_BLOCK).txs if proposal in block else ()

@@ -56,7 +56,7 @@ class DecisionWaiters(Service):
     def promise(self, request_id: int, opened: ProposalId, command: Propose, now: Instant) -> None:
         """Reply to `command` once its proposal is on the chain.
 
-        If the command sets `wait`, reply once it is decided instead.
+        If the command sets `wait`, delay the reply until the proposal is decided.
         """
         context = self._context
         answer = partial(decisions.outcome_of, context, opened) if command.wait else partial(self._ordered, opened)

@@ -68,9 +68,9 @@ def adopted_rules(context: Context, proposal: Proposal) -> int | None:
 
 
 def rules_needed_by(context: Context, proposal: ProposalId) -> int | None:
-    """Return the rules version that an open proposal needs, or None if it needs no upgrade.
+    """Return the rules version that an open proposal requires, or None if no rules upgrade is required.
 
-    `proposal` is the ID that users see.
+    `proposal` is the user-visible ID. For a deferred proposal, this differs from the ID on the chain.
     """
     standing = context.chain.standing
     entry = standing.open.get(deferred.id_on_chain(standing, proposal))
