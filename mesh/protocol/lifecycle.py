@@ -47,7 +47,7 @@ class LifecycleInputs(NamedTuple):
 
     @property
     def missing(self) -> int:
-        """The number of additional voters that this node must connect to in order to reach a majority of them."""
+        """The number of additional voters that this node must connect to before a majority of voters is reachable."""
         present, voters = self.attendance
         return max(0, voters // 2 + 1 - present) if voters else 0
 

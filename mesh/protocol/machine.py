@@ -18,7 +18,7 @@ class Machine(Protocol):
         ...
 
     def tick(self, now: Instant) -> list[Effect]:
-        """Return the effects that are due by `now`. It may be called at any time."""
+        """Return the effects that are due by `now`. This method may be called at any time."""
         ...
 
     def next_deadline(self) -> Instant | None:

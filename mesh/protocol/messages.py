@@ -66,7 +66,7 @@ class Refusal(Struct, frozen=True, array_like=True):
 
 
 class Cloned(Struct, frozen=True, array_like=True):
-    """Warns the receiver that a second node is using its peer ID, and lists the addresses of both."""
+    """Warns the receiver that a second node is using its peer ID, and lists the addresses of both nodes."""
 
     addresses: Annotated[tuple[Annotated[str, Meta(max_length=255)], ...], Meta(max_length=2)]
 
@@ -135,14 +135,14 @@ class Sought(Struct, frozen=True, array_like=True):
 class Seek(Struct, frozen=True, array_like=True):
     """Requests the addresses of `members`.
 
-    The receiver responds with each DISCOVERY that is newer than the sender's.
+    For each member, the receiver responds with that member's DISCOVERY message if it has a newer one than the sender.
     """
 
     members: Annotated[tuple[Sought, ...], Meta(max_length=MAX_SOUGHT)]
 
 
 class RelayList(Struct, frozen=True, array_like=True):
-    """The relays that currently accept the sender, each with its token."""
+    """The relays that currently accept the sender, with each relay's access token."""
 
     addresses: Annotated[tuple[Annotated[str, Meta(max_length=255)], ...], Meta(max_length=8)]
 
@@ -313,7 +313,7 @@ class ReportedAgents(Struct, frozen=True, array_like=True):
 class Report(Struct, frozen=True, array_like=True):
     """The response to REPORT_REQUEST.
 
-    It contains the requested parts, or `refused` if a policy forbids reading them.
+    It contains the requested parts of the report. If a policy forbids reading the report, `refused` is set instead.
     """
 
     refused: bool

@@ -44,7 +44,7 @@ class Outbox:
         self.grew |= other.grew
 
     def notify(self, notice: msgspec.Struct) -> None:
-        """Queue a notice for the other services of this node. They get it later in this step."""
+        """Queue a notice for the other services of this node. The notice is delivered later in this step."""
         self.notices.append(notice)
 
     def reply(self, request_id: int, outcome: Outcome) -> None:

@@ -5,7 +5,7 @@ ordinary `set_protocol_version` proposal, the *adoption*, in its place. Users se
 creates two ballots: one for the adoption, and one that is stored until the adoption is approved. The voters then
 submit the deferred proposal with the stored ballots. If the adoption fails, the rules do not change.
 
-A deferred proposal's ID ends with `ID_SUFFIX`, and its adoption's ID is the bitwise complement of it.
+A deferred proposal's ID ends with `ID_SUFFIX`, and the adoption's ID is the bitwise complement of that ID.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ ADOPTION = "set_protocol_version"
 
 
 def id_for(body: ProposalBody) -> ProposalId:
-    """Derive a deferred proposal's ID from its content, so that the proposer cannot replace it under the same ID."""
+    """Derive a deferred proposal's ID from its content, so that the content cannot change under the same ID."""
     return sha256(cbor.encode_struct(replace(body, proposal=bytes(16))))[:12] + ID_SUFFIX
 
 

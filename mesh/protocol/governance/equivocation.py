@@ -1,7 +1,7 @@
 """Detects queens that cast two different ballots on one proposal. The two ballots are the evidence.
 
-The tally is safe without this, because only the first ballot on the chain counts. But casting two ballots is
-equivocation, so the queen is quarantined like one that votes for two blocks.
+The tally is correct even without this detection, because only the first ballot on the chain counts. But casting two
+ballots is equivocation, so the queen is quarantined, just as it would be for voting for two blocks.
 
 Ballots are recorded both when they are submitted and when they appear in a block. A ballot is recorded only if the
 queen of its term signed it, so that nobody can plant a ballot in an honest queen's name. At most `MAX_BALLOTS` are
@@ -25,7 +25,10 @@ Place = tuple[bytes, bytes, SwarmId, int]  # proposal, its hash, voter, term
 
 
 class EquivocationDetector:
-    """Records each voter's first ballot on each proposal, reading blocks from the oldest open proposal onwards."""
+    """Records each voter's first ballot on each proposal.
+
+    Blocks are scanned starting from the oldest open proposal.
+    """
 
     def __init__(self, context: Context) -> None:
         self._context = context

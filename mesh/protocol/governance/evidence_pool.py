@@ -1,4 +1,4 @@
-"""Keeps evidence of equivocation by former queens, which may become queen again.
+"""Keeps evidence of equivocation by former queens, in case one of them becomes queen again.
 
 Evidence can be used only against a swarm's current queen. If a backup replaces an equivocating queen before the
 evidence is ordered, the old queen has no vote to lose. However, the old queen becomes the last backup, and is queen

@@ -6,8 +6,8 @@
     RENEW             signed by the root key at any time; the member keeps or regains its vote
 
 EXPIRE is postponed if the other online voters could not form a quorum without the member, because they would then be
-unable to order its RENEW. Postponing gives the expired key no extra power, since the EXPIRE could not be ordered
-without that key's vote anyway. The voters check again periodically.
+unable to order that member's RENEW. Postponing gives the expired key no extra power, since the EXPIRE could not be
+ordered without that key's vote anyway. The voters check again periodically.
 """
 
 from __future__ import annotations

@@ -68,8 +68,8 @@ def warnings(context: Context, now: Instant) -> Iterator[str]:
     elif could_relax and voters.rule.name is QuorumName.TWO_THIRDS:
         yield Coded(
             Code.NO_MARGIN,
-            f"{takes}, because the quorum rule from when the federation was larger still applies. To let two voters"
-            f" decide, run `{_RELAX}{context.config.home_option}` and have all voters approve it",
+            f"{takes}, because the federation used to be larger and its quorum rule has not changed."
+            f" To let two voters decide, run `{_RELAX}{context.config.home_option}` and have all voters approve it",
         )
     else:
         yield Coded(Code.NO_MARGIN, f"{takes}. Add a voting member")

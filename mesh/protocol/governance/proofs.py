@@ -1,4 +1,4 @@
-"""Builds the proof of a decision: a document that anyone with the genesis can verify, including non-members.
+"""Builds the proof of a decision: a document that anyone with the genesis, even a non-member, can verify.
 
 The document contains the certified blocks up to the decision, or a certified state in place of earlier blocks. A
 verifier replays them from the genesis and must get the identical document, so no field can be altered. Swarms are

@@ -326,7 +326,8 @@ class ReplicaDriver(Service):
     def _drop(self, tx: bytes) -> None:
         """Stop submitting `tx`, because it has been ordered or cannot be ordered now.
 
-        If `tx` is evidence of equivocation by a former queen, it is stored in case that node becomes queen again.
+        If `tx` is evidence of equivocation by a former queen, the evidence is stored in case that node becomes queen
+        again.
         """
         self.withdraw(tx)
         self.evidence.keep(tx)

@@ -3,7 +3,7 @@
 When a link comes up, the queen receives the copies in a HEARD message, and compares them with its own records:
 
 - If it has a record of all of them, it continues normally.
-- If a consensus vote is missing from its records, its disk was rolled back, so it abstains.
+- If a consensus vote is missing from its records, the queen concludes that its disk was rolled back, and abstains.
 - If a ballot is missing, it restores that ballot, and casts no other ballot on the same proposal.
 
 HEARD precedes HELLO on the same channel, because a queen starts to sign once it has received HELLO from a majority.
@@ -45,7 +45,7 @@ class VoteRecovery(Service):
         return {PeerUp: lambda event, now, out: self.show(event.peer, out)}
 
     def show(self, peer: PeerId, out: Outbox) -> None:
-        """If `peer` is a queen, send it the statements that this node has received from it."""
+        """If `peer` is a queen, echo back the votes and ballots that this node has received from that queen."""
         member = self._context.chain.member_by_peer(peer)
         if member is None or not self._context.chain.governed:
             return

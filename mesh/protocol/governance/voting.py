@@ -4,10 +4,10 @@ A proposal is sent to every validator immediately, so that each can decide its v
 ordered. A queen either votes automatically according to its `VotingPolicy`, or asks its operator (`Deliberate`,
 `zenmesh vote`) until the proposal is decided (`Conclude`).
 
-A ballot is persisted before it is sent. There is only one per proposal and term: a retry sends the same bytes, even
-after a restart. A queen that is temporarily unable to vote casts its ballot later. It votes only on proposals that
-are open or valid for the next block. Any other proposal may already be closed, and the queen may no longer have a
-record of how it voted.
+A ballot is persisted before it is sent. A queen signs only one ballot per proposal and term: a retry sends the same
+bytes, even after a restart. A queen that is temporarily unable to vote casts its ballot later. It votes only on
+proposals that are open or valid for the next block. Any other proposal may already be closed, and the queen may no
+longer have a record of how it voted.
 
 A custom action that needs newer rules is proposed in two steps, as `deferred.py` describes.
 """
@@ -437,7 +437,7 @@ class Voting(Service):
             self._consider(proposal, now, out)
 
     def chain_grew(self, now: Instant, out: Outbox) -> None:
-        """Consider the open proposals again, and forget the decided ones."""
+        """Re-evaluate the open proposals after new blocks, and stop tracking the decided proposals."""
         chain = self._context.chain
         if not chain.governed:
             return
@@ -532,7 +532,9 @@ class Voting(Service):
         deferred proposal, the user sees that proposal, but the vote is cast on the rules upgrade that it requires.
         """
         if beginning and not self._is_readable(beginning):  # another proposal must not receive the vote instead
-            raise UsageError(f"proposal {beginning!r} is missing from its proposer's log, or was altered there")
+            raise UsageError(
+                f"proposal {beginning!r} is missing from its proposer's log, or the logged copy was altered"
+            )
         pairs = [(one, one) for one in self._known()]
         pairs += [(one, shown) for one in self._known() if (shown := deferred.deferred_by(self._context, one))]
         found = [(one, shown) for one, shown in pairs if beginning and shown.id.hex().startswith(beginning)]
@@ -730,7 +732,7 @@ class Voting(Service):
     def _cast(
         self, proposal: Proposal, shown: Proposal, choice: Choice, reason: str, now: Instant, out: Outbox
     ) -> None:
-        """Sign a ballot, persist it, and submit it. If it is refused, nothing is persisted or sent."""
+        """Sign a ballot, persist it, and submit it. A rejected ballot is neither persisted nor sent."""
         transaction, sending = self._sign_ballot(proposal, choice, reason), Outbox()
         self._driver.submit(transaction, now, sending)
         out.persist(RecordKind.BALLOT, transaction)
@@ -766,7 +768,10 @@ class Voting(Service):
         return encode_tx(BallotTx(seal_ballot(body, context.me.queen_key)))
 
     def _repeat(self, proposal: ProposalId, now: Instant, out: Outbox) -> None:
-        """Resubmit our ballot unless it is already on the chain. A restart may have prevented it from being sent."""
+        """Resubmit our ballot unless it is already on the chain.
+
+        The node may have restarted before it could send the ballot.
+        """
         entry = self._context.chain.standing.open.get(proposal)
         mine = self._ballots.get(proposal)
         if mine is not None and (entry is None or self._context.me.swarm not in entry.ballots):

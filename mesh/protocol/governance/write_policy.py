@@ -13,8 +13,9 @@ from wire.errors import UsageError
 def with_positions(context: Context, details: Details) -> Details:
     """For a policy that revokes `write`, record the log position after which each swarm's writes are ignored.
 
-    The positions go into `details.positions`, unless that is already set. A swarm that already has a write limit
-    keeps it. For any other swarm, the position is the end of this node's copy of that swarm's log.
+    The positions go into `details.positions`, unless that is already set. If a swarm's writes are already cut off at
+    some position, that position is kept. For any other swarm, the position is the end of this node's copy of that
+    swarm's log.
 
     Raises:
         UsageError: the policy applies to all swarms, and there are too many to list.

@@ -209,7 +209,7 @@ class CreatorRule(Service):
 
 
 def order(context: Context, transaction: bytes, now: Instant, out: Outbox) -> None:
-    """Sign and append a block with only this transaction. Raises RemoteError if the chain refuses it."""
+    """Sign and append a block with only this transaction. Raises RemoteError if the block is invalid."""
     time_ms = context.chain_ms(now)
     context.chain.check_transaction(transaction, time_ms)
     append(context, *context.chain.propose([transaction], time_ms, context.me.queen_key), out)

@@ -2,13 +2,13 @@
 
 Each ACTIVE member sends a SUPPORT statement, signed by its queen, to the other members. The creator orders GOVERN
 once it has support from every active member or, after a timeout, from a quorum. The other members keep the
-statements, which they need for a TAKEOVER if the creator is lost.
+statements, because a TAKEOVER requires them if the creator is lost.
 
-A new federation transfers governance immediately, while it has one member, so most federations never wait for this.
-The module is for federations that were founded before queen governance, or that still have older nodes. A member that
-had not declared support by the time of the transfer becomes a learner (a member without a vote), and regains its vote
-once it proves that it is online. A node with `govern = false` neither supports nor orders the transfer, so that
-operators can upgrade all nodes first.
+A new federation transfers governance immediately, while it has one member, so most federations never wait for the
+transfer. This module is for federations that were founded before queen governance, or that still have older nodes. A
+member that had not declared support by the time of the transfer becomes a learner (a member without a vote), and
+regains its vote once it proves that it is online. A node with `govern = false` neither supports nor orders the
+transfer, so that operators can upgrade all nodes first.
 """
 
 from __future__ import annotations
@@ -118,7 +118,7 @@ class Handover(Service):
         """Record a queen's statement of support for the governance transfer.
 
         Raises RemoteError if the statement was not signed by the sender's queen. If the statement is for a term that
-        is not on this node's chain yet, it is stored now and checked when it is used.
+        is not on this node's chain yet, the statement is stored now and verified later, when it is used.
         """
         context = self._context
         envelope = cose.open_as(raw, ContentType.SUPPORT, context.federation, limit=_LIMIT, verify=context.verify)
@@ -134,8 +134,8 @@ class Handover(Service):
     def _hand_over(self, now: Instant, out: Outbox) -> None:
         """Propose a block with GOVERN, the transaction that transfers governance from the creator to the members.
 
-        Only the creator does this, once all active members support the transfer. After `govern_patience`, a
-        quorum is enough.
+        Only the creator proposes the block. It waits until all active members support the transfer. Once the
+        `govern_patience` timeout has passed, support from a quorum is enough.
         """
         context = self._context
         chain = context.chain

@@ -4,9 +4,9 @@
     root keys, offline         ── sign ───► detached signatures of that block
     `zenmesh takeover submit`  ── submit ─► the block is appended, persisted, and announced to all members
 
-Any member's node can draft or submit, and needs no key for it. `consensus.takeover` validates a takeover; this module
-implements the commands. A node refuses both commands while it is connected to the creator. It cannot otherwise tell
-whether the creator is permanently lost or only unreachable.
+Any member's node can draft or submit, and needs no key to do so. `consensus.takeover` validates a takeover; this
+module implements the commands. A node refuses both commands while it is connected to the creator. Without a
+connection, the node cannot tell whether the creator is permanently lost or only unreachable.
 """
 
 from __future__ import annotations
@@ -140,7 +140,9 @@ class Takeover(Service):
                 reason = "cannot sign because it is not a member of this federation: remove its signature"
                 return _rejected(f"{what}: {swarm.hex()} {reason}")
             if len(row) != _SIGNED or not is_signed(core, voter.key, signature, self._context.verify):
-                reason = "was not made with its root key, or is for a different request: ask it to sign again"
+                reason = (
+                    "was not made with its root key, or is for a different request: ask its operator to sign again"
+                )
                 return _rejected(f"{what}: the signature of {self._context.name_of(swarm)} {reason}")
             signed[swarm] = signature
         return signed

@@ -1,8 +1,8 @@
 """Admits new members by issuing tickets and handling join requests.
 
 Any member can issue tickets and accept join requests. Requests that need a decision are passed to the `Authority`.
-Until they are decided, the response is PENDING and the joiner retries. Retries are idempotent: an existing member is
-ACCEPTED again.
+While a request is undecided, the response is PENDING and the joiner retries. Retries are idempotent: an existing
+member is ACCEPTED again.
 """
 
 from __future__ import annotations
@@ -104,7 +104,10 @@ class Admission(Service):
     # tickets
 
     def invite(self, command: Invite, now: Instant, out: Outbox, *, fleet: bool = False) -> Outcome:
-        """Issue a ticket. `fleet` is true if the ticket is for a machine that has proven the fleet secret."""
+        """Issue a ticket.
+
+        `fleet` is true if the ticket is for a machine that has proven that it knows the fleet secret.
+        """
         if reason := self._signing.read_only_reason(now):
             return not_now("cannot create a ticket", reason)
         context = self._context
@@ -225,8 +228,8 @@ class Admission(Service):
     def _returns(self, peer: PeerId, request: JoinRequest) -> bool:
         """Whether `peer` has a root-signed certificate that makes it an existing member's queen in a later term.
 
-        If it does, record the peer as returning. A returning peer is treated as a member, because it needs a member
-        link to submit its new term. Raises RemoteError if the certificate is forged.
+        If so, the peer is recorded as a returning member. It is then treated like any other member, because it needs
+        a member link to submit its new term. Raises RemoteError if the certificate is forged.
         """
         context = self._context
         if request.certificate is None or request.federation != context.federation or context.swarm_of(peer):

@@ -30,7 +30,7 @@ class Applicant:
 
     `certify` returns a root-signed certificate that is valid at the given time, or raises an error. If the chain
     already lists the swarm with another queen, the certificate is for the next term. A backup does not use `certify`:
-    it waits until its queen's certificate lists it.
+    it waits until the queen's certificate lists it as a backup.
     """
 
     swarm: SwarmId

@@ -1,8 +1,8 @@
 """Finds the open membership applications that this queen has not voted on.
 
 `status` lists them, and `zenmesh federation admit` approves them. When the rules do not admit a joiner automatically,
-the node proposes `admit` (`mesh.protocol.members.admission`). A non-voting member becomes a voter through
-`set_weight`, which the first approving operator proposes.
+the node proposes `admit` (`mesh.protocol.members.admission`). A non-voting member becomes a voter through a
+`set_weight` proposal. That proposal is created when the first operator approves the member.
 """
 
 from __future__ import annotations

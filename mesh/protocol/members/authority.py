@@ -33,7 +33,7 @@ class Authority(Protocol):
         """Handle a transaction that another node submits for ordering. Raises RemoteError."""
 
     def bounds_tickets(self) -> bool:
-        """Return True if the limits on invitations apply to this swarm."""
+        """Return True if the number of members that this swarm may invite is limited."""
 
     def apply(self, peer: PeerId, request: JoinRequest, now: Instant, out: Outbox) -> None:
         """Start deciding a join request, and respond to the requester. Raises RemoteError."""

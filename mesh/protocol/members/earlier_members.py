@@ -1,7 +1,8 @@
 """Remembers the members of the federations that this home belonged to before.
 
 The names of those swarms still resolve to their IDs (`mesh.protocol.core.names`). Work that requires one of those
-swarms waits until it has joined the new federation. The records are written when the home switches federations.
+swarms waits until that swarm has joined the new federation. The records are written when the home switches
+federations.
 """
 
 from __future__ import annotations
@@ -29,9 +30,10 @@ class EarlierMember(Struct, frozen=True, array_like=True):
 
 
 class EarlierMembers(Service):
-    """Tracks the members of this home's earlier federations, and which of them have not joined this one yet.
+    """Tracks the members of this home's earlier federations, and whether each has joined the current federation.
 
-    It maintains `Chain.earlier_names` and `Context.may_follow`, and must be listed before the work services.
+    This service maintains `Chain.earlier_names` and `Context.may_follow`. It must precede the work services in the
+    node's service list.
     """
 
     name = "earlier-members"

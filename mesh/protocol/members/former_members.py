@@ -1,11 +1,11 @@
-"""Notifies the services when a swarm has left or was expelled, so that they delete its data.
+"""Notifies the services when a swarm has left or was expelled, so that they delete that swarm's data.
 
 The notice is derived from the chain, so a node that was down receives it after catching up. A DEPARTED record
 prevents the notice from being sent twice. The record is written only after all other services have handled the
 notice. If the node crashes before then, the notice is sent again after the restart.
 
-When this swarm itself leaves, all other swarms are treated as departed, because none of them could ask this node to
-delete their data afterwards.
+When this swarm itself leaves, all other swarms are treated as departed, because they can no longer ask this node to
+delete their data.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ class Handled(Struct, frozen=True, array_like=True):
 
 
 class FormerMembers(Service):
-    """Sends `Departed` notices. It must be listed after every service that handles them."""
+    """Sends `Departed` notices. In the service list, it must follow every service that handles these notices."""
 
     name = "departed"
 

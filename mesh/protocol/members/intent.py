@@ -35,13 +35,16 @@ class JoinIntent:
 
 
 def parse_intent(operation: Join) -> JoinIntent:
-    """Parse a `Join` command. Raises UsageError if it names nothing to join, or an invalid ticket or address."""
+    """Parse a `Join` command.
+
+    Raises UsageError if the command specifies nothing to join, or if a ticket or address is invalid.
+    """
     if not (operation.ticket or operation.peer or operation.lan or operation.ask):
         raise UsageError("specify a ticket, --peer MULTIADDR, or --lan")
     if operation.ask and (operation.ticket or operation.peer or operation.lan or operation.federation):
         raise UsageError(
-            "`ask` cannot be used with `ticket`, `peer`, `lan` or `federation`, because it gets a ticket from a"
-            " member"
+            "`ask` cannot be used with `ticket`, `peer`, `lan` or `federation`, because `ask` requests a"
+            " ticket from a member"
         )
     return JoinIntent(
         ticket=parse_ticket(operation.ticket) if operation.ticket else None,

@@ -3,12 +3,12 @@
 The joiner dials the peers that the ticket or the user specifies, or the peers that mDNS finds. It also dials through
 any relays in the ticket. It sends JOIN_REQUEST, and repeats it after each PENDING, until it is accepted or rejected.
 An unreachable peer is redialled indefinitely, with backoff. If the user specified members to `ask` and their
-federation requires a ticket, the joiner starts a pairing, and starts a new one after each failure.
+federation requires a ticket, the joiner starts a pairing to get a ticket. A failed pairing is retried.
 
-A peer that responds with ACCEPTED must provide the chain from the genesis, whose hash must be the federation ID. Only
-a certified block that admits this swarm completes the join. The joiner then emits `Joined`, and the interpreter
-replaces it with the node. If no federation has been specified, the joiner waits for a `Join` command and rejects
-commands that require a federation.
+A peer that responds with ACCEPTED must provide the chain, starting at the genesis. The hash of the genesis must equal
+the federation ID. Only a certified block that admits this swarm completes the join. The joiner then emits `Joined`,
+and the interpreter replaces it with the node. If no federation has been specified, the joiner waits for a `Join`
+command and rejects commands that require a federation.
 """
 
 from __future__ import annotations
@@ -278,7 +278,7 @@ class Joiner:
     def _make_room(self) -> bool:
         """Evict one idle target that was found on the LAN, and return whether there was one.
 
-        A target that has failed is evicted first, and otherwise the oldest.
+        A target that has failed is evicted first. If none has failed, the oldest target is evicted.
         """
         idle = [peer for peer, target in self._targets.items() if target.idle and not target.named]
         failed = [peer for peer in idle if self._targets[peer].error]
@@ -304,7 +304,7 @@ class Joiner:
         return min(self._config.join_retry << doublings, self._config.refused_cap)
 
     def _mistrust(self, peer: PeerId) -> None:
-        """Discard the invalid chain that `peer` sent, and refetch it block by block instead of using state sync."""
+        """Discard the invalid chain that `peer` sent, and restart the download block by block, without state sync."""
         target = self._targets.get(peer)
         if target is not None and target.chain is not None:
             target.chain, target.plain, self.fetched = None, True, None
@@ -345,8 +345,8 @@ class Joiner:
     def _why_pending(self, response: JoinResponse, now: Instant) -> str:
         """Return the reason why the join is pending.
 
-        After a long wait, the reason mentions that the ticket may have been revoked. An older member does not know
-        about revocations, so it reports such a join as pending forever.
+        After a long wait, the reason mentions that the ticket may have been revoked. A member that runs an older
+        release does not know about revocations, so it reports such a join as pending forever.
         """
         if self._applicant.backup:
             return _UNNAMED

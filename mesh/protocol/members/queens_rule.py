@@ -145,8 +145,8 @@ class QueensRule(Service):
     def _approve_without_vote(self, proposal: Proposal, now: Instant, out: Outbox) -> Failure | None:
         """Approve a swarm's admission, but only as a non-voting member.
 
-        If `proposal` already admits the swarm as a non-voting member, vote for it. Otherwise vote against it, and
-        propose a non-voting admission unless such a proposal exists.
+        If `proposal` already admits the swarm as a non-voting member, vote for it. Otherwise vote against `proposal`,
+        and propose a non-voting admission unless such a proposal already exists.
         """
         asked, what = admission_of(proposal), "cannot admit the swarm"
         assert asked is not None, "expected an admission proposal for this non-member"
@@ -211,9 +211,9 @@ class QueensRule(Service):
     ) -> None:
         """Propose admitting an applicant, unless this queen has already proposed it.
 
-        If the voters have recently rejected the applicant, it is refused without a new vote. Only a few admission
-        proposals may be open at a time, and at most one per ticket, so that non-members cannot exhaust this queen's
-        limit on open proposals.
+        If the voters have recently rejected the applicant, the request is refused without a new vote. Only a few
+        admission proposals may be open at a time, and at most one per ticket, so that non-members cannot exhaust this
+        queen's limit on open proposals.
         """
         self._conclude(now)
         if why := self._declined.get(cert.swarm):

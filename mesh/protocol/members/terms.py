@@ -11,7 +11,8 @@ log it has, fetches that log, and submits TERM_BUMP. This closes the old term at
 fences the holder of the old key.
 
 The LEAVE and RESIGN commands return only after another voter has shown that it has the deciding block. With two
-voters, this node may be the only one that has the block, and stopping it too early would leave the other voter stuck.
+voters, this node may be the only one that has the block, and stopping this node too early would leave the other voter
+stuck.
 """
 
 from __future__ import annotations
@@ -126,7 +127,7 @@ class Terms(Service):
         return None
 
     def _wait(self, request_id: int, request: bytes | Leave | Resign, now: Instant) -> None:
-        """Register a command, which is answered once its transaction is on the chain, or on timeout."""
+        """Defer the reply to a command until the command's transaction is on the chain, or until a timeout."""
         context = self._context
         self._requests[request_id] = request
         deadline = now + context.config.decision_patience_s * SECOND
@@ -192,7 +193,8 @@ class Terms(Service):
     def _renewed(self, out: Outbox) -> None:
         """Reply to the pending `renew` commands that have taken effect.
 
-        A command has taken effect once the chain has a certificate that expires no earlier than the requested one.
+        A command has taken effect once the chain has a certificate that is valid for at least as long as the
+        certificate in the command.
         """
         member = self._context.chain.member(self._context.me.swarm)
         for request_id, certificate in list(self._requests.items()):

@@ -157,8 +157,8 @@ class Tickets(Service):
     def _revoked(self, ticket_id: bytes) -> dict[str, object]:
         """Build the result of revoking a ticket.
 
-        The result lists the voters that could still accept the ticket, because they are offline or too old to support
-        revocation.
+        The result lists the voters that could still accept the ticket. These voters are offline, or run a release
+        that does not support revocation.
         """
         context = self._context
         voters = [member for member in context.chain.members() if member.weight and member.swarm != context.me.swarm]

@@ -236,8 +236,8 @@ def load_logs(replica: Replica, recovered: Recovered) -> tuple[int, list[bytes]]
 
     Return the number of invalid records, and the batches that could not be applied.
 
-    A batch cannot be applied if the batch before it is missing, or if its author is unknown because a block is
-    corrupt. Such batches are retried once after the replay, because the missing batch may have been fetched again and
+    A batch cannot be applied if the batch before it is missing, or if a corrupt block has left the batch's author
+    unknown. Such batches are retried once after the replay, because the missing batch may have been fetched again and
     appended later in the journal.
     """
     skipped = 0

@@ -1,7 +1,8 @@
 """Compaction limits the disk use of a running node.
 
 The journal grows with every batch. At a size limit, each changed log gets a new snapshot and the journal is dropped.
-Memory keeps only a bounded number of batches (`crdt.owner_log`). A peer that needs older ones gets a snapshot.
+Only a bounded number of batches is kept in memory (`crdt.owner_log`). A peer that needs older batches receives a
+snapshot.
 """
 
 from __future__ import annotations
@@ -76,7 +77,7 @@ class Compaction(Service):
             out.add(SaveFile(name=CHECKPOINT_FILE, data=checkpoint.encode(chain.saved(newest)), durable=False))
 
     def repair(self, path: str, detail: str, out: Outbox) -> None:
-        """Repair corruption that the background scrub found, by rewriting all snapshots from memory."""
+        """Rewrite all snapshots from memory, to repair corruption that the background scrub found."""
         out.trace(TraceKind.DAMAGE, path=path, detail=detail)
         self._context.counters["damage_found"] += 1
         self._compact(dict.fromkeys(self._context.replica.logs), out)

@@ -81,7 +81,7 @@ class Directory:
 
 
 def _agent(agent: ReportedAgent, ahead_ms: int) -> results.KnownAgent:
-    """Describe an agent, converting the end of its lease to this node's clock.
+    """Describe an agent. The lease end time is converted from the lender's clock to this node's clock.
 
     `ahead_ms` is how far the lender's clock is ahead of this node's.
     """

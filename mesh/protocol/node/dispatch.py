@@ -59,7 +59,10 @@ class Dispatch:
             self._context.counters["unexpected_messages"] += 1  # a JOIN_RESPONSE that came after another one
 
     def gossip(self, topic: str, message: bytes, now: Instant, out: Outbox) -> None:
-        """Pass a gossip message to its service, which repeats the verification that was done before relaying it."""
+        """Pass a gossip message to the service that handles it.
+
+        The message was verified before it was relayed, but the service verifies it again.
+        """
         if topic != state_topic(self._context.federation):
             return
         kind, payload = self._unpack(message, Channel.GOSSIP)
@@ -84,7 +87,7 @@ class Dispatch:
         return kind is not None and self._services.gossip[kind].verify(payload)
 
     def _unpack(self, message: bytes, channel: Channel) -> tuple[MessageType | None, bytes]:
-        """Check a message's channel and size. Return (type, payload), with None for an unknown type."""
+        """Check a message's channel and size. Return (type, payload). The type is None if it is unknown."""
         code, payload = (_unpack_once if channel is Channel.GOSSIP else unpack_message)(message)
         kind = _TYPES.get(code)
         if kind is None:

@@ -1,6 +1,6 @@
 """Collects and caches the other members' reports to show the status of the whole federation.
 
-Reports are requested only when a user asks, and only for parts that have expired or changed
+Reports are requested only when a user asks for the status. Only the parts that have expired or changed are requested
 (`mesh.protocol.node.reporting`). While a request is pending, the old part is shown with its age. Reports are not
 verified.
 """

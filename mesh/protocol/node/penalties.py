@@ -2,7 +2,7 @@
 
 A new term ends a member's ban, because the swarm's root key signed the term and the other voters approved it.
 However, the member must sync before it can submit the new term, and a ban prevents syncing. So the ban is lifted as
-soon as the member's HELLO claims a later term. That claim is unproven, so it is honoured only once per term.
+soon as the member's HELLO claims a later term. That claim is unproven, so it lifts a ban only once per term.
 """
 
 from __future__ import annotations

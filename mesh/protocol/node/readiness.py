@@ -9,7 +9,8 @@ A node that has a vote, or was started with `--expect`, must also meet these con
 - The node has synced the shared memory with every reachable voter.
 - No second machine is using the keys of this node or of any voter.
 
-One or two voters can never tolerate a loss, so it is then enough that all of them are reachable.
+A federation with one or two voters can never tolerate losing a voter. In that case, it is enough that all voters are
+reachable.
 """
 
 from __future__ import annotations

@@ -62,8 +62,8 @@ _MAX_COUNT = (1 << 63) - 1
 class _Reader:
     """A member that requested a report.
 
-    `holds` maps each part that the member has cached to its value and expiry time. The value is None if the request
-    was refused.
+    `holds` stores the value and expiry time of each report part that the member has cached. The value is None if the
+    request was refused.
     """
 
     holds: dict[str, tuple[Struct | None, Instant]] = field(default_factory=dict)
@@ -127,7 +127,7 @@ class Reporting(Service):
         return ReportedAvailability(tuple((offer.type, offer.total, offer.free) for offer in offers))
 
     def _shown_to(self, peer: PeerId, report: dict[str, Any], now: Instant) -> dict[str, Any]:
-        """Return the parts of `report` that `peer` may see: none if its policy denies `read`."""
+        """Return the parts of `report` that `peer` may see. A peer without `read` permission sees no parts."""
         context, swarm = self._context, self._context.swarm_of(peer)
         if swarm is None or not (swarm == context.me.swarm or context.chain.standing.policy_of(swarm).read):
             return {}

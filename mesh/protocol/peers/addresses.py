@@ -2,7 +2,7 @@
 
 Anyone on a LAN can announce any number of addresses for a member, so addresses are ranked by trust: first those where
 a connection succeeded, then those that the member signed or the user specified, then unverified ones. When the list
-is full, unverified addresses can displace trusted ones from at most a quarter of its slots. Within a rank, newer
+is full, unverified addresses can displace trusted addresses, but only in a quarter of the slots. Within a rank, newer
 addresses come first and failed addresses come last. Failed addresses are evicted first, then the oldest.
 """
 

@@ -3,8 +3,9 @@
 A member without a link is redialled indefinitely, with exponential backoff and jitter up to the profile's cap. The
 cap is longer while the member rejects this node. A new address (from mDNS, an announcement or a bootstrap list)
 resets the backoff. If two members would dial each other simultaneously, the one with the lower peer ID goes first.
-Addresses that have worked are tried first, then those that their owner signed (`mesh.protocol.peers.addresses`). The
-address book is stored on disk, so that a federation can reconnect after every node has restarted.
+Addresses that have worked are tried first, then addresses that the peer itself signed
+(`mesh.protocol.peers.addresses`). The address book is stored on disk, so that a federation can reconnect after every
+node has restarted.
 
 A missing member is also dialled through other members and relays (`mesh.protocol.peers.relaying`). A direct
 connection is preferred, so a member with a relayed connection is still dialled directly from time to time.
@@ -90,7 +91,10 @@ class Dialer:
     # the book
 
     def load(self, data: bytes) -> None:
-        """Load the address book from disk. An unreadable one is treated as empty, since it can be rebuilt."""
+        """Load the address book from disk.
+
+        An unreadable address book is treated as empty, since it can be rebuilt.
+        """
         try:
             book = cbor.decode(data, items=len(data))
         except DecodeError:
@@ -107,7 +111,10 @@ class Dialer:
         self._dirty = False
 
     def note_version(self, peer: PeerId, version: str) -> None:
-        """Record a member's version, to show while it is offline. It is saved at the next tick or on shutdown."""
+        """Record a member's version, so that it can be shown while the member is offline.
+
+        The version is saved at the next tick or on shutdown.
+        """
         if (contact := self._contact(peer)).version != version:
             contact.version, self._has_new_version = version, True
 
@@ -195,7 +202,7 @@ class Dialer:
         self._voters = frozenset(peers)
 
     def know_relays(self, relays: Mapping[PeerId, str], now: Instant, out: Outbox) -> None:
-        """Set the connected relays, and immediately dial every missing member through each new one."""
+        """Set the connected relays, and immediately dial every unconnected member through each new relay."""
         routes = tuple(relayed_address(relay) for relay in relays if relay not in self._relays)
         self._relays = relays
         for peer in list(self._missing):
@@ -316,8 +323,7 @@ class Dialer:
         self._reindex(peer)
 
     def _relay_routes(self, peer: PeerId, contact: Contact) -> tuple[str, ...]:
-        """Return the relayed addresses at which to dial `peer`: one for each relay, and one for each of a few
-        members.
+        """Return the relayed addresses at which to dial `peer`: through each relay, and through a few other members.
 
         Each attempt selects different connected members. The route that was used most recently comes last. The other
         routes are ordered by a hash of the peer IDs, to spread the relaying load.

@@ -2,11 +2,11 @@
 
 A link is a secure connection to a peer ID that the transport has authenticated. It starts as a non-member link, and
 becomes a member link when the chain maps the peer ID to a swarm. One ping crosses each member link per period. A node
-sends at most `pings_per_second`, so more links make the period longer.
+sends at most `pings_per_second`, so the period grows with the number of links.
 
 The two ends take turns, because a ping carries as much information as a pong: liveness, chain height and state root.
 The end that was pinged pings back one period later. The other end waits an extra quarter period for that ping, and
-sends its own if none arrives.
+sends a ping itself if none arrives.
 
 An unanswered ping counts as missed once per period, and is resent only at increasing intervals. Resending more often
 would not help: a stream loses nothing unless its channel is full, so a new ping would just queue behind the previous
@@ -279,8 +279,8 @@ class Links:
         """Whether the number of links is still rising, as it does after startup or after a partition heals.
 
         The number counts as rising only when it reaches a new maximum, so peers that repeatedly reconnect cannot
-        prolong this state. Links to backups are excluded, so a member cannot prolong it by connecting more backups
-        either.
+        prolong this state. Links to backups are excluded, so a member cannot prolong the state by connecting more
+        backups either.
         """
         return now < self._grew + _LINKING * self.timeout
 
@@ -328,7 +328,7 @@ class Links:
     def _patience(self, link: Link) -> int:
         """Return how many consecutive missed pings close a link.
 
-        The number is lower for a relayed link whose relaying member is also silent.
+        The number is lower if the link is relayed through a member that has also stopped responding.
         """
         suspected = self._config.profile.missed_probes
         carrier = carrier_of(link.address) if link.missed >= suspected else None

@@ -5,8 +5,9 @@ number of other members. So both ends agree without exchanging messages, no dial
 changes few links. The graph is random: with 64 expected neighbours it is disconnected with a probability below 2⁻⁸⁰.
 An attacker that brute-forces its swarm ID can become a victim's neighbour, but cannot displace existing neighbours.
 
-Members that are estimated to be offline are not counted in that number (`mesh.protocol.discovery.census`). This only
-adds neighbours. If the estimates of two members differ, only one of them may dial, and the other accepts the link.
+The estimated number of offline members is subtracted from the number of other members
+(`mesh.protocol.discovery.census`). This adjustment can add neighbours, but never removes any. If the estimates of two
+members differ, only one of them may dial, and the other accepts the link.
 """
 
 from __future__ import annotations
@@ -35,8 +36,8 @@ def neighbours(me: SwarmId, others: Sequence[SwarmId], config: NodeConfig, offli
 def estimate_offline(me: SwarmId, others: Sequence[SwarmId], linked: Container[object], config: NodeConfig) -> int:
     """Estimate how many of `others` are offline.
 
-    The sample is the set of neighbours that `me` would have if all members were online. The share of that sample that
-    is not in `linked` is extrapolated to all of `others`.
+    The sample is the set of neighbours that `me` would have if all members were online. Neighbours that are not in
+    `linked` count as offline, and their share of the sample is extrapolated to all of `others`.
     """
     sample = neighbours(me, others, config)
     return len(others) * sum(swarm not in linked for swarm in sample) // max(1, len(sample))

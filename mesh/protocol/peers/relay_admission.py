@@ -1,14 +1,14 @@
 """Decides which nodes a relay admits to its limited connection slots.
 
 Every node needs the relay's token, or a guest token. But a member that leaves still knows the token, can derive guest
-tokens from it, and can come back with a new peer ID. So the relay tracks the federation's membership, which the nodes
-prove to it (`consensus.light_client`), and ranks each node:
+tokens, and can come back with a new peer ID. So the nodes send the relay proofs of the federation's membership
+(`consensus.light_client`), and the relay ranks each node:
 
     MEMBER     the node is the queen or a backup of a current member
     EXPECTED   it has an unused ticket from a current member, or the certificate for a current member's next term
     STRANGER   it has only the token, which is enough until the first member leaves
 
-On a full relay, a new node evicts one with a lower rank. Sending a membership proof does not require a slot, so a
+On a full relay, a new node evicts a node with a lower rank. Sending a membership proof does not require a slot, so a
 former member cannot hide its departure by occupying all slots.
 
 A relay tracks the federations that its operator specifies or, by default, the first federation that a node presents.
@@ -228,7 +228,10 @@ class Places:
         return grant.ticket_id if usable else None
 
     def _next_term(self, peer: PeerId, shown: AdmissionRequest, federation: LightClient) -> bytes | None:
-        """Return the ID of the member whose root key certifies `peer` as its next queen. Raises RemoteError."""
+        """Return the ID of the member whose root key certifies `peer` as that member's next queen.
+
+        Raises RemoteError.
+        """
         if shown.certificate is None:
             return None
         cert = parse_member_cert(shown.certificate, federation.genesis.federation_id, self._verify)

@@ -46,7 +46,10 @@ class AdmissionReply(Struct, frozen=True, array_like=True):
 
 
 def holder_statement(peer: PeerId) -> bytes:
-    """Return the bytes that a ticket's key signs for a relay. The signature cannot be reused to join."""
+    """Return the bytes that a ticket holder signs with the ticket's key to get a slot on a relay.
+
+    The signature cannot be reused to join the federation.
+    """
     return f"zenmesh relay guest {peer}".encode()
 
 
@@ -75,10 +78,10 @@ class Credentials:
         return cls(federation=chain.federation_id, chain=chain.copy(), certificate=unnamed)
 
     def updated(self, later: Credentials) -> Credentials:
-        """Choose between these credentials and the newer ones, `later`.
+        """Choose between the current credentials and the newer credentials `later`.
 
-        Return `later`, unless its chain is at an earlier epoch than the current one. That happens just after a join,
-        while the new node downloads the chain again from the start.
+        Return `later`, unless its chain is at an earlier epoch than the chain in the current credentials. That
+        happens just after a join, while the new node downloads the chain again from the start.
         """
         return self if self.chain and later.chain and later.chain.epoch < self.chain.epoch else later
 

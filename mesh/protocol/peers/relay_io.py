@@ -44,7 +44,8 @@ class RelayState(msgspec.Struct, frozen=True):
     def code(self) -> str:
         """The error code if the relay refused this node, otherwise "".
 
-        After a refusal the node retries only rarely, because a relay limits the failed attempts from each address.
+        After a refusal the node retries only rarely, because a relay limits the number of failed attempts from each
+        address.
         """
         return recognise("relay", self.error)
 
@@ -68,7 +69,11 @@ class RelaysChanged(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def by_relay(states: tuple[RelayState, ...]) -> list[RelayState]:
-    """Return one state per relay: that of its connected address, or of its first address if none is connected."""
+    """Return one state per relay.
+
+    For a relay with several addresses, the state of the connected address is used. If no address is connected, the
+    state of the first address is used.
+    """
     best = {state.relay.peer: state for state in states if state.connected}
     for state in states:
         best.setdefault(state.relay.peer, state)

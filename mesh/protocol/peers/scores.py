@@ -1,4 +1,4 @@
-"""Peer scores: penalties accumulate and decay, and a peer with too many is banned temporarily.
+"""Peer scores: penalties accumulate and decay, and a peer with too many penalties is banned temporarily.
 
 Each offence costs points, scores halve every ten minutes, and at `BAN_AT` a peer is banned for ten minutes. A ban
 closes a non-member's link. A banned member keeps its priority channel (pings, consensus and failure detection),

@@ -1,9 +1,10 @@
 """Anti-entropy: opens sync sessions with peers, and applies the batches that arrive.
 
-A session compares version vectors with one peer and transfers what either side lacks (`crdt.sync`). One opens when
-HELLO or probes show a different state root (`mesh.protocol.replication.sync_scheduler`), or when a batch arrives
-without its predecessors. Every `sync_round` the node also asks a few random members for their root, and opens a
-session if it differs. Batches sent directly or by gossip are the fast path; sessions repair any loss.
+A session compares version vectors with one peer and transfers what either side lacks (`crdt.sync`). A session is
+opened when a HELLO message or a probe reports a different state root (`mesh.protocol.replication.sync_scheduler`), or
+when a batch arrives without its predecessors. Every `sync_round` the node also asks a few random members for their
+state roots, and opens a session with each member whose root differs. Batches sent directly or by gossip are the fast
+path; sessions repair any loss.
 """
 
 from __future__ import annotations
@@ -141,7 +142,10 @@ class AntiEntropy(Service):
     # the fast path
 
     def on_batch(self, source: Link | None, batch: bytes, now: Instant, out: Outbox) -> None:
-        """Apply a batch that arrived outside a session: on the link `source`, or by gossip if that is None."""
+        """Apply a batch that arrived outside a session.
+
+        `source` is the link on which the batch arrived, or None if it arrived by gossip.
+        """
         context = self._context
         receipt = context.replica.receive(batch)
         if source is not None:
@@ -363,11 +367,11 @@ class AntiEntropy(Service):
         return compared and self._own_log.confirmed and context.admitted()
 
     def has_synced_with(self, peer: PeerId) -> bool:
-        """Whether this node has caught up with `peer` since their current link was established."""
+        """Whether this node has caught up with `peer` since the current link to `peer` was established."""
         return peer in self._finished
 
     def progress(self) -> tuple[int, int]:
-        """Return the batches received and expected since this node was last in sync with a peer."""
+        """Return the number of batches received since this node was last in sync, and the total number expected."""
         received, expected = self._shares.progress(self._context.replica)
         return (received, expected) if self._active or received < expected else (0, 0)
 
@@ -421,7 +425,7 @@ class AntiEntropy(Service):
         return min(soonest, max(self._next_opening(soonest), self._slot_free_at()))
 
     def _slot_free_at(self) -> Instant:
-        """Return the earliest time at which the limit on concurrent sync sessions allows another one.
+        """Return the earliest time at which the limit on concurrent sync sessions allows a new session.
 
         Stalled sessions do not count towards the limit.
         """
@@ -479,7 +483,7 @@ class AntiEntropy(Service):
         return _Active(session, now, now)
 
     def _pump(self, link: Link, active: _Active, now: Instant, out: Outbox) -> bool:
-        """Send the session's messages within the rate limit, and schedule the rest. Return True if any was sent."""
+        """Send the session's messages within the rate limit, and schedule the rest. Return True if any were sent."""
         said = False
         while not (wait := link.served.wait(now)) and (message := active.session.generate_message()) is not None:
             out.add(Send(peer=link.peer, channel=Channel.SYNC, message=message))
@@ -503,7 +507,7 @@ class AntiEntropy(Service):
         return self._end(peer)
 
     def _end(self, peer: PeerId) -> bool:
-        """End the session with `peer`, and ask other peers for the logs that it did not deliver."""
+        """End the session with `peer`, and ask other peers for the logs that `peer` did not deliver."""
         active = self._active.pop(peer, None)
         if active is None:
             return False

@@ -1,9 +1,9 @@
 """Limits how often this node writes a batch to its own log.
 
 Every batch costs each member a signature check and a disk write, and counts against the member's rate limit for this
-node. So the interval grows with the number of members, and if several swarms are writing concurrently, they divide a
-single writer's rate among themselves. Within this node, memory writes and published messages count as two separate
-writers, so that neither can starve the other.
+node. So the interval between batches grows with the number of members. If several swarms are writing concurrently,
+they share the rate that a single writer would have. Within this node, memory writes and published messages count as
+two separate writers, so that neither can starve the other.
 """
 
 from __future__ import annotations

@@ -24,10 +24,10 @@ class LongPolls(Service):
         self._version: int | None = None  # the replica's version when the waiting requests were last checked
 
     def serve(self, request_id: int, read: Read, wait_s: float, now: Instant, out: Outbox) -> None:
-        """Answer a request immediately if it has a new result, and otherwise let it wait up to `wait_s`.
+        """Answer a request immediately if a new result is available. Otherwise, wait up to `wait_s` for a result.
 
-        Once `max_long_polls` requests are waiting, further ones are answered immediately, so their clients fall back
-        to polling.
+        Once `max_long_polls` requests are waiting, further requests are answered immediately, so their clients fall
+        back to polling.
         """
         result, is_new = read(now)
         if is_new or not wait_s or len(self._waiting) >= self._context.config.max_long_polls:

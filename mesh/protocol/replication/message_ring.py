@@ -9,8 +9,8 @@ Each entry is a *chunk*: consecutive messages on one topic.
 earlier chunks. The publisher deletes the oldest chunks as it adds new ones. Nodes that do not know the collection
 replicate it like any other.
 
-Readers order chunks by the timestamp of their batch, which every node validates, and use the message numbers only to
-detect gaps. A publisher that reuses or skips numbers therefore causes only a gap in its own messages.
+Readers order chunks by batch timestamp, because every node validates these timestamps. Message numbers are used only
+to detect gaps. A publisher that reuses or skips numbers therefore causes only a gap in its own messages.
 """
 
 from __future__ import annotations

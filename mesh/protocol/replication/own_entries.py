@@ -1,7 +1,7 @@
 """Maintains the entries that the node itself keeps in its swarm's log, such as its catalog.
 
-No request waits for these writes, so they are deferred until the node is in sync with a majority. By then, a node
-whose home was rolled back has recovered its own log, so writing to the log cannot fork it.
+No request waits for these writes, so the writes are deferred until the node is in sync with a majority. By then, a
+node whose home was rolled back has recovered its own log, so writing to the log cannot fork it.
 """
 
 from __future__ import annotations

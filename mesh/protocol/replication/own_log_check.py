@@ -1,8 +1,8 @@
 """The startup check: before a node signs anything, it asks its peers how much of its own log they have.
 
 A node may have lost its last record through bit rot, a rolled-back disk or a copied home. If it kept signing, it
-would fork its own log although it is honest. So each HELLO reports how much of the receiver's log the sender has, and
-the node checks these reports at every start.
+would unintentionally fork its own log. So each HELLO reports how much of the receiver's log the sender has, and the
+node checks these reports at every start.
 
 If a peer's report differs from the node's own log:
 
@@ -37,7 +37,7 @@ the session or the link ends, or if the peer is banned.
 
 A node that may already sign ignores claims, because a single Byzantine member could otherwise silence any queen with
 one message. For the same reason, claims by less than a third of the weight, including claims of a longer log, block a
-node for at most `claim_patience` after it last received any part of its log.
+node only temporarily. They expire `claim_patience` after the node last received any part of its own log.
 
 A read-only node still reads, syncs and serves other nodes. `status` shows the reason and the remedy.
 """
@@ -76,7 +76,7 @@ _WAITING = (ReceiptStatus.GAP, ReceiptStatus.HELD)
 
 
 class UnprovenClaim(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """A stored record of an unproven claim by peers that they have more of this node's log than the node has.
+    """Records that peers have claimed, without proof, to have a longer copy of this node's log.
 
     If the claim is true, the disk has lost data, possibly including votes. `ends` records where this node's log ended
     when the claim was made, as one (term, last sequence number) pair per term.
@@ -93,7 +93,7 @@ def save_doubt(doubt: Doubt) -> bytes:
 
 
 def load_doubt(saved: bytes | None) -> Doubt:
-    """Decode the record of whether this disk may have lost votes, as saved by an earlier start.
+    """Decode the record that an earlier run saved to indicate whether this disk may have lost votes.
 
     If the record is unreadable, assume that votes may be missing.
     """
@@ -266,8 +266,8 @@ class OwnLogCheck(Service):
     def answer(self, swarm: SwarmId, row: HeldRow | None) -> bool:
         """Record how much of this node's log `swarm` says it has.
 
-        Return True if the report conflicts with the local log or term, so that `swarm` must prove it in a sync
-        session.
+        Return True if the report conflicts with the local log or term, in which case `swarm` must prove the report in
+        a sync session.
         """
         self._answers[swarm], self._ends = row, None
         self._claims.pop(swarm, None)
@@ -394,15 +394,15 @@ class OwnLogCheck(Service):
         return self._context.started + self._context.config.startup_patience
 
     def _doubtful(self) -> bool:
-        """Whether the end of the log may have been lost, with no clean-shutdown marker to say where it ended."""
+        """Whether the end of the log may have been lost, and no clean-shutdown marker records the log's true end."""
         return (self._disk.cut or self._disk.damaged) and not self._mark_covers_all()
 
     def _mark_covers_all(self) -> bool:
         """Whether the clean-shutdown marker accounts for everything that this node signed.
 
         The marker covers this node's log, but not its consensus votes. It is therefore insufficient if the disk was
-        damaged and the federation may be using consensus. The local chain cannot always rule that out, because the
-        damage may have removed the block that transferred governance to the queens.
+        damaged and the federation may be using consensus. The local chain cannot always show whether the federation
+        uses consensus, because the damage may have removed the block that transferred governance to the queens.
         """
         return self._disk.clean and not (self._disk.damaged and self._context.queens_decide)
 

@@ -1,7 +1,7 @@
 """Admits machines that are in this member's fleet but have no federation yet.
 
 A voter issues a non-voting ticket to each machine that proves that it knows the fleet secret. Non-voting members only
-refer the machine to the voters. Rotating the secret therefore takes effect as soon as the voters have the new one.
+refer the machine to the voters. Rotating the secret therefore takes effect as soon as the voters have the new secret.
 
 Knowing the secret does not let a machine take a member's name. If a machine's name is taken, a suffix is added.
 """
@@ -88,8 +88,8 @@ class FleetAdmission(Service):
             yield Coded(
                 Code.MEMBER_ABSENT,
                 f"{member.name} is offline, and another machine with that name has joined as"
-                f" {online[_own_name(member)]}. If it was reinstalled, run `{command}` on one voter. Any other voters"
-                " must then vote on the proposal",
+                f" {online[_own_name(member)]}. If the offline machine was reinstalled, run `{command}` on one voter."
+                " Any other voters must then vote on the proposal",
             )
 
     def _is_online(self, member: Member) -> bool:
@@ -115,7 +115,8 @@ class FleetAdmission(Service):
     def _expired_swarm(self, link: Link) -> SwarmId | None:
         """Return the peer's swarm ID if the peer is an expired worker that can be readmitted, otherwise None.
 
-        This covers a machine that was admitted, but expired before it learned of its admission.
+        This covers a machine that was admitted, but whose membership expired before the machine learned of the
+        admission.
         """
         if link.swarm is not None:
             return None

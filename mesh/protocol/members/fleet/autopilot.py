@@ -1,9 +1,9 @@
 """Keeps a fleet at `--expect` voters, and expires its dead workers. This service is active only with `--autopilot`.
 
 Every change is an ordinary proposal, so it requires a quorum. A voter approves a proposal only if its own
-`Observations` justify it. A voter that disagrees casts no vote, because it may agree a moment later, and the proposal
-expires after `DEADLINE_S`. The short deadline also prevents a dishonest proposer from collecting approvals from
-unrelated outages.
+`Observations` justify it. A voter that disagrees does not vote against the proposal, because it may agree a moment
+later. Instead, an undecided proposal expires after `DEADLINE_S`. The short deadline also prevents a dishonest
+proposer from collecting approvals from unrelated outages.
 
 Any voter may propose a change. To avoid duplicates, the voters take turns in the order of their swarm IDs.
 """
@@ -124,8 +124,8 @@ class Autopilot(Service):
             for swarm in self._lost_voters():
                 yield Coded(
                     Code.VOTERS_MISSING,
-                    f"the voter {context.name_of(swarm)} is unavailable, and no machine can replace it: start one"
-                    f" with --expect {config.expect} --autopilot",
+                    f"the voter {context.name_of(swarm)} is unavailable, and no machine can replace it: start a"
+                    f" machine with --expect {config.expect} --autopilot",
                 )
 
     def _is_active(self) -> bool:
@@ -154,7 +154,8 @@ class Autopilot(Service):
     def _check_distant_workers(self, now: Instant, out: Outbox) -> None:
         """Dial seemingly absent workers that are not this node's neighbours, to see whether they are running.
 
-        This node keeps no link to such workers, so without this check it would expire them even if they were healthy.
+        This node keeps no link to such workers, so without this check it would propose expiring even the healthy
+        ones.
         """
         context, limit = self._context, self._context.config.expire_worker_after
         near = set(context.neighbours())
@@ -192,7 +193,7 @@ class Autopilot(Service):
             attempt.failures += 1
 
     def _varied(self, details: Details, failures: int) -> Details:
-        """Return a randomized variant of a failed membership change, to be proposed in its place.
+        """Return a randomized variant of a failed membership change, for the next attempt.
 
         The change may have failed because other voters disagree about one of the members involved. When expiring
         workers, the variant covers a smaller random subset of them. When replacing a voter, it picks the outgoing and

@@ -1,4 +1,4 @@
-"""Tracks the fleet peers of a node without a federation, and reconnects to each of them with backoff."""
+"""Tracks a node's fleet peers while the node has no federation, and reconnects to each peer with backoff."""
 
 from __future__ import annotations
 
@@ -128,7 +128,10 @@ class Contacts:
         return bool(one.places.addresses) and not one.linked and not one.dialing
 
     def _entry(self, peer: PeerId) -> Known | None:
-        """Return a peer's entry, creating it if needed. When full, the oldest disconnected entry is evicted."""
+        """Return a peer's entry, creating it if needed.
+
+        If the table is full, the oldest disconnected entry is evicted.
+        """
         if peer not in self.known:
             if len(self.known) >= MAX_KNOWN:
                 oldest = next((other for other, one in self.known.items() if not one.linked), None)

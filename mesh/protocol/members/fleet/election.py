@@ -13,8 +13,8 @@ the expected number of machines.
 A node that meets a member of an existing federation pledges itself to that member. A member never withdraws, so the
 node can no longer become a founder.
 
-A machine whose disk was wiped cannot withdraw, because it has lost its key. Pledges to it are released once a machine
-with the same name responds from the same host. Changing the secret also releases all pledges.
+A machine whose disk was wiped cannot withdraw, because it has lost its key. Pledges to the wiped machine are released
+once a machine with the same name responds from the same host. Changing the secret also releases all pledges.
 """
 
 from __future__ import annotations
@@ -113,7 +113,7 @@ class Election:
         return sorted(said.name for said in _founders(heard).values() if said.pledge != self.chosen.pledge)
 
     def is_released(self, heard: Mapping[PeerId, Heard]) -> bool:
-        """Whether this node's pledge is void, because its candidate has withdrawn or was wiped."""
+        """Whether this node's pledge is void, because the candidate withdrew or had its disk wiped."""
         pledge = self.chosen.pledge
         if pledge is None or self.stands:
             return False

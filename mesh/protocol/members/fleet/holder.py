@@ -49,7 +49,8 @@ class Holder:
     def answer_to(self, peer: PeerId) -> FleetAnswer:
         """Build a FLEET_ANSWER with this member's state and its proof of the secret.
 
-        It is safe to send to an unverified peer: apart from the proof, a join request would reveal the same data.
+        The answer is safe to send to an unverified peer. Apart from the proof, the peer could get the same data by
+        sending a join request.
         """
         assert self.secret is not None, "this requires a fleet secret"
         context = self._context

@@ -1,7 +1,8 @@
 """Exchanges fleet information between members.
 
-This lets a member announce that it wants a vote, an expired worker ask to return, and members compare their settings
-(`mesh.protocol.members.fleet.mismatches`). It also detects two federations that were founded with the same secret.
+Members use the exchange to ask to become voters, and to compare their settings
+(`mesh.protocol.members.fleet.mismatches`). Expired workers use it to ask for readmission. The exchange also detects
+two federations that were founded with the same secret.
 
 When a member dials a non-member, it sends FLEET_ANSWER before HELLO, on the same channel. The order matters if the
 peer belongs to another federation: the peer closes the link on receiving HELLO, so it must respond to FLEET_ANSWER
@@ -81,7 +82,7 @@ class FleetMeetings(Service):
     def warnings(self, now: Instant) -> Iterator[str]:
         """Warn once about each other federation with the same secret.
 
-        Both sides recommend keeping the federation that has more members online.
+        The warnings in both federations recommend keeping the federation that has more members online.
         """
         context = self._context
         if context.has_expired():
@@ -97,7 +98,7 @@ class FleetMeetings(Service):
                 f"run this on each machine in this federation: `{shlex.join(words)}{context.config.home_option}`"
             )
             if (said.members, said.federation) > (met.ours, context.federation):
-                yield Coded(Code.OTHER_FEDERATION, f"{twice}. To merge them, {command}")
+                yield Coded(Code.OTHER_FEDERATION, f"{twice}. To merge the federations, {command}")
             elif reach(context, now).refusal:
                 yield Coded(
                     Code.OTHER_FEDERATION, f"{twice}. If this federation's voters are permanently lost, {command}"
@@ -105,13 +106,13 @@ class FleetMeetings(Service):
             else:
                 yield Coded(
                     Code.OTHER_FEDERATION,
-                    f"{twice}. To merge them, the other federation's machines must join this one: run `zenmesh"
-                    " status` on them to get the command",
+                    f"{twice}. To merge the federations, run `zenmesh status` on each machine in the other"
+                    " federation. It shows the command for joining this federation",
                 )
 
     def _way_back(self) -> str:
         if not can_return(self._context.chain.state.membership, self._context.me.swarm):
-            return "another member has taken this swarm's name, so it can only join again with a new home"
+            return "another member has taken this swarm's name, so this swarm can only join again with a new home"
         if self._holder.secret is None:
             return "restart it with --secret-file to rejoin"
         return "this node will rejoin once it can reach a quorum of voters that use --autopilot and the same secret"

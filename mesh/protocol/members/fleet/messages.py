@@ -43,7 +43,7 @@ class Pledge(Struct, frozen=True, array_like=True):
 
 
 class FleetRequest(Struct, frozen=True, array_like=True):
-    """The election state of a node without a federation.
+    """The election state that a node sends while it has no federation.
 
     `serial` is incremented each time the node changes its choice of founder. A candidate's `pledge` refers to itself.
     """

@@ -54,13 +54,13 @@ class FleetMismatches(Service):
             yield Coded(
                 Code.SECRET_DIFFERS,
                 f"these voters still have the old secret, and admit any machine that has it: {_listed(outdated)}."
-                f" Copy {file} from this machine to them. No restart is needed",
+                f" Copy {file} from this machine to those voters. No restart is needed",
             )
         if different:
             yield Coded(
                 Code.SECRET_DIFFERS,
-                f"these voters have a different secret than this node: {_listed(different)}. Either they or this"
-                f" node still have an old secret, so copy the newest one to every machine ({file} on this one). No"
+                f"these voters have a different secret than this node: {_listed(different)}. One side still has"
+                f" an old secret. Copy the newest secret to every machine (this machine's secret is in {file}). No"
                 " restart is needed",
             )
         if mismatch := expect_mismatch(context.config.expect, expects):

@@ -236,7 +236,7 @@ class FleetNewcomer:
             self._take_ticket(self._attempt, said, now, out)
 
     def _start_over(self, secret: Secret, now: Instant, out: Outbox) -> None:
-        """Restart discovery with a new secret, discarding everything proven with the old one."""
+        """Restart discovery with a new secret, and discard the state that is based on the old secret."""
         self._secret, self._attempt, self._look_until = secret, None, now + LOOK
         self.election = Election(self._applicant.peer, self._config.expect, secret.id, self.election.chosen)
         for peer, known in self._contacts.known.items():
@@ -274,7 +274,7 @@ class FleetNewcomer:
         self._finish(Joined(genesis=self._signer.found(), certificate=b"", anchor=None), out)
 
     def _has_looked(self, now: Instant) -> bool:
-        """Whether this node has searched for an existing federation for long enough to found a new one.
+        """Whether the search for an existing federation is over, so this node may found a new federation.
 
         A node with bootstrap peers must first hear from one of them, because that peer may already have a federation.
         """
@@ -326,8 +326,8 @@ class FleetNewcomer:
     def _take_ticket(self, attempt: _Attempt, answer: FleetAnswer, now: Instant, out: Outbox) -> None:
         """Start joining with the ticket in `answer`, through the voter that issued it.
 
-        The join must go through that voter, because no other member knows that this machine has proven the fleet
-        secret.
+        The join must go through that voter, because no other member knows that this machine has proven that it knows
+        the fleet secret.
         """
         if answer.reason:
             self._setback = answer.reason
@@ -354,7 +354,8 @@ class FleetNewcomer:
     def _finish(self, joined: Joined, out: Outbox) -> None:
         """Emit `Joined`, and close every link except the one to the voter that issued the ticket.
 
-        The links are closed because the full node that replaces this state machine has not vetted their peers.
+        The links are closed because the full node replaces this state machine next, and has not vetted the connected
+        peers.
         """
         self._is_done = True
         voter = self._attempt.voter if self._attempt else None
@@ -409,5 +410,6 @@ class FleetNewcomer:
             return ""
         return (
             f"a node with this node's keys is running at {', '.join(sorted(places))}. If that is another machine, the"
-            f" machines have copies of one home and count as one: {fleet_clone_advice(self._config.home)}"
+            f" machines have copies of the same home and count as a single node:"
+            f" {fleet_clone_advice(self._config.home)}"
         )

@@ -23,7 +23,7 @@ class SecretChanged(Struct, frozen=True):
 class HostsTried(Struct, frozen=True):
     """Reports an attempt to contact the bootstrap hosts.
 
-    `silent` maps each host at which no node was found to the reason.
+    `silent` lists the hosts at which no node was found, each with the reason.
     """
 
     silent: Mapping[str, str]
@@ -43,12 +43,15 @@ class WouldVote(Struct, frozen=True):
 
 
 class StandbyOffered(Struct, frozen=True):
-    """Reports that a member with the fleet secret, `--expect` and `--autopilot` has caught up and offers to vote."""
+    """Reports that a member has caught up and offers to become a voter.
+
+    The member knows the fleet secret, and was started with `--expect` and `--autopilot`.
+    """
 
     swarm: SwarmId
 
 
 class WorkerReturned(Struct, frozen=True):
-    """Reports that an expired worker is running again, and has proven the fleet secret."""
+    """Reports that an expired worker is running again, and has proven that it knows the fleet secret."""
 
     swarm: SwarmId

@@ -33,7 +33,7 @@ class Observations:
     def offered(self, swarm: SwarmId, now: Instant) -> None:
         """Record that `swarm` has offered to become a voter.
 
-        If its link is not being pinged, ping it now to learn its current chain height.
+        If the link to that swarm is not being pinged, send a ping now to learn the swarm's current chain height.
         """
         self._offers[swarm] = now
         if (link := self._context.links.of_swarm(swarm)) is not None and link.resting:
@@ -60,7 +60,10 @@ class Observations:
         self.stable = {m.swarm: self.stable.get(m.swarm, 0) + elapsed for m in members if self._is_standby(m, now)}
 
     def is_trustworthy(self, now: Instant) -> bool:
-        """Whether this node can reach a quorum. If it cannot, it may be the one that is offline, not the others."""
+        """Whether this node can reach a quorum.
+
+        Without a quorum, members may only appear absent because this node itself is offline.
+        """
         return quorate(self._context, now)
 
     def _is_absent(self, member: Member, now: Instant) -> bool:

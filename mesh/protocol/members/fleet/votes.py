@@ -3,15 +3,15 @@
 A voter with the secret *marks* such a proposal by deriving its ID from the secret (`Secret.proposal_id`). The other
 voters with the secret recognize the mark and approve the proposal. There are two kinds of marked proposal.
 
-`admit` admits a machine that has proven that it knows the secret. It is needed only if the machine's inviter has
-reached the invitation limit. An admission with a ticket from `zenmesh invite` is never marked, so the limit still
-applies to a member's own invitees.
+`admit` admits a machine that has proven that it knows the secret. This proposal is needed only if the machine's
+inviter has reached the invitation limit. An admission with a ticket from `zenmesh invite` is never marked, so the
+limit still applies to a member's own invitees.
 
-`set_weight` grants a vote to a member that was started with `--expect`, until the number of voters first reaches the
-`--expect` value. These proposals are decided one at a time. A vote that is removed later is not granted again
-automatically. So the secret cannot undo a decision, and someone who steals the secret cannot wait for a vacancy. A
-member with clock skew becomes a voter only once the clocks agree, because as the second voter it would block all
-decisions.
+`set_weight` grants voting rights to a member that was started with `--expect`. It is proposed only until the number
+of voters first reaches the `--expect` value. These proposals are decided one at a time. If a member later loses its
+voting rights, they are not granted again automatically. So the secret cannot undo a decision, and someone who steals
+the secret cannot wait for a vacancy. A member with clock skew becomes a voter only once the clocks agree, because as
+the second voter it would block all decisions.
 
 With `--autopilot`, `mesh.protocol.members.fleet.autopilot` fills the vacancies that arise later.
 """

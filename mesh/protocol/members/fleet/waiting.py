@@ -22,8 +22,8 @@ class Wait(NamedTuple):
 def wait_of(contacts: Contacts, election: Election | None, silent: Mapping[str, str]) -> Wait:
     """Describe what a fleet node is waiting for before it can join or found a federation.
 
-    `election` is None if this machine cannot become the founder. `silent` maps each bootstrap host at which no node
-    was found to the reason (see `HostsTried`).
+    `election` is None if this machine cannot become the founder. `silent` lists the bootstrap hosts at which no node
+    was found, each with the reason (see `HostsTried`).
     """
     heard = contacts.heard()
     if answers := [one.said for one in heard.values() if isinstance(one.said, FleetAnswer)]:
@@ -55,8 +55,8 @@ def expect_mismatch(own: int, others: Mapping[str, int]) -> str:
     if not own or not differing:
         return ""
     return (
-        f"--expect differs: this node has {own}, but {', '.join(differing[:MOST_NAMED])}. Restart the machines that"
-        " have the wrong value with the correct one"
+        f"--expect differs: this node has {own}, but {', '.join(differing[:MOST_NAMED])}. Correct the value on"
+        " the misconfigured machines and restart them"
     )
 
 

@@ -9,8 +9,8 @@
                                           ◄──    ADMITTED: a ticket, once the operator has agreed
 
 This is Bluetooth's numeric comparison, on a link that authenticates both peer IDs. A man in the middle needs a
-separate pairing with each end. In each pairing it must choose its nonce before it sees the other end's, so the two
-codes match only by chance.
+separate pairing with each end. In each pairing it must choose its nonce before it sees the other end's nonce, so the
+two codes match only by chance.
 
 The member is the side that commits, so it learns the code first and lists every attempt. If the roles were reversed,
 an attacker could silently abandon attempts until the code matched.

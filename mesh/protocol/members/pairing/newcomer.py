@@ -11,7 +11,8 @@ from wire.ids import PeerId, SwarmId
 class Newcomer:
     """The joining side of one pairing. `nonce` must be 32 fresh random bytes.
 
-    Send `request()` until `code` is set. Once the user has confirmed the code, continue until `ticket` is set.
+    Send `request()` until `code` is set. Once the user has confirmed the code, continue sending it until `ticket` is
+    set.
     """
 
     def __init__(self, swarm: SwarmId, name: str, peer: PeerId, member_peer: PeerId, nonce: bytes) -> None:

@@ -35,7 +35,11 @@ _FULL = "too many pairing requests are pending. Try again in a few minutes, ask 
 
 @dataclass(slots=True)
 class _Pairing:
-    """One pairing request. It has a code once the requester has sent its nonce, and a ticket once approved."""
+    """One pairing request.
+
+    The code is set once the requester has sent its nonce. The ticket is set once the operator has approved the
+    request.
+    """
 
     parties: Parties
     nonce: bytes
@@ -142,8 +146,8 @@ class PairingRequests(Service):
         if len(peers) != 1:
             message = (
                 f"cannot admit the swarm: no request from {command.swarm!r} has the code {command.code}. If the"
-                " joining node shows this code, its request has expired or reached a different machine: its operator"
-                " must answer no at the prompt and try again"
+                " joining node shows this code, the request has expired or reached a different machine. The joining"
+                " node's operator must answer no at the prompt and try again"
             )
             return Failure(kind=FailureKind.REJECTED, message=message)
         pairing = self._revealed[peers[0]]
