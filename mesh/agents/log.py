@@ -1,7 +1,8 @@
 """One agent's log: a file of bounded size, whose tail is also included in the task's result.
 
-Agent output is untrusted, so control characters are escaped to keep it from controlling a terminal. Heading lines in
-the file record who owns the output that follows, so that `delete_lines` can delete one owner's output.
+Agent output is untrusted, so control characters are escaped to keep it from controlling a terminal. The file is
+divided into sections, each with a heading that names the owner of its output. `delete_lines` uses the headings to
+delete one owner's output.
 """
 
 from __future__ import annotations
@@ -106,7 +107,7 @@ class AgentLog:
         return f"the agent failed (see {self._path.name})"
 
     def tail(self) -> str:
-        """Return the end of what was written since `begin`."""
+        """Return the last part of the output that was logged since the most recent call to `begin`."""
         return self._tail + escaped(self._begun.decode(errors="replace"))
 
     def _keep(self, text: str) -> None:

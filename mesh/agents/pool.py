@@ -102,7 +102,7 @@ RunOrder = StopRun | LimitRun | TellRun | AnswerCall | AnswerEffect | CopyRun | 
 
 @dataclass(slots=True, eq=False)
 class _Generation:
-    """One version of a pool's settings, with its shared resources. It lasts as long as any agent uses it."""
+    """One version of a pool's settings, and the resources that its agents share. Kept until no agent uses it."""
 
     settings: object  # everything that a running process depends on
     shared: PoolContext
@@ -151,7 +151,7 @@ class Agents:
 
     @property
     def workers(self) -> Mapping[type[msgspec.Struct], Callable[[Any], None]]:
-        """A mapping from each type of order that the node sends to its handler. The handlers never block."""
+        """The handlers for the node's orders, keyed by order type. The handlers never block."""
         of_runs = (StopRun, LimitRun, TellRun, AnswerCall, AnswerEffect, CopyRun, FreezeRun, ThawRun, DropRun)
         return {
             ReportAgents: self._report_agents,
@@ -218,7 +218,7 @@ class Agents:
         return gateway.refused.hosts if gateway else []
 
     def requests(self, type_: str) -> list[Lack]:
-        """Return the project requirements that the pool could not meet since it was last changed."""
+        """Return the project requirements that the pool has failed to meet since the pool's settings last changed."""
         return self._current[type_].shared.requests if type_ in self._current else []
 
     def gateway_notes(self, type_: str) -> list[str]:
@@ -259,7 +259,7 @@ class Agents:
         self._changes.notify()
 
     def _generation(self, pool: Pool, nursery: trio.Nursery) -> _Generation:
-        """Return the running generation of `pool` if its settings are unchanged, or else a new one."""
+        """Return the `_Generation` for `pool`. A new one is created unless the pool's settings are unchanged."""
         sandbox, directory = self.sandbox, self._host.directory
         if not is_below(directory, sandbox.hidden):  # no agent sees another's files
             sandbox = replace(sandbox, hidden=(*sandbox.hidden, directory))
@@ -570,7 +570,7 @@ class Agents:
 
 
 def _has_files(agent: OnceAgent | LinesAgent | RayAgent, order: DeleteKept) -> bool:
-    """Return True if the agent has files that `order` asks to delete, or is running a task that may create some."""
+    """Return True if the agent has files that `order` asks to delete, or if its task may create such files."""
     context = agent.context
     if agent.run is not None and order.covers(agent.run.order.owner):
         return True

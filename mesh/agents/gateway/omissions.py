@@ -1,7 +1,7 @@
-"""Notifies the lender, once, of what the gateway removes from requests and what it cannot count.
+"""Warns the lender when the gateway removes part of a request or cannot count some usage.
 
 Vendors add tools, headers and token types at any time. Without a warning, the lender would only find out from the
-bill.
+bill. Each warning is logged once.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ class Omission(StrEnum):
     PATH = "the gateway does not forward requests for {}"
     TOKENS = "the gateway cannot count {} in the model's responses, so reported costs may be too low"
     COUNTS = "the server does not report token counts for {}, so the gateway estimates them"
-    PRICE = f"no price is known for {{}}, so it is not included in costs; {NAME_A_PRICE}"
+    PRICE = f"no price is known for {{}}, so reported costs exclude its usage; {NAME_A_PRICE}"
 
 
 class Omissions:
@@ -57,6 +57,9 @@ class Omissions:
         return name
 
     def tell(self, type_: str, kind: Omission, name: str) -> None:
-        """Record an omission for the pool `type_`, and log a warning the first time it occurs."""
+        """Record an item that the gateway removed or could not count.
+
+        Log a warning if it is new to the pool `type_`.
+        """
         if name := self.add(kind, name):
             LOGGER.warning("agents of type %s: %s", type_, kind.value.format(name))

@@ -1,8 +1,8 @@
 """Reads the user's package manager configuration: indexes, proxy and CA certificates.
 
-Each program has its own files and setting names, so all are normalized to rows with common names. A missing or
-malformed file yields no rows. A value may contain a password: pass it through `without_login` before using it in a
-sandbox, a config file or a message.
+Each package manager has its own files and setting names, so every setting is normalized to a `Setting` with a common
+name. Missing and malformed files are ignored. A value may contain a password: pass it through `without_login` before
+using it in a sandbox, a config file or a message.
 """
 
 from __future__ import annotations
@@ -114,7 +114,7 @@ def own_settings() -> list[Setting]:
 
 
 def values_of(name: str, *programs: str) -> list[str]:
-    """Return the values of one setting for these programs (default: all), highest precedence first."""
+    """Return a setting's values, highest precedence first. If no programs are given, all programs are searched."""
     return [one.value for one in own_settings() if one.name == name and (one.program in programs or not programs)]
 
 

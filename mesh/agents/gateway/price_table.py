@@ -1,7 +1,7 @@
 """Selects the copy of `genai-prices` that a process uses: a downloaded one, or the one installed with zenmesh.
 
-That package stores its price table as code, so a process can load only one copy. To test a different copy, `rates_in`
-runs a child process.
+`genai-prices` stores its price table as Python code, so a process can load only one copy. To test a different copy,
+`rates_in` runs a child process.
 """
 
 from __future__ import annotations

@@ -71,8 +71,8 @@ def priced(
 ) -> Usage:
     """Return a copy of `usage` with its cost calculated from `price`.
 
-    Long prompts are billed at a separate rate, and so are the image and audio output tokens that are counted in
-    `media`.
+    Separate rates apply to long prompts, and to image and audio output. `media` contains the token counts for that
+    output.
     """
     if price is None:
         return usage

@@ -1,10 +1,10 @@
-"""Decides from the results of a run's model requests whether the run can continue, and whether it succeeded.
+"""Tracks the results of a run's model requests, to decide whether the run can continue and whether it succeeded.
 
 Agents cannot be trusted to report that their model failed: some report success, and others retry forever.
 
 A request that offers the agent's tools is a *work* request. All other requests are *helper* requests, which ask for a
 title, a summary or a model choice. A successful helper request does not clear an earlier failure. A failed helper
-request fails the run only if the work then stops unfinished.
+request fails the run only if the agent then stops without finishing its work.
 """
 
 from __future__ import annotations

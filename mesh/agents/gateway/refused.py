@@ -1,4 +1,4 @@
-"""Tracks the hosts that tasks were blocked from, and builds the messages for borrower and lender."""
+"""Tracks the hosts that tasks were not allowed to access, and reports them to the borrower and the lender."""
 
 from __future__ import annotations
 
@@ -23,15 +23,15 @@ class RefusedHosts:
     def add(self, host: str) -> bool:
         """Record that the gateway blocked `host`, warn the lender, and return True.
 
-        Some coding agents contact hosts that they do not need, which their preset lists in `calls_home`. For such a
-        host, do nothing and return False.
+        Some coding agents contact hosts that they do not need. Each agent's preset lists those hosts in `calls_home`.
+        If `host` is listed there, do nothing and return False.
         """
         pool = self._pool
         if pool.preset and host in PRESETS[pool.preset].calls_home:
             return False
         if host not in self.hosts:
             self.hosts = [*self.hosts, host][-MAX_REFUSED:]
-            advice = f"if you trust it, run `{allow_command(pool, host)}`"
+            advice = f"if you trust the host, run `{allow_command(pool, host)}`"
             LOGGER.warning("agents of type %s: a task was blocked from accessing %s; %s", pool.type, host, advice)
         return True
 

@@ -138,7 +138,7 @@ def _with_model(model: str, route: re.Match[str], body: Json) -> str:
     """Rewrite a request so that it uses `model`, and return the request's new path.
 
     Agents select other models for sub-agents and summaries, and may switch to a newer version of the configured
-    model. Their settings cannot fully prevent this, so the gateway enforces the model.
+    model. An agent cannot be reliably configured to use only one model, so the gateway enforces the model.
     """
     if "model" not in route.groupdict():
         body["model"] = model

@@ -36,7 +36,7 @@ def premium_tier_in(body: Mapping[str, Any]) -> dict[str, str]:
 
 
 def tier_in(fields: Mapping[str, Any]) -> dict[str, str]:
-    """Return the service tier in a request or response, using the price table's field names."""
+    """Return the service tier fields of a request or response, renamed to match the price table's field names."""
     named = ((_choice(name), value) for name, value in fields.items())
     return {choice: value.lower() for choice, value in named if choice and type(value) is str}
 

@@ -1,4 +1,4 @@
-"""Timeouts for model responses. The presets also import this module, so it avoids slow imports."""
+"""Timeouts for model responses. This module must be fast to import, because the presets also use it."""
 
 SILENCE_S = 900  # a model may think for minutes before its first byte
 LOCAL_SILENCE_S = 3600  # a model without a GPU reads only tens of prompt tokens per second
@@ -7,5 +7,8 @@ AGENT_SILENCE_S = LOCAL_SILENCE_S + 60
 
 
 def is_local(url: str) -> bool:
-    """Return True if `url` is plain HTTP, which is taken to mean the lender's machine or local network."""
+    """Return True if `url` uses plain HTTP.
+
+    Such a server is assumed to be on the lender's machine or local network.
+    """
     return url.startswith("http:")

@@ -1,4 +1,4 @@
-"""Tracks when a run is waiting on its model: for a response, or for the agent's retry after a server error."""
+"""Tracks when a run is waiting for a model response, or for the agent to retry after a model server error."""
 
 from __future__ import annotations
 

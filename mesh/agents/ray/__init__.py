@@ -1,4 +1,4 @@
-"""Runs agents on a Ray cluster. Ray only schedules each agent and transports data, and the usual runtime runs it.
+"""Runs agents on a Ray cluster. Ray only schedules agents and transports data. zenmesh's runtime runs them.
 
     node                  bridge               Ray actor         worker process
     agent.py ── socket ── bridge.py ── Ray ── actor.py ── socket ── worker.py ── the agent, in its sandbox

@@ -27,7 +27,7 @@ class ZenmeshAgent:
             subprocess.run(command, stdout=other.fileno(), stderr=self._errors, start_new_session=True, check=True)
 
     def read(self, most: int) -> bytes | str:
-        """Return the worker's next bytes. If the worker has exited, return the last line of its stderr."""
+        """Read the next output from the worker. If the worker has exited, return the last line of its stderr."""
         with suppress(ConnectionError):
             if data := self._socket.recv(most):
                 return data
@@ -36,7 +36,7 @@ class ZenmeshAgent:
         return next(filter(None, lines), "it was killed")
 
     def write(self, data: bytes) -> None:
-        """Send bytes to the worker. If it has exited, `read` reports that."""
+        """Send bytes to the worker. If the worker has exited, the error is reported by `read` instead."""
         with suppress(ConnectionError):
             self._socket.sendall(data)
 

@@ -30,7 +30,10 @@ WATCH_S = 5.0  # the interval between health checks of the Ray head
 
 
 def main(address: str) -> None:
-    """Connect to Ray in the main thread, as Ray requires, and watch the cluster. Another thread serves the node."""
+    """Connect to Ray and monitor the cluster from the main thread, as Ray requires.
+
+    Another thread serves the node.
+    """
     actors: Future[Any] = Future()
     control = socket.socket(fileno=0)
     _start(_listen, control, actors)

@@ -31,7 +31,7 @@ Serve = Callable[[msgspec.Struct], Awaitable[object]]
 class Channel:
     """One end of a channel.
 
-    `run` must be running while the other methods are used. Tasks that call them are cancelled when `run` ends.
+    The other methods may be called only while `run` is running. When `run` ends, the calling tasks are cancelled.
     """
 
     def __init__(self, stream: trio.abc.Stream, chunks: ChunkStore) -> None:

@@ -100,7 +100,7 @@ class GetKnows(Message, frozen=True):
 
 
 class OpenGateway(Message, frozen=True):
-    """Asks the node to open the model gateway for this run, until a `Close` message is sent.
+    """Asks the node to open the model gateway for this run. The gateway stays open until a `Close` message is sent.
 
     The node, not the worker, sets the token limit and counts the tokens.
     """

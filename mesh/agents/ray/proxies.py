@@ -1,4 +1,4 @@
-"""Proxies through which a Ray worker uses the model gateway and the lender's project, which stay on the node."""
+"""Proxies that give a Ray worker access to the model gateway and the lender's project. Both stay on the node."""
 
 from __future__ import annotations
 
@@ -81,7 +81,7 @@ class SharedProxy(PoolContext):
     async def update_knows(self) -> str:
         """Update the worker's copy of the lender's project to match the node's.
 
-        The copy is updated in place, because the sandbox has it mounted.
+        The copy is updated in place, because it is mounted in the sandbox.
         """
         if self.setup.pool.knows and (root := await self._channel.ask(GetKnows())) != self._known:
             self._known = b""

@@ -155,8 +155,8 @@ class Worker:
     async def _empty_cache(self, order: DeleteKept) -> None:
         """Remove chunks from this worker's cache, in response to the deletion request `order`.
 
-        Chunks that the most recent run may still need are kept, unless `order` covers that run too. Removing them is
-        then safe, because the node sends `order` only after the affected runs have ended.
+        Chunks that the most recent run may still need are normally kept. If `order` also applies to that run, its
+        chunks are removed too. This is safe because the node sends `order` only after the affected runs have ended.
         """
         if is_deleted := order.covers(self._owner):
             self._roots = []

@@ -34,7 +34,7 @@ def cause_of(output: str, refused: Sequence[str]) -> str:
         )
     if refused:
         return (
-            f"{text}. Access to {', '.join(refused)} was blocked: if the setup needs it, add it to `hosts` in"
+            f"{text}. Access to {', '.join(refused)} was blocked. Add any host that the setup needs to `hosts` in"
             " .zenmesh.toml"
         )
     if _GIT_LOGIN.search(output):
@@ -44,7 +44,7 @@ def cause_of(output: str, refused: Sequence[str]) -> str:
         )
     if _NO_NETWORK.search(output):
         return (
-            f"{text}. The sandbox can reach only allowed hosts, through its proxy: list them in `hosts` in"
-            " .zenmesh.toml"
+            f"{text}. The sandbox can reach only allowed hosts, and only through its proxy. Add any host that the"
+            " setup needs to `hosts` in .zenmesh.toml"
         )
     return text

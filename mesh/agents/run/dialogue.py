@@ -193,7 +193,7 @@ class Dialogue:
         run.notes, run.feedback = [], ""
 
     async def _forward(self, run: Run, members: object) -> None:
-        """Forward the borrower's messages to the agent, until the agent finishes the task or the task is resent."""
+        """Forward the borrower's messages to the agent, until the agent finishes the task or is given it again."""
 
         def is_over() -> object:
             return self._run is not run or self.leaving or run.talk.members is not members

@@ -1,4 +1,4 @@
-"""Gives an agent the results of its task's dependencies, which are untrusted because other agents wrote them.
+"""Gives an agent the results of its task's dependencies. Other agents wrote these results, so they are untrusted.
 
 The results are provided as JSON in the file `$ZENMESH_AFTER`. They are never added to the task's input, because a
 shell agent would execute them.

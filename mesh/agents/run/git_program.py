@@ -241,7 +241,7 @@ def _update() -> None:
 
 
 def _collect() -> None:
-    """Save the agent's commits and refs to `work.json`, and delete the saved blobs that it no longer refers to."""
+    """Save the agent's commits and refs to `work.json`, and delete saved blobs that are no longer referenced."""
     with tempfile.TemporaryDirectory() as scratch:
         os.environ["GIT_ALTERNATE_OBJECT_DIRECTORIES"] = os.path.abspath(".git/objects")
         os.environ["GIT_OBJECT_DIRECTORY"] = scratch

@@ -70,8 +70,8 @@ class GitSteps:
         if not self._may_run:
             self._note(
                 [
-                    "the agent cannot see the git history: that requires a closed pool, and git must be installed on"
-                    " the lender's machine"
+                    "the agent cannot see the git history: to provide it, the lender must use the closed sandbox and"
+                    " have git installed"
                 ]
                 * history
             )
@@ -108,7 +108,7 @@ class GitSteps:
         self._collected = await in_thread(stamp_of_refs, space.task)
 
     def take_over(self, last: GitSteps) -> None:
-        """Take over the git state of `last`, the previous turn, whose repository is still in place."""
+        """Reuse the git state of the previous turn, `last`. Its repository is still in the agent's directory."""
         self._collected, self._repository = last._collected, last._repository
 
     async def collect(self) -> None:

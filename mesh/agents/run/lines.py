@@ -1,18 +1,19 @@
 """Long-running agents that process one task after another. `dialogue.py` defines their messages.
 
-An agent alternates between two phases. While its process is running, `_serve` gives it runs. Between processes,
-`_settle` does the work that requires stable files: it restores an arriving run, copies a frozen one, or reports the
-end of a run whose process had to exit. If a run is still unfinished after this phase, the next process resumes it. A
-coding agent's process does not exit at the end of a turn, but is paused and kept for the next turn (see
-`workspaces/warm.py`).
+An agent alternates between two phases. While its process is running, `_serve` gives it runs. While no process is
+running, the files cannot change. `_settle` uses this phase to restore a run that has moved here, copy a run that is
+moving away, or report the end of a run whose process had to exit. If a run is still unfinished after this phase, the
+next process resumes it. A coding agent's process does not exit at the end of a turn, but is paused and kept for the
+next turn (see `workspaces/warm.py`).
 
 After `warm_s` seconds without a run, a coding agent *rests*: it is available, but has no process until a run is
-expected. An agent rests only after one of its processes has reported that it is ready, so that an agent that cannot
-start is still detected.
+expected. An agent must have started successfully at least once before it can rest. Otherwise, a failure to start
+would go unnoticed.
 
-An idle process may serve any borrower, so it never runs in an image or with a project's environment variables. It is
-replaced when a run needs either. It is also replaced when a run has services: the services need the run's files, and
-the new process starts after the services. The exception is the coding agent adapter, which starts services itself.
+An idle process may serve any borrower, so it never runs in an image or with a project's environment variables. If a
+run needs an image or such variables, the idle process is replaced. The process is also replaced if the run has
+services, because the services need the run's files and must start before the process. This does not apply to the
+coding agent adapter, which starts the services itself.
 """
 
 from __future__ import annotations
@@ -50,7 +51,7 @@ RUN_ENDED = "the run has ended"
 
 
 class Move(Enum):
-    """The progress of a run's move."""
+    """The progress of moving a run to another node."""
 
     NONE = auto()
     FREEZING = auto()  # the node waits for the final copy

@@ -54,9 +54,9 @@ class LocalFiles:
     def _others_in_home(self) -> list[bytes]:
         """Return the paths of the settings and tools in the agent's home that could affect the project's check.
 
-        The result includes well-known settings paths, and must never include the agent's conversation history. If the
-        agent's preset declares that the history is stored only in hidden directories, all non-hidden paths are safe
-        to include, so they are added.
+        The agent's conversation history must never be included, so by default only well-known settings paths are
+        returned. If the agent's preset declares that the history is stored only in hidden directories, all non-hidden
+        paths are returned too.
         """
         with opened(self._space.state) as top:
             names = [name for name in names_in(top) if name != b"attachments"]  # the user sent these
@@ -143,7 +143,10 @@ class LocalFiles:
         return removed
 
     def remove(self, paths: Iterable[bytes]) -> None:
-        """Delete paths without following symlinks, by first moving them to a directory that agents cannot access."""
+        """Delete paths without following symlinks.
+
+        Each path is first moved to a directory that agents cannot access.
+        """
         space = self._space
         for directory, inner in zip((space.task, space.state), _by_directory(paths), strict=True):
             if inner:

@@ -22,7 +22,7 @@ SAVE_TRIES = 4
 async def save_meanwhile(
     run: str, files: RunFiles, pack_changes: Callable[[Tell], Awaitable[bytes | None]], report: Report
 ) -> None:
-    """Take periodic checkpoints until cancelled, and report each one that differs from the previous one."""
+    """Take periodic checkpoints until cancelled, and report each checkpoint that differs from the last."""
     took, last = 0.0, None
     while True:
         await trio.sleep(max(SAVE_S, SAVE_SHARE * took))
@@ -43,7 +43,7 @@ async def checkpoint(
 
 
 async def _still_history(files: RunFiles) -> bytes | None:
-    """Pack the agent's history repeatedly until two consecutive copies match, which shows they are consistent.
+    """Pack the agent's history repeatedly until two consecutive copies match, to get a consistent copy.
 
     Return None if the history is still changing after `SAVE_TRIES` copies.
     """

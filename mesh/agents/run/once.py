@@ -133,7 +133,7 @@ class OnceAgent:
         run.outcome = outcome
 
     def _outcome_of(self, run: Run, ended: Ended, head: bytes) -> RunEnded:
-        """Return the outcome of a program that has exited, given the start of its output in `head`."""
+        """Return the outcome of a program that has exited. `head` is the beginning of the program's output."""
         log, name = self.context.log, run.order.run
         if run.reason:
             return RunEnded(run=name, error=run.reason, lost=run.aborted)
@@ -165,7 +165,7 @@ class OnceAgent:
 
 
 def as_json(output: bytes) -> bytes:
-    """Return a program's output as JSON: unchanged if it is valid JSON, else as a string without final newlines."""
+    """Convert a program's output to JSON. Non-JSON output becomes a JSON string, with trailing newlines removed."""
     if is_json(output):
         return output.strip()
     return msgspec.json.encode(output.decode(errors="replace").rstrip("\r\n"))

@@ -104,7 +104,7 @@ class ProjectSteps:
         return bool(self._files.about.setup) or not self.commands.setup
 
     def with_services(self, *, is_setup: bool = False) -> tuple[str, ...]:
-        """Return a command prefix that starts the project's services around a command, or () if there are none."""
+        """Return a command prefix that runs the project's services alongside a command, or () if there are none."""
         if not (services := self.commands.services):
             return ()
         directory, view = self._services_directory, self._context.view
@@ -195,7 +195,10 @@ class ProjectSteps:
             return await self._set_up_for(await in_thread(self._files.changes)) or await self._check_once()
 
     async def name_of_setup(self) -> str:
-        """Return the cache key of the setup's result, derived from all its inputs. Empty if there is no setup."""
+        """Return the cache key for the setup command's result, derived from its inputs.
+
+        Empty if there is no setup.
+        """
         return (await in_thread(self._inputs, self._order.changes)).key if self.commands.setup else ""
 
     def name_hidden_changes(self, tell: Tell) -> None:
@@ -367,11 +370,11 @@ class ProjectSteps:
         files, space = self._files, self._context.workspace
         edited = await in_thread(files.edited)
         if needed := set(edited).difference(setup_files.chosen(Project(), edited)):  # except lock files
-            return f"the setup modifies {_some(needed)}, and only new files can be cached"
+            return f"the setup modifies {_some(needed)}, and changes to existing files cannot be cached"
         await in_thread(lambda: space.set_aside(files.ignored, _names(space.state)))
         saved = await self._context.host.workspaces.keep_copy(key, space.kept, await in_thread(files.describe))
         await in_thread(files.add_kept)
-        return "" if saved else "the lender has no space to cache the setup result, or failed to read it"
+        return "" if saved else "the setup result did not fit in the lender's cache, or could not be read"
 
     def _ignore_new_files(self, before: set[bytes]) -> None:
         """Make git ignore the files that the setup command created. `before` lists the paths that existed earlier.
@@ -383,8 +386,8 @@ class ProjectSteps:
         made = _made(found, before)
         if visible := [path for path, has_files in made.items() if has_files]:
             self._tell(
-                f"the setup created {_some(visible)}, which git does not ignore: it will not be included in the"
-                " result"
+                f"the setup created {_some(visible)}, which git does not ignore. Files created by the setup are not"
+                " included in the task's result"
             )
         hidden = {*visible, *(path for path in made if path + b"/.gitignore" in ignored)}
         space.ignore(sorted(hidden))
@@ -415,8 +418,8 @@ class ProjectSteps:
     def _remove_new_files(self, before: set[bytes], ignored: set[bytes]) -> None:
         """Remove the files that the project's check command created.
 
-        `before` lists the paths that existed before the check ran. If any of them is now missing, nothing is removed,
-        because the check may have renamed that file.
+        `before` lists the paths that existed before the check ran. If a path in `before` is now missing, nothing is
+        removed, because an apparently new file may be that file under a new name.
         """
         space = self._context.workspace
         found = paths_in(space.task, space.baseline)
@@ -460,7 +463,7 @@ def _some(paths: Iterable[bytes]) -> str:
 
 
 def _kinds(paths: Collection[bytes]) -> str:
-    """Format `paths` for a message. Of the paths that share a file name, only the least nested one is shown.
+    """Format `paths` for a message. If several paths have the same file name, only the shallowest is shown.
 
     This keeps the message short in a repository with, for example, 100 `package.json` files.
     """

@@ -117,7 +117,7 @@ class Run:
 
     @property
     def returns_changes(self) -> bool:
-        """Whether the run's result is the changes made in the `task` directory, rather than the files in `out`."""
+        """Whether the run returns its changes to the `task` directory, rather than the files in `out`."""
         return self.order.repo or self._context.pool.mode is not Mode.LINES
 
     @property
@@ -127,12 +127,12 @@ class Run:
 
     @property
     def services(self) -> tuple[str, ...]:
-        """A command prefix that starts the project's services around a command, or () if there are none."""
+        """A command prefix that runs the project's services alongside a command, or () if there are no services."""
         return self._project.with_services()
 
     @property
     def is_untouched(self) -> bool:
-        """Whether the run's files are untouched by any agent, in this turn or an earlier one."""
+        """Whether no agent has worked on the run's files yet, in this turn or an earlier turn."""
         return not (self.resumed or self._files.continues_conversation)
 
     @property
@@ -462,7 +462,7 @@ class Run:
         self.notes.append(sentence)
 
     def note(self, sentences: list[str]) -> None:
-        """Write notes, such as which files were left out, to the borrower's live output and to the log."""
+        """Write notes to the borrower's live output and to the log. For example, a note may list omitted files."""
         for sentence in map(self._context.workspace.without_paths, sentences):
             self._context.log.note(sentence)
             self.live.write("stderr", f"{NOTE_TAG}{sentence}\n".encode(errors="replace"))
@@ -748,8 +748,8 @@ class Run:
     def _failed_upstream(self, ended: RunEnded, failure: UpstreamError) -> RunEnded:
         """Return a copy of the outcome `ended`, updated to report the model server error `failure`.
 
-        Most such errors are attributed to the lender. The exception is a permanent error for a model that the task
-        may have selected itself. That error fails the task, and does not pause the lender's pool.
+        Model server errors are normally attributed to the lender. However, if the error is permanent and the task may
+        have selected the model itself, the task fails and the lender's pool is not paused.
         """
         ended = replace(ended, value=None, error=failure.reason)
         if failure.never_passes and self._may_have_chosen_model():

@@ -85,7 +85,7 @@ class RunFiles:
     def caps(self) -> files.Caps:
         """The size limits for packing.
 
-        They are needed because a sparse file uses no disk but may take hours to read.
+        The disk limit alone is not enough, because a sparse file uses no disk space but may take hours to read.
         """
         most = self._context.pool.disk_mib << 20
         return files.Caps(size=most) if most else files.Caps()
@@ -403,7 +403,7 @@ class RunFiles:
             self.hold = None
 
     def _note_sources(self, changes: bytes | None) -> None:
-        """Record the paths that this turn changed in the workspace's cache metadata.
+        """Update the workspace's cache metadata with the paths that this turn changed.
 
         If the next turn starts without these changes, the cached build output will be stale. The recorded paths let
         that turn mark the files as modified, so that build tools rebuild the output.

@@ -41,7 +41,7 @@ def interval_s(age_s: float, took_s: float, size: int) -> float:
 
 
 async def save_progress(pack: Pack, context: AgentContext, process: Process) -> None:
-    """Take periodic checkpoints until cancelled, and report each one that differs from the previous one."""
+    """Take periodic checkpoints until cancelled, and report each checkpoint that differs from the last."""
     started, took, size, last = trio.current_time(), 0.0, 0, None
     while True:
         await trio.sleep(interval_s(trio.current_time() - started, took, size))
@@ -86,8 +86,8 @@ def _size_of(saved: RunSaved, context: AgentContext) -> int:
 async def _consistent(pack: Pack, process: Process) -> RunSaved | None:
     """Pack a consistent snapshot of the agent's progress.
 
-    The files are packed twice. If the two copies differ, the agent is still writing, so it is paused for a third
-    copy.
+    The files are packed twice. If the two copies differ, the agent is still writing. In that case, the agent is
+    paused while a third copy is made.
     """
     with suppress(ZenmeshError, OSError):  # a file has vanished meanwhile
         if (saved := await pack()) == await pack():

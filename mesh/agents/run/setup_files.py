@@ -1,7 +1,7 @@
 """Finds the files that a project's setup command depends on.
 
-These are the files that match the project's setup patterns or are named in the command, and any files that they
-include.
+A file is a dependency if it matches the project's setup patterns, is named in the command, or is included by another
+dependency.
 """
 
 from __future__ import annotations

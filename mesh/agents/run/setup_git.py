@@ -1,4 +1,4 @@
-"""Tracks how a project's setup command uses `.git`, which is recreated for each turn.
+"""Tracks how a project's setup command uses `.git`. That directory is recreated for each turn.
 
 Git settings and hooks that the command writes, for example through husky or pre-commit, are cached with its other
 output. Refs and submodules are treated as inputs: if the command read or wrote them, it is rerun whenever they
@@ -44,7 +44,7 @@ def settings_in(task: Path) -> Settings:
 
 
 def restore(task: Path, settings: Mapping[bytes, tuple[int, bytes]]) -> None:
-    """Restore the git configuration and hooks that `settings_in` returned to the repository in `task`."""
+    """Write a saved git configuration and hooks (see `settings_in`) into the repository in `task`."""
     for path, (mode, contents) in settings.items():
         with suppress(OSError), opened(task) as top, parent_of(top, path, made=[]) as (parent, name):
             with suppress(FileNotFoundError):

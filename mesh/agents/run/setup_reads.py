@@ -1,7 +1,7 @@
 """Uses inotify to observe which repository files a setup opens, since the setup's result depends on those files.
 
-Access times cannot be used for this: most file systems do not maintain them, and resetting them would make every file
-look changed.
+Access times cannot be used for this: most file systems do not maintain access times, and resetting the times would
+make every file look changed.
 """
 
 from __future__ import annotations
@@ -27,7 +27,9 @@ _EVENT = struct.Struct("iIII")  # watch, mask, cookie, and the length of the nam
 
 
 class Reads:
-    """Records which `paths` under `top` are opened until `end` is called. The constructor blocks.
+    """Watches `paths` under the directory `top`, and records which are opened.
+
+    Call `end` to stop. The constructor blocks.
 
     A path that cannot be watched is assumed to have been opened.
     """

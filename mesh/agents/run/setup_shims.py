@@ -1,8 +1,8 @@
 """Shims that wrap curl, wget and corepack while a project's setup command and its scripts are running.
 
-The curl and wget shims record failed downloads. Without them, such a failure would go unnoticed in `curl … | sh`
-(dash has no `pipefail`) and in `sh -c "$(curl …)"`. A recorded failure does not by itself fail the setup, because the
-script may have a fallback. The record is cleared if the same download command later succeeds.
+The curl and wget shims record failed downloads. Without the shims, a failed download would go unnoticed in `curl … |
+sh` (dash has no `pipefail`) and in `sh -c "$(curl …)"`. A recorded failure does not by itself fail the setup, because
+the script may have a fallback. The record is cleared if the same download command later succeeds.
 
 The corepack shim makes `corepack enable` write to the agent's home, because the Node.js directory is read-only.
 """

@@ -1,15 +1,17 @@
 """Manages standbys: agent processes that are started in advance, so that an agent does not wait for one to load.
 
-An agent takes a standby when its own process exits, or when a run moves to this node. A loaded standby has not
-touched any files yet, so any agent of its type can use it. The standby waits in its own directories. When an agent
-takes it, the agent's files are moved into those directories, and the process receives the "start" message.
+An agent takes a standby when the agent's current process exits, or when a run moves to this node. A loaded standby
+has not touched any files yet, so any agent of its type can use it. The standby waits in its own directories. When an
+agent takes the standby, the agent's files are moved into those directories, and the process receives the "start"
+message.
 
 A pool of coding agents starts a standby when one of its agents finishes a turn and keeps its process for the next
-one. The standby is kept until it is used, or for at most `warm_s` seconds. It runs in the same container image as
+turn. The standby is kept until it is used, or for at most `warm_s` seconds. It runs in the same container image as
 that turn, and serves only runs with that image. Because an image can contain untrusted code, a standby in an image is
 paused while it waits, and is not restarted if it exits.
 
-A standby is also started when a user opens a chat. It has no borrower data, so any run without an image may use it.
+A standby is also started when a user opens a chat. Such a standby has no borrower data, so it can serve any run that
+does not use an image.
 """
 
 from __future__ import annotations
@@ -169,7 +171,10 @@ class Standbys:
         return Standby(await context.start_preloaded(), context)
 
     async def _offer(self, standby: Standby) -> Ended | None:
-        """Make a standby available to the agents. Return None once it is taken, or its exit status if it exits."""
+        """Make a standby available to the agents.
+
+        Return None once an agent takes it, or the exit status if it exits.
+        """
         self._waiting.append(standby)
         ended = None
         try:

@@ -1,7 +1,7 @@
 """Commands that the node runs for a task in its pool's sandbox: git, and the project's setup and check.
 
-A step sees what the agent sees, with the same environment variables, limits and allowed hosts. It starts in the
-task's directory.
+Each command has access to the same files as the agent, and has the same environment variables, limits and allowed
+hosts. The command starts in the task's directory.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Builds a pool's command for the sandbox, with the ACP adapter and the bridge if it needs them."""
+"""Builds the command that starts a pool's agent in the sandbox, adding the ACP adapter and the bridge if needed."""
 
 from __future__ import annotations
 

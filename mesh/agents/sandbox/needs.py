@@ -36,7 +36,7 @@ def _closed_hosts(pool: Pool, project: Project) -> tuple[str, ...]:
 
 
 def remedy_for(type_: str, lack: Lack) -> str:
-    """Return the command that adds the missing requirements to a pool, and a note on what that exposes."""
+    """Return the command that adds the missing hosts and tools to a pool, and a note on the access that it grants."""
     return f"`zenmesh lend {type_} {lend_options(lack.hosts, lack.tools)}`. {effect_of(lack.hosts, lack.tools)}"
 
 
@@ -61,12 +61,12 @@ def explained(type_: str, lack: Lack, awaits_consent: bool = False) -> str:
 
 
 def equipped(pool: Pool, project: Project, programs: Sequence[str] = ()) -> Pool:
-    """Return a copy of `pool`, which runs local checks, with the hosts and tools that `project` requires.
+    """Return a copy of the local check pool `pool`, extended with the hosts and tools that `project` requires.
 
     The copy adds `programs` as tools, allows the project's hosts, and uses the user's package mirrors. This blocks.
 
-    The project may be untrusted, so it must not be able to reach the user's machine or local network. Hosts that it
-    lists as IP addresses are therefore dropped, and the gateway rejects names that resolve to private addresses. A
+    The project may be untrusted, so it must not be able to reach the user's machine or local network. IP addresses in
+    the project's host list are therefore dropped, and the gateway rejects names that resolve to private addresses. A
     PyPI or npm mirror is reachable only through the public registry's address, which the gateway intercepts.
     """
     tools = [*pool.tools, *programs]

@@ -276,7 +276,10 @@ class Process:
 
 
 class Launcher:
-    """Starts agent processes through a fork server, which runs from `open` or the first `start` until `close`."""
+    """Starts agent processes through a fork server.
+
+    `open` or the first `start` launches the server; `close` stops it.
+    """
 
     def __init__(self) -> None:
         self._fork_server: _ForkServer | None = None
@@ -285,8 +288,8 @@ class Launcher:
     async def open(self) -> None:
         """Start the fork server now, rather than on first use.
 
-        A later start could load a different version of its code, if zenmesh is upgraded while the node is running. If
-        the fork server fails to start, the next call to `start` tries again.
+        If zenmesh is upgraded while the node is running, a fork server that starts later would run a different
+        version from the node. If the fork server fails to start, the next call to `start` tries again.
         """
         async with self._lock:
             with suppress(OSError):

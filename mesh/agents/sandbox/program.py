@@ -80,7 +80,7 @@ def keeps_process(pool: Pool) -> bool:
 
 
 def write_shared_files(shared: Path) -> None:
-    """Write the files that all sandboxes mount into the directory `shared`.
+    """Populate the directory `shared` with the files that all sandboxes mount.
 
     These are the `hosts`, `passwd` and `group` files, each preset's settings files, and a symlink to the `zenmesh`
     package.
@@ -121,7 +121,7 @@ class Setup:
     def of_project(self) -> object | None:
         """The project's container image and environment variables, or None if the project sets neither.
 
-        Both let the borrower run code in a process from the moment that it starts, for example through LD_PRELOAD.
+        Either setting lets the borrower inject code as soon as a process starts, for example through LD_PRELOAD.
         """
         return (self.image, self.env) if self.image or self.env else None
 
@@ -325,7 +325,7 @@ class Setup:
     def _chosen(self, own: Mapping[str, str]) -> dict[str, str]:
         """Return the environment variables that the project configures.
 
-        If one conflicts with a variable that configures the agent's model or proxy, the project's value is ignored.
+        The project cannot override the variables that configure the agent's model or proxy.
         """
         chosen = dict(entry.split("=", 1) for entry in self.env)
         if "PYTHONPATH" in chosen:
@@ -347,7 +347,7 @@ class Setup:
 
 
 def _is_shown(path: str, others: list[str]) -> bool:
-    """Return True if `path` is inside one of `others`.
+    """Return True if `path` is inside one of the directories in `others`.
 
     Such a path needs no mount of its own, and mounting it would fail if it is a symlink.
     """

@@ -54,8 +54,8 @@ def read_only(paths: Iterable[str | Path]) -> list[Mount]:
 class Sandbox:
     """Isolates agents, and hides the files and directories in `hidden` from them.
 
-    `program` is the path of bubblewrap. If it is None, agents can access everything that the node's user can, and
-    `problem` explains why there is no sandbox.
+    `program` is the path of bubblewrap. If `program` is None, agents can access everything that the node's user can,
+    and `problem` explains why there is no sandbox.
     """
 
     program: str | None = None

@@ -1,10 +1,10 @@
 """Writes package manager and git settings for a sandbox, in place of those that a user's home would provide.
 
-They are installed as system-wide settings, so the project's own settings files (except `.yarnrc`) override them.
+The settings are installed system-wide, so the project's own settings files (except `.yarnrc`) take precedence.
 Three kinds of settings are written:
 
-- Package index settings, inferred from the project's lock files. Without them, a single `uv add` would switch every
-  package in the lock file to the public index.
+- Package index settings, inferred from the project's lock files. Without these settings, a single `uv add` would
+  switch every package in the lock file to the public index.
 - The lender's extra indexes, if their hosts are allowed. Passwords and tokens are removed.
 - URL rewrites that make git fetch from allowed hosts over HTTPS, because the sandbox has no SSH key.
 """

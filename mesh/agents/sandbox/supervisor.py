@@ -7,7 +7,7 @@ supervisor:
     node ── fork server ─┬─ supervisor, a fork ── agent ── whatever it starts
                          └─ supervisor, a thread ── bubblewrap ── agent ── …
 
-A fork costs 1.5 MB. An agent in bubblewrap does not need one, because its PID namespace contains its processes.
+A fork costs 1.5 MB. An agent in bubblewrap needs only a thread, because its processes cannot leave its PID namespace.
 
 From the control socket, the supervisor first reads what to start (`marshal`, see `processes.py`). TERM then asks the
 agent to exit, and EOF kills it immediately. Once no descendant is left, the supervisor reports how the agent ended.
@@ -17,15 +17,15 @@ PAUSE stops all of the agent's processes, and is acknowledged with the same byte
 continues them. A process could resume itself with a timer that sends SIGCONT, so the supervisor kills any agent that
 runs while it should be paused.
 
-WATCH is acknowledged with the same byte once the agent has run since the last acknowledgement. An idle agent uses no
-additional memory, processes or disk, so neither the supervisor nor the node measures it. The supervisor checks once
-every `LOOK_S`, which limits the rate of acknowledgements. One thread reads the CPU clocks of all sandboxes, so the
-threads of idle agents sleep.
+WATCH asks to be notified of activity. The supervisor echoes the byte when the agent has used CPU time since the last
+notification. An idle agent uses no additional memory, processes or disk, so neither the supervisor nor the node
+measures it. The supervisor checks once every `LOOK_S`, which limits the rate of notifications. One thread reads
+the CPU clocks of all sandboxes, so the threads of idle agents sleep.
 
 On Linux the fork server and its forks are subreapers: an orphaned process becomes their child, even if it created its
 own session. If a fork is killed, the fork server adopts its agent and kills it. If the fork server is killed, its
-forks survive and keep serving the node, and bubblewrap dies with it. On other systems the process tree is walked, and
-a process that has left both its parent and its session escapes.
+forks survive and keep serving the node, but all bubblewrap sandboxes are killed. On other systems, the supervisor
+walks the process tree instead, so it cannot find an orphaned process that has created its own session.
 """
 
 from __future__ import annotations
@@ -318,7 +318,7 @@ _ALARMS = _Alarms()
 
 
 def _next_look() -> float:
-    """Return the time of the next resource check. It is the same for all supervisors, to minimize CPU wakeups."""
+    """Return the time of the next resource check. All supervisors check at the same time, to minimize CPU wakeups."""
     return (time.monotonic() // LOOK_S + 1) * LOOK_S
 
 

@@ -1,4 +1,4 @@
-"""The certificates with which the gateway terminates an agent's TLS. No key is ever written to disk."""
+"""Creates the certificates that let the gateway intercept an agent's TLS connections. Keys stay in memory."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ _SIGNS_CERTIFICATES = x509.KeyUsage(False, False, False, False, False, True, Fal
 
 
 class Identity(NamedTuple):
-    """The gateway's TLS server context, and the CA certificate that a sandbox must trust for it."""
+    """The gateway's TLS server context, and the CA certificate that a sandbox needs to verify the gateway."""
 
     context: ssl.SSLContext
     authority: bytes

@@ -33,8 +33,8 @@ Headers = list[tuple[bytes, bytes]]
 class Index:
     """A client for one package index. It tracks the files that the index's pages have linked to during this run.
 
-    If the index has no token, its pages may redirect to any host that `proxy` allows. If it has a token, redirects to
-    other hosts are not followed, because those hosts could then control where the token is sent.
+    If the index has no token, its pages may redirect to any host that `proxy` allows. If the index has a token,
+    redirects to other hosts are not followed, because those hosts could then control where the token is sent.
     """
 
     def __init__(self, index: PrivateIndex, blank: Callable[[bytes], bytes], proxy: Proxy) -> None:
@@ -52,7 +52,10 @@ class Index:
         self._reading = trio.CapacityLimiter(MAX_CONCURRENT_PAGES)
 
     def renew(self) -> None:
-        """Reload the token from its file. If the file is unreadable, as during a rewrite, keep the previous token."""
+        """Reload the token.
+
+        If the token file is unreadable (e.g., while being rewritten), keep the previous token.
+        """
         if self._token.file:
             with suppress(ValueError):
                 self._log_in(self._token.read())
@@ -67,7 +70,7 @@ class Index:
     def closeness(self, url: httpx.URL) -> int:
         """Measure how closely `url` matches this index.
 
-        Return the length of the index's path if the path of `url` starts with it, or 0 if not.
+        If `url` is under the index's base path, return the length of the base path. Otherwise, return 0.
         """
         return len(self.url.raw_path) * url.raw_path.startswith(self.url.raw_path)
 

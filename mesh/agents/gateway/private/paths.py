@@ -1,8 +1,8 @@
 """Hides tokens that are embedded in an index URL's path, as Cloudsmith, Gemfury and MyGet do.
 
 The sandbox receives the URL with each token masked, and the gateway restores the tokens. URLs have no syntax that
-marks a token, so a path segment is treated as one if it looks random, or if it follows a segment such as `token` or
-`auth`.
+marks a token, so a path segment is assumed to be a token if it looks random, or if it follows a segment such as
+`token` or `auth`.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ def tokens_in(url: str) -> list[str]:
 
 
 def hidden(url: str) -> str:
-    """Return a URL with its tokens masked, as a sandbox sees it."""
+    """Mask the tokens in a URL, so that the URL can be given to a sandbox."""
     parts, tokens = url.split("/"), tokens_in(url)
     return "/".join([*parts[:3], *("x" * len(part) if part in tokens else part for part in parts[3:])])
 

@@ -1,6 +1,6 @@
-"""Serves a run's requests for a private index's host, and for the public hosts that a mirror replaces.
+"""Relays a run's requests to private package indexes, and to the lender's mirrors of public indexes.
 
-It adds the lender's token to requests, and removes it from responses.
+The relay adds the lender's token to requests, and removes the token from responses.
 """
 
 from __future__ import annotations
@@ -119,7 +119,10 @@ class Relay:
             await self._from_index(request, url, connection)
 
     async def _from_mirror(self, request: h11.Request, url: httpx.URL, connection: Connection) -> bool:
-        """Serve a public URL from the mirror. Return False if the mirror does not have it."""
+        """Answer a request for a public index from the lender's mirror.
+
+        Return False if the mirror lacks the resource.
+        """
         mirror, index = self._mirrors[address_of(url)]
         self._on_reached(index.address)
         accept = dict(request.headers).get(b"accept", b"*/*").decode("ascii", "ignore")
@@ -140,7 +143,7 @@ class Relay:
         await connection.end()
 
     async def _send_file(self, request: h11.Request, index: Index, url: httpx.URL, connection: Connection) -> bool:
-        """Forward a file from a mirror. Return False if it is not at `url`."""
+        """Send the agent the mirror's file at `url`. Return False if there is no such file."""
         headers = [*_passed(request, in_parts=url.path.endswith(".whl")), *index.login]
         for _ in range(MAX_REDIRECTS):
             if not index.is_here(url):
@@ -157,7 +160,7 @@ class Relay:
         raise Refused("too many redirects from the lender's mirror", 502)
 
     async def _refer(self, request: h11.Request, url: httpx.URL, connection: Connection) -> None:
-        """Handle a request for a file that a mirror stores on another host, which must be in `allow_hosts`.
+        """Handle a request for a file that a mirror stores on another host. That host must be in `allow_hosts`.
 
         The agent is normally redirected to `url`. If the gateway intercepts that host too, a redirect would loop, so
         the gateway fetches the file itself.

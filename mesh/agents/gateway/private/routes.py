@@ -1,10 +1,10 @@
 """Decides which requests to a package index are sent with the lender's token.
 
-The token is sent only for package pages, and for the files that those pages link to. A URL that merely looks like a
-package file is not enough, because a service such as GitLab serves private source archives and its API from the same
-host as its packages, and an index may store its files at any path. The file name is used only to locate the package
-page, which must then link to the file. The one exception is npm's standard tarball path under the index URL, which
-needs no link.
+The token is sent only for package pages, and for the files that those pages link to. The URL alone cannot show that a
+file is a package. An index may store its files at any path, and a service such as GitLab serves private source
+archives and its API from the same host. The gateway therefore uses the file name to locate the package page, and
+checks that the page links to the file. This check is skipped only for npm's standard tarball path under the index
+URL.
 
 In this module, a *target* is a URL's path and query, as sent in the request.
 """

@@ -1,7 +1,8 @@
 """Keeps an image's preinstalled packages available, even though a task installs packages into its own home.
 
-If a package manager has a search path, the image's package directory is appended to it. A package manager that
-supports only one directory is given a writable one in the task's home, with symlinks to the image's packages.
+If a package manager has a search path, the image's package directory is appended to that path. If a package manager
+supports only one directory, it is given a writable directory in the task's home. That directory contains symlinks to
+the image's packages.
 """
 
 from __future__ import annotations

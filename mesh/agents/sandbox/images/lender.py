@@ -1,9 +1,9 @@
 """Runs the lender's own programs inside an image: the adapter, the bridge, and the coding agent.
 
-The image replaces the lender's system, which is mounted under `SYSTEM_DIR` and is not on the PATH. Python is started
-with the lender's dynamic loader and libraries, and needs nothing from the image. A coding agent cannot be started
-that way, because it spawns copies of itself. It therefore uses the image's C library, plus any of the lender's
-libraries that the image lacks.
+The image provides the root filesystem. The lender's system directories are mounted under `SYSTEM_DIR`, and are not on
+the PATH. Python is started with the lender's dynamic loader and libraries, and needs nothing from the image. A coding
+agent cannot be started that way, because it spawns copies of itself. It therefore uses the image's C library, plus
+any of the lender's libraries that the image lacks.
 """
 
 from __future__ import annotations
@@ -91,7 +91,7 @@ def _libraries(program: str, changed_ns: int) -> dict[str, str]:
 
 
 def mismatch_in(log: str) -> str:
-    """Return a hint to append to an error if `log` shows a library mismatch with the image, or ""."""
+    """Return a hint for an error message if `log` shows that the image's libraries are incompatible, or "" if not."""
     found = _TOO_OLD.search(log)
     return (
         f". A program is incompatible with the image's libraries ({found[0][:200]}): use a newer image"

@@ -119,7 +119,7 @@ class Pull:
         )
         output, why = await self._watched(command, {**os.environ, "TMPDIR": here}, progress)
         if why:
-            raise ImageUnavailable(f"skopeo failed to download it: {why}")
+            raise ImageUnavailable(f"skopeo failed to download the image: {why}")
         return output
 
     async def _unpack(self, progress: Callable[[int], str]) -> None:
@@ -130,7 +130,7 @@ class Pull:
         if why := (await self._watched(command, {}, progress, closed_filter()))[1]:
             if why.endswith("file too large"):  # umoci has removed its files by now
                 self._make_room(self._most + 1)
-            raise BadImage(f"umoci failed to unpack it: {why}")
+            raise BadImage(f"umoci failed to unpack the image: {why}")
 
     async def _flush(self) -> None:
         """Sync the files to disk, so that a power failure cannot leave a partial image that looks complete."""
@@ -191,8 +191,8 @@ class Pull:
     async def _watch(self, progress: Callable[[int], str] | None) -> None:
         """Periodically measure how much disk space the image pull uses, to enforce its limit and report progress.
 
-        Between measurements, free disk space is polled. If it drops far enough that the pull may have reached its
-        limit, the next measurement starts early.
+        Between measurements, free disk space is polled. If the free space drops enough that the pull may have reached
+        its limit, the next measurement starts early.
         """
         while True:
             began, free, left = trio.current_time(), shutil.disk_usage(self._directory).free, 0

@@ -49,7 +49,7 @@ class Root:
         return _followed(self.directory, path) is not None
 
     def resolve_file(self, path: str) -> Path | None:
-        """Return the path in the image of the regular file that `path` leads to, or None if there is no such file."""
+        """Resolve the symlinks in `path` within the image. Return None unless the result is a regular file."""
         real = _followed(self.directory, path)
         return "/" / real.relative_to(self.directory) if real and _kind(real) == stat.S_IFREG else None
 

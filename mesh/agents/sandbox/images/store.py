@@ -64,7 +64,7 @@ def limit_of(pools: Iterable[Pool]) -> int:
 
 
 class ImageStore:
-    """Provides unpacked images. Each agent pins at most one, which is kept until the agent releases it."""
+    """Provides unpacked images. Each agent can pin one image, which protects that image from eviction."""
 
     def __init__(self, directory: Path, trash: Trash, launcher: Launcher) -> None:
         self._held: dict[str, Path] = {}  # by agent
@@ -155,7 +155,7 @@ class ImageStore:
         most, self._reached = pool.images_mib << 20, (self._reached[0], max(self._reached[1], used))
         in_use = sum(stored.size for path, stored in self._stored.items() if path in self._held.values())
         if used + in_use > most:
-            beside = f", of which running tasks use {in_use >> 20:,}" * bool(in_use)
+            beside = f", of which running tasks use {in_use >> 20:,} MiB" * bool(in_use)
             raise ImageUnavailable(
                 f"it does not fit in the image limit of {pool.images_mib:,} MiB{beside}: use a smaller image, or ask"
                 f" the lender to run `zenmesh lend {pool.type} --images-mib N`"
@@ -163,7 +163,7 @@ class ImageStore:
         disk = os.statvfs(self._directory)
         free = shutil.disk_usage(self._directory).free - SPARE_DISK
         if free < 0 or (disk.f_files and disk.f_favail < SPARE_INODES):
-            raise ImageUnavailable("the lender does not have enough disk space for it")
+            raise ImageUnavailable("the lender does not have enough disk space for the image")
         return min(free, most - used - self._evict(most - used))
 
     def _evict(self, most: int) -> int:
