@@ -94,7 +94,7 @@ NO_LIMITS = Limits()
 
 
 class Allowance(Struct, frozen=True, array_like=True):
-    """How much a run may spend before it needs the borrower's approval to spend more. None means no limit."""
+    """The amount that a run may spend without further approval from the borrower. None means no limit."""
 
     tokens: Tokens | None = None
     micro_usd: MicroUsd | None = None

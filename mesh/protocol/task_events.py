@@ -4,8 +4,8 @@ An event is sent and stored as a (kind, text) pair. For the kinds in `LINES`, th
 kinds in `KINDS`, it is the JSON encoding of one of this module's classes. Old nodes and clients support only lines,
 and receive the result of `as_line` instead.
 
-A lender does not trust its agent, and a borrower does not trust its lender, so each decodes and re-encodes every
-event.
+A lender does not trust its agent, and a borrower does not trust its lender. Both nodes therefore decode and re-encode
+every event.
 """
 
 from __future__ import annotations
@@ -258,7 +258,7 @@ def encode(event: Event) -> Pair:
 
 
 def decode(kind: str, text: str | bytes) -> Event | None:
-    """Decode a (kind, text) pair into an event. Return None if it is a line or is invalid."""
+    """Decode a (kind, text) pair into an event. Return None for a plain output line or an invalid pair."""
     try:
         return msgspec.json.decode(text, type=KINDS[kind]) if kind in KINDS else None
     except (msgspec.MsgspecError, UnicodeError, RecursionError):
@@ -281,7 +281,7 @@ def checked(kind: str, text: str) -> Pair | None:
 
 
 def as_line(kind: str, text: str) -> Pair | None:
-    """Return an event as a line, for readers that support only lines. Most kinds return None."""
+    """Convert an event to a plain line for older nodes and clients. Return None for most kinds of event."""
     match decode(kind, text):
         case ToolStart(text=title):
             return "tool", title

@@ -1,4 +1,4 @@
-"""Gossip topics. There is only one per federation, because each topic requires its own gossip mesh."""
+"""Gossip topics. Each federation uses a single topic, because every topic requires its own gossip mesh."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
 """Trace records: a node's log entries, as typed values.
 
-The pure protocol code never logs. It emits these records instead. The runtime turns them into structured logs, and
-the simulator into a digest and a ring buffer. Checkers and golden files read the same records. A record never
+The pure protocol code never logs. It emits these records instead. The runtime writes the records as structured logs.
+The simulator adds them to a digest and a ring buffer. Checkers and golden files read the same records. A record never
 contains secrets.
 """
 
@@ -13,7 +13,7 @@ from enum import StrEnum
 
 
 class TraceKind(StrEnum):
-    """The kind of a trace record. It is the stable `event` field in logs and trace files."""
+    """The kind of a trace record. These values are stable, and appear as `event` in logs and trace files."""
 
     LIFECYCLE = "lifecycle"
     LINK_UP = "link_up"

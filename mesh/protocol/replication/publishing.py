@@ -1,7 +1,7 @@
 """Publishes messages by appending them to this swarm's ring (`mesh.protocol.replication.message_ring`).
 
-Requests are queued, and written in order at the pace of `BatchPace`. A fast publisher therefore waits for its reply,
-instead of overloading the other members. The messages of one request are written atomically.
+Requests are queued, and written in order at the pace of `BatchPace`. A publisher that is too fast waits longer for
+each reply, so it cannot overload the other members. The messages of one request are written atomically.
 """
 
 from __future__ import annotations

@@ -4,15 +4,15 @@ A queen acknowledges writes only if a quorum has answered its probes within the 
 passed, a backup may have taken over, so the queen acknowledges nothing until a quorum answers again.
 
 The lease applies only to a queen that can be replaced: it must have backups, and the queens must govern the
-federation. The queen of a non-voting member is never replaced. Such a member can gain a vote only by signing a
-PROMOTE transaction, and the lease applies again before it signs one.
+federation. The queen of a non-voting member is never replaced. Such a member can become a voter only by signing a
+PROMOTE transaction, and the lease takes effect before that transaction is signed.
 
 The lease is measured from when the answered probe was sent, so a delayed response does not extend it. A response from
-a peer with a longer chain does not count, because the newer blocks may replace this queen. A HELLO does not count
-either: it answers no probe, and may have been queued while this node was paused.
+a peer with a longer chain does not count, because the newer blocks may replace this queen. A HELLO message does not
+count either, because it is not a response to a probe and may have been queued while this node was paused.
 
 A backup that takes over waits a little longer than the fence timeout (`Profile.guard_of`). The process may be paused
-between building a reply and sending it, so each reply carries the time until which it may be sent.
+between building a reply and sending it, so each reply has a deadline after which it must not be sent.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ class QuorumContact(Service):
         }
 
     def linked(self, link: Link, now: Instant, out: Outbox) -> None:
-        """Ping a queen as soon as it connects, because writes may be waiting for its first response."""
+        """Ping another queen as soon as it connects, because local writes may be waiting for a response."""
         if link.queen and self.until(now) is not None:
             self._context.links.ask(link.peer, now + 1)  # the pings of this moment may have been sent already
 
@@ -78,7 +78,7 @@ class QuorumContact(Service):
         return until is not None and now > until
 
     def may_be_replaced(self, since: Instant, now: Instant) -> bool:
-        """Whether the unresponsive voters form a quorum, and so could have replaced this queen without its knowledge.
+        """Return True if enough voters are unresponsive that they could have replaced this queen unnoticed.
 
         A voter counts as unresponsive if it has not responded since the time `since`, or has not responded within the
         fence timeout.

@@ -1,7 +1,7 @@
 """Shared memory: values, sets and counters that all swarms can write. `crdt.shared` describes how they merge.
 
 A key holds one of the three kinds at a time, and a write of another kind is rejected. If two swarms write different
-kinds concurrently, one kind is visible, and hides the other until it is removed.
+kinds concurrently, only one kind is visible. The hidden kind appears once the visible kind is removed.
 
 The writes of a member that leaves or is expelled stay until somebody removes them, so a membership change never
 changes a counter's value.
@@ -153,7 +153,7 @@ class SharedMemory(Service):
         return {kind: _answered(handler) for kind, handler in table.items()}
 
     def chain_grew(self, now: Instant, out: Outbox) -> None:
-        """Apply the policies' write limits, since a policy may have revoked or restored a swarm's `write`."""
+        """Reapply the write restrictions, because a new policy may have changed a swarm's `write` permission."""
         chain = self._context.chain
         if chain.standing.policies:
             swarms = chain.state.membership.everyone
@@ -280,7 +280,7 @@ class SharedMemory(Service):
 
 
 def canonical(text: bytes) -> bytes:
-    """Return the canonical form of a JSON text, so that key order and spacing do not distinguish elements.
+    """Normalize a JSON text, so that set elements compare equal regardless of key order and whitespace.
 
     Raises UsageError if it is not valid JSON, or contains a number or string that cannot be stored.
     """

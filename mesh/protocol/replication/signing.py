@@ -4,8 +4,8 @@ The node signs when all of these conditions hold:
 
 - The chain lists it as its swarm's queen, with the same term and key.
 - The startup check has confirmed its own log (`mesh.protocol.replication.own_log_check`).
-- If it took over as a backup, its guard time has passed. The guard time is a little longer than the time after which
-  a queen without a quorum stops by itself, so the old queen has stopped even if its clock ran slow.
+- If it took over as a backup, its guard time has passed. A queen that loses contact with a quorum stops by itself
+  after a timeout. The guard time is slightly longer than that timeout, in case the old queen's clock ran slow.
 
 To acknowledge a user's write, the node also needs contact with a quorum (`mesh.protocol.replication.quorum_contact`).
 """
@@ -48,7 +48,7 @@ _GONE: dict[MemberState | None, _Gone] = {
 
 
 class Signing(Service):
-    """Follows this node's term on the chain, and keeps `Context.queen` and `Context.signing` current."""
+    """Tracks this node's term on the chain, and keeps `Context.queen` and `Context.signing` up to date."""
 
     def __init__(self, context: Context, own_log: OwnLogCheck, contact: QuorumContact) -> None:
         self._context = context
@@ -126,7 +126,7 @@ class Signing(Service):
         return f"{gone.why}: {gone.then}" if gone is not None and self._context.is_out() else ""
 
     def _backup_reason(self, now: Instant) -> str:
-        """Return why this node cannot sign if it is a backup or has just taken over, otherwise ""."""
+        """If this node is a backup or has just taken over, explain why it cannot sign. Otherwise return ""."""
         context = self._context
         member = context.chain.member(context.me.swarm)
         if member is None:
@@ -161,7 +161,7 @@ class Signing(Service):
                 "stop this node, or start a newer term on it by running `zenmesh recover --new-term` with the root"
                 " key"
             )
-            return f"read-only: {older}, so another node is its queen; {remedy}"
+            return f"read-only: {older}, so another node is the queen; {remedy}"
         if member.term == me.term and member.queen_key != me.queen_key.public:
             other = f"this home's queen key does not match the federation's record for term {me.term}"
             return f"read-only: {other}: start a newer term by running `zenmesh recover --new-term` with the root key"

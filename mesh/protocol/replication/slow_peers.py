@@ -1,8 +1,8 @@
 """Detects peers that send sync data so slowly that their logs should be fetched from other peers.
 
 Each log is fetched by only one session (`crdt.sync.shares`), so a slow peer would delay all logs assigned to it.
-Every `WINDOW`, each session's rate is compared with the best rate seen so far, which decays by half with each window.
-If even the best rate is low, no peer counts as slow.
+Every `WINDOW`, each session's rate is compared with the best rate seen so far. That best rate is halved after each
+window. If even the best rate is low, no peer counts as slow.
 """
 
 from __future__ import annotations

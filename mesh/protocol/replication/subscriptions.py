@@ -67,7 +67,7 @@ class Position(NamedTuple):
 
 
 class Cursor:
-    """A subscriber's position in each swarm's messages. Swarms that it does not list are read from their start."""
+    """A subscriber's position in each swarm's messages. Unlisted swarms are read from the beginning."""
 
     def __init__(self, federation: bytes) -> None:
         self._positions: dict[str, Position] = {}
@@ -130,7 +130,7 @@ class Subscriptions(Service):
     def _start(self, cursor: Cursor, replay: bool) -> None:
         """Position `cursor` after each swarm's newest message.
 
-        If `replay` is true, position it before the oldest instead.
+        If `replay` is true, position the cursor before each swarm's oldest message instead.
         """
         for author, log in sorted(self._context.replica.logs.items(), reverse=replay):
             if chunk := next(oldest_first(log) if replay else newest_first(log), None):
@@ -139,7 +139,8 @@ class Subscriptions(Service):
     def _read(self, prefix: str, cursor: Cursor, now: Instant) -> tuple[results.MessagePage, bool]:
         """Return the next page of messages, and advance `cursor`.
 
-        The cursor also skips over messages on other topics, so that their later deletion is not reported as a gap.
+        The cursor also advances past messages on other topics. Otherwise, a gap would be reported when those messages
+        are deleted.
         """
         terms: dict[SwarmId, list[int]] = {}
         for swarm, term in sorted(self._context.replica.logs):
@@ -180,7 +181,7 @@ class Subscriptions(Service):
         return [one for one in ended if replica.cut_of(one) != (head.seq if (head := replica.head(one)) else 0)]
 
     def _deliver(self, unread: Unread, prefix: str, cursor: Cursor) -> Iterator[results.Delivery]:
-        """Yield the unread messages of a chunk and any gap before them, moving `cursor` past each."""
+        """Yield a chunk's unread messages, preceded by a gap if there is one, and advance `cursor` past each item."""
         stamp, (swarm, term), chunk, follows_loss = unread
         at, name = cursor.at(swarm), self._context.name_of(swarm)
         if at.term != term:

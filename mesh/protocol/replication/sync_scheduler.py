@@ -1,17 +1,18 @@
 """Decides with which peers to open sync sessions, and when.
 
 A *root* is the Merkle hash of a node's shared memory. A session is *certain* to be needed if this node knows that it
-lacks writes, or if a peer answers a request for its root with a different one. Any other difference in roots is only
-a *doubt*, since roots normally differ while writes are in flight. A doubt leads to a session in three cases:
+lacks writes, or if it asks a peer for its root and the response differs from the local root. Any other difference in
+roots is only a *doubt*, since roots normally differ while writes are in flight. A doubt leads to a session in three
+cases:
 
-- The different root is in a HELLO.
+- A peer's HELLO message reports a different root.
 - A peer's probes show different roots for half a probe period. Probes that arrive together are not enough, because
   they may have been queued during a partition.
 - The same different root appears again, from any peer, after half a period in which our own root did not change.
 
-A root that was ours less than a period ago is not a doubt, because the missing writes are on their way to the peer. A
-doubt may also resolve before its session starts, when we reach the peer's root or the peer reaches ours. So sessions
-for doubts are rate-limited:
+There is no doubt if the peer reports a root that this node had less than a period ago, because the missing writes are
+on their way to the peer. A doubt may also resolve before its session starts, when we reach the peer's root or the
+peer reaches ours. So sessions for doubts are rate-limited:
 
 - The node that dialled starts a session immediately. The other end starts one after half a probe period, if the roots
   still differ.
@@ -22,9 +23,9 @@ for doubts are rate-limited:
 This saves work. When a partition of a large federation heals, each node differs from half of the other nodes, but one
 or two sessions resolve all of those differences. Likewise, a restarted node does not need a session with every peer.
 
-Some differences persist and no session resolves them, for example because a node ignores a banned member. So a
-session in which neither side requested anything occupies its slot for `sync_sessions` periods, which limits such
-sessions to one per period.
+No session can resolve some differences, for example when one node ignores a banned member. If neither side of a
+session requested anything, the session therefore counts against the rate limit for `sync_sessions` periods. This
+limits such sessions to one per period.
 """
 
 from __future__ import annotations
@@ -94,7 +95,7 @@ class SyncScheduler:
         return doubt is not None and now >= doubt.old_at
 
     def probe(self, peer: PeerId, root: bytes, own: bytes, now: Instant) -> None:
-        """Record the `root` from a peer's probe, and queue a session if it keeps differing from our root, `own`."""
+        """Record the state root in a peer's probe. Queue a sync session if `root` keeps differing from `own`."""
         self._hold(own, now)
         left = self._left.get(root)
         if root == own or (left is not None and now <= left + self._period):
@@ -171,12 +172,12 @@ class SyncScheduler:
         return 0 if self._certain else self._next_turn()
 
     def ripen(self) -> Instant | None:
-        """Return when this node stops waiting for a peer to start a session, or None if it is not waiting for any."""
+        """Return the next deadline for a peer to start a sync session, or None if no peer is expected to."""
         first = next(iter(self._patient.values()), None)
         return None if first is None else max(first.old_at, self._next_turn())
 
     def _next_turn(self) -> Instant:
-        """Return when the rate limit next allows a sync session for a state root mismatch that may be temporary."""
+        """Return the earliest time at which the next rate-limited sync session may start."""
         return max(self._turn, self._slots[0][0] if len(self._slots) >= self._config.sync_sessions else 0)
 
     def begun(self, peer: PeerId, now: Instant) -> None:

@@ -1,8 +1,8 @@
 """Notifies clients when keys change in the shared memory, or in one swarm's memory.
 
 Once a client has started a watch, the node keeps a bounded journal of the keys that batches modify. A cursor is a
-position in that journal. Sometimes the journal cannot tell what changed, for example after a restart or after a
-snapshot is installed. The client then receives all matching keys, and must compare them with its own copy.
+position in that journal. Sometimes the journal does not show which keys changed, for example after a restart or after
+a snapshot is installed. The client then receives all matching keys, and must compare them with its own copy.
 """
 
 from __future__ import annotations

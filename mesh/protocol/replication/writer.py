@@ -1,9 +1,9 @@
 """Writes this swarm's own log. Writes become signed batches, and a batch is sent only once it is durable.
 
 Writes in quick succession share a batch (`BatchPace`), and a write after a pause is flushed immediately. A batch is
-composed (signed and applied), persisted, acknowledged, and only then sent. It is sent directly to every connected
-member if the federation is small or writes are frequent. Because gossip is expensive, at most two batches a second
-are gossiped, unless `gossip_writes` is set. Either path may drop a batch, and anti-entropy repairs the loss.
+composed (signed and applied), persisted, acknowledged, and only then sent. If the federation is small or writes are
+frequent, the batch is sent directly to every connected member. Because gossip is expensive, at most two batches a
+second are gossiped, unless `gossip_writes` is set. Either path may drop a batch, and anti-entropy repairs the loss.
 
 With `--replicated`, a write waits until other members with at least a third of the voting weight have acknowledged
 the batch. If this swarm is the only voter, an acknowledgement from any member is enough.
@@ -95,7 +95,7 @@ class Writer(Service):
         return {MessageType.HELD: Inbound(Held, self.on_held)}
 
     def end_step(self, now: Instant, out: Outbox) -> None:
-        """Flush the pending writes, or refuse them if this node may not sign or has lost contact with a quorum."""
+        """Flush the pending writes. Reject them instead if this node cannot sign or cannot reach a quorum."""
         if self._context.signing and not (self._pending and self._contact.closed(now)):
             self.flush(now, out)
         elif self._pending:
@@ -121,7 +121,7 @@ class Writer(Service):
         return len(self._pending)
 
     def flush(self, now: Instant, out: Outbox) -> None:
-        """Write the pending writes if the next batch is due or full. Otherwise set a timer."""
+        """Flush the pending writes if the next batch is due or full. Otherwise set a timer."""
         if self._context.ahead_ms(self._context.me.author, now) and now >= self._next_correction:
             self._correct_clock(now, out)
         if not self._pending:
@@ -162,7 +162,7 @@ class Writer(Service):
         return True
 
     def write(self, ops: Sequence[Op], now: Instant, out: Outbox, replicated: bool = False) -> int:
-        """Write and send one batch, and return its number. The caller must check that this node may write.
+        """Write and send one batch, and return its sequence number. The caller must check that this node may write.
 
         Raises UsageError if the log is full.
         """
@@ -292,7 +292,7 @@ class Writer(Service):
 
         Gossip is used sparingly, because it reaches each node several times and can saturate a slow link. Both paths
         are used if a small federation is not fully connected. Both are also used while a write is waiting for
-        acknowledgements, because members acknowledge only the batches that arrive on a link.
+        acknowledgements, because members do not acknowledge batches that arrive by gossip.
         """
         context, config = self._context, self._context.config
         small = len(context.chain.members()) <= config.direct_members and not config.gossip_writes

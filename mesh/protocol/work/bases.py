@@ -1,4 +1,4 @@
-"""Tracks the directories recently exchanged with each peer, which are the only allowed bases for a delta.
+"""Tracks the directories recently exchanged with each peer. Only these directories may be used as delta bases.
 
 A delta's size, and whether it can be unpacked, leak information about its bases. Sender and receiver therefore use
 only directories that the other side has already seen.
@@ -21,8 +21,8 @@ USED = 16  # roots that a sender uses; fewer than KEPT, because the receiver's o
 class _Shared(Struct, frozen=True, array_like=True):
     """The body of a BASES record, which lists the delta bases for one peer.
 
-    It is written only in snapshots and on clean shutdown. Bases lost in a crash only cause whole chunks to be sent
-    instead of deltas.
+    It is written only in snapshots and on clean shutdown. If a crash loses the list, the only effect is that whole
+    chunks are sent instead of deltas.
     """
 
     peer: PeerId

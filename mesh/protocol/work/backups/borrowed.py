@@ -50,7 +50,7 @@ class BorrowedWork:
 
 
 def _reads(service: Service, kind: RecordKind) -> bool:
-    """Return True if the service handles records of this kind.
+    """Return True if `service` handles journal records of this kind.
 
     To find out, the service is asked to restore an empty record. An empty record is never valid, so a service that
     handles the kind raises RemoteError.

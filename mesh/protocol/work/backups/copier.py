@@ -1,10 +1,10 @@
-"""The queen's side of replication: sends every record of the borrower's services to its backups only.
+"""The queen's side of replication: sends the borrower's journal records to the backups, and to no other node.
 
     a step writes records ──► WORK_COPY ──► the backup stores them, with files ──► WORK_COPIED ──► messages are sent
 
-The queen stops waiting for a backup that has been behind or disconnected for `PATIENCE`. The exception is a backup
-that may have taken over and has one of the queen's open tasks: the queen must not spend that task's budget or grant
-an effect without the backup's knowledge.
+The queen stops waiting for a backup that has been behind or disconnected for `PATIENCE`. However, the queen keeps
+waiting if that backup may have taken over and has a copy of an open task. The queen must not spend that task's budget
+or grant an effect without the backup's knowledge.
 """
 
 from __future__ import annotations
@@ -154,7 +154,7 @@ class Copier(Service):
             backup.behind_since = None if backup.confirmed == self._position else sent
 
     def _on_removed(self, notice: TasksRemoved, now: Instant, out: Outbox) -> None:
-        """Send each backup a new snapshot, because its current records may contain text from the removed tasks."""
+        """Send each backup a new snapshot, because the backup's records may contain text from the removed tasks."""
         for backup in self._backups.values():
             if backup.stream is not None:
                 backup.stream.start_over()

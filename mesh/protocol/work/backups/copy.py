@@ -104,7 +104,7 @@ class Copy(Service):
         return {root for task in self._now.tasks.values() for root in task.roots}
 
     def add(self, records: Iterable[Record], without: Collection[str], now: Instant, out: Outbox) -> None:
-        """Store records from the queen, skipping those of the tasks in `without`."""
+        """Store records from the queen. Records that belong to the tasks in `without` are skipped."""
         self._write(self._now.number, self._open_work(records, without, now, out), out)
 
     def replace(self, records: Iterable[Record], without: Collection[str], now: Instant, out: Outbox) -> None:

@@ -9,8 +9,8 @@ on the task's state at the successor:
 - Done: the task keeps its result. If it is also done at the old queen, both runs are counted.
 - Removed: the task stays removed.
 
-The successor recognizes removed tasks by its pending deletion requests to the old queen. The old queen confirms none
-of those requests until the transfer is complete.
+The successor knows that a task was removed because its request to delete the old queen's copy is still pending. The
+old queen does not confirm deletion requests until the transfer is complete.
 """
 
 from __future__ import annotations
@@ -127,7 +127,7 @@ class Extras:
         return all(task.number != number for task in self._store.search(Search(before=number + 1), 1))
 
     def _finish(self, own: Task, extra: Task, now: Instant, out: Outbox) -> None:
-        """Complete a task with its result from the old queen, and stop its run."""
+        """Complete a task with the result from the old queen, and stop the task's current run."""
         if extra.roots and not self._store.has_files(extra, now):
             return
         if self._store.get(extra.next_turn) is not None:
@@ -148,7 +148,7 @@ class Extras:
 def _count_runs(own: Task, extra: Task) -> None:
     """Merge the runs and usage from `extra`, the old queen's copy of a task, into `own`, this node's copy.
 
-    The added runs are inserted before the last attempt of `own`, so that this attempt stays last.
+    The last attempt of `own` stays last: the added runs are inserted before it.
     """
     known = {(one.run, one.lender) for one in own.attempts}
     others = [one for one in extra.attempts if (one.run, one.lender) not in known]

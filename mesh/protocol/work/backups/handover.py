@@ -1,8 +1,8 @@
 """The replaced queen's side of a task transfer after a failover. `extras.py` is the successor's side.
 
-The replaced queen offers the tasks that ended on this node, and persists nothing about the transfer. Each new
-connection starts a stream that lists them all, and the successor requests those that it is missing. After a crash on
-either side, the list is simply sent again.
+The replaced queen offers the tasks that ended on this node, and persists nothing about the transfer. On each new
+connection, this node lists all of those tasks, and the successor requests the tasks that it is missing. After a crash
+on either side, the list is simply sent again.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Holds back a queen's messages and replies until its backups have stored the records written before them.
+"""Delays a queen's messages and replies until the backups have stored all earlier journal records.
 
 This extends the "persist before send" rule to replication: a record counts as persisted once the backups have it. All
 outgoing messages wait in a single queue and keep their order, so a lender only notices higher latency.
@@ -85,7 +85,7 @@ class ToLenders(Wrapped):
                 out.add(effect)
 
     def release(self, position: int, now: Instant, out: Outbox) -> None:
-        """Send everything that was waiting for the records up to `position`."""
+        """Send the held messages and replies, now that the records up to `position` have been replicated."""
         while self._messages and self._messages[0][0] <= position:
             peer, kind, body = self._messages.popleft()[1]
             if self._may_send(peer, kind):

@@ -167,8 +167,9 @@ class Receiver(Service):
     def _fetched(self, incoming: _Incoming, root: bytes, error: str, now: Instant, out: Outbox) -> None:
         """Handle the result of a directory fetch.
 
-        A failed fetch is retried until a deadline, after which the directory is skipped. Some failures are permanent:
-        for example, the queen may not have the directory, or this node's disk may be full.
+        A failed fetch is retried until a deadline, after which the directory is skipped. The deadline is needed
+        because some failures are permanent. For example, the queen may not have the directory, or this node's disk
+        may be full.
         """
         if self._incoming.get(incoming.sender) is not incoming:
             return

@@ -1,8 +1,9 @@
 """The queen's end of a stream of parcels to one backup. Each new connection starts a new stream.
 
 The first parcel contains a snapshot of the borrower's services. Later parcels contain the records written since then,
-and a new snapshot whenever those records exceed the size of the last snapshot. The parcels also list the archive page
-by page, and carry the ended tasks that the backup requests. Only one part of a parcel is in flight at a time.
+and a new snapshot whenever those records exceed the size of the last snapshot. The parcels also carry a paginated
+list of the archived tasks, and any ended tasks that the backup requests. Only one part of a parcel is in flight at a
+time.
 """
 
 from __future__ import annotations
@@ -33,7 +34,7 @@ ENDED_PER_PARCEL = 20  # requested tasks per parcel; limited because new records
 
 
 class Parts:
-    """Sends one parcel at a time, split into parts, and lets the peer fetch the directories that it refers to."""
+    """Sends one parcel at a time, split into parts, and lets the peer fetch the parcel's directories."""
 
     def __init__(
         self, context: Context, peer: PeerId, store: TaskStore, files: Files, *, extras: bool = False
@@ -113,7 +114,7 @@ class Stream:
 
     @property
     def has_news(self) -> bool:
-        """True if a parcel is due and none is in flight."""
+        """True if there is a new parcel to send and no parcel is in flight."""
         return self._parts.is_idle and bool(self._queue or self._room <= 0 or self.is_copying)
 
     def add(self, records: Sequence[Record]) -> None:

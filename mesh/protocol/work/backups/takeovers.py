@@ -1,11 +1,11 @@
 """How each node handles borrowed work when a swarm's queen is replaced.
 
-- The new queen adopts its copy, and its services begin as at startup: they query the lenders for their runs.
+- The new queen loads its replica of the work. As at startup, its services then ask the lenders about each run.
 - The old queen keeps a copy, and cancels its tasks without notifying any lender.
 - A lender resends to the new queen whatever the old queen has not acknowledged.
 
 A lender that has not yet received the block with the takeover would report the run as unknown, and a backup would
-report the task as unknown. No work messages are therefore exchanged with a new queen until the peer has that block.
+report the task as unknown. A peer and a new queen therefore exchange no work messages until the peer has that block.
 The connection is then treated as newly established.
 """
 
@@ -35,7 +35,7 @@ ASK_AGAIN = seconds(0.5)
 
 
 class Takeovers(Service):
-    """Tracks queen changes in all swarms. Must be registered before the services that it notifies of connections."""
+    """Tracks queen changes in all swarms. Must be registered before the services that it notifies."""
 
     def __init__(
         self,

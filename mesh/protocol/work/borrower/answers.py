@@ -97,9 +97,7 @@ class Answers:
         out.add(Reply(request_id=request_id, outcome=Success(result=result)))
 
     def later(self, request_id: int, result: Callable[[Instant], Mapping[str, object]]) -> Call:
-        """Return a callback that replies to a waiting API request with the value that `result` computes at that
-        time.
-        """
+        """Return a callback that calls `result` and sends the return value as the reply to a waiting API request."""
         reply = refusable(lambda request_id, make, now, out: self.reply(request_id, make(now), now, out))
         return lambda now, out: reply(request_id, result, now, out)
 
@@ -301,7 +299,7 @@ def _review_row(review: Review) -> AskedReview:
 
 
 def _of_review(warning: str) -> Coded:
-    """Attach a warning code to a review warning, which the project owner's node sends as plain text."""
+    """Add the warning code to a review warning. The project owner's node sends only the warning's text."""
     is_of_check = recognise("warning", warning) == Code.UNCHECKED
     return Coded(Code.UNCHECKED if is_of_check else Code.REVIEW_NOTE, escaped(warning))
 

@@ -1,8 +1,8 @@
-"""Uses, renews and ends the leases that this node holds, for its own agents and for those of other nodes.
+"""Uses, renews and releases this node's leases on local and remote agents.
 
-A lease expires unless it is renewed. The borrower measures the timeout from when it sent the last renewal that was
-answered, and gives up 2 s before the lender does. If this node was suspended, it checks with the lender before it
-drops a lease.
+A lease expires unless it is renewed. The borrower measures the timeout from when it sent the last acknowledged
+renewal. The lease expires 2 s earlier at the borrower than at the lender. If this node was suspended, it checks with
+the lender before it drops a lease.
 """
 
 from __future__ import annotations
@@ -120,7 +120,7 @@ class Borrowing(Service):
             self._renew(borrowed, now, out)
 
     def linked(self, link: Link, now: Instant, out: Outbox) -> None:
-        """Ask a reconnected lender about all of its runs, because messages may have been lost in the meantime."""
+        """Ask a reconnected lender for the status of all runs, in case messages were lost in the meantime."""
         self._context.timers.cancel(("lender", link.peer))
         for borrowed in self.leases_of(link.peer):
             self._renew(borrowed, now, out)
@@ -131,7 +131,7 @@ class Borrowing(Service):
             self._await_link(link.peer, now)
 
     def _await_link(self, peer: PeerId, now: Instant) -> None:
-        """Start a timer that treats the runs at `peer` as lost unless it reconnects within the contact window."""
+        """Start a timer for `peer` to reconnect. If the contact window elapses first, the peer's runs are lost."""
 
         def gone(then: Instant, out: Outbox) -> None:
             if self.just_woke(then):  # this node's network may not be up yet
@@ -164,7 +164,7 @@ class Borrowing(Service):
         return [borrowed for borrowed in self._leases.values() if borrowed.held is not None]
 
     def find_held(self, beginning: str) -> BorrowedLease | None:
-        """Return the held lease whose ID starts with `beginning`, provided that exactly one matches."""
+        """Return the held lease whose ID starts with `beginning`, or None unless exactly one lease matches."""
         found = [borrowed for borrowed in self.held() if borrowed.lease.id.hex().startswith(beginning)]
         return found[0] if len(found) == 1 else None
 
@@ -277,7 +277,7 @@ class Borrowing(Service):
             self._await_link(lender, now)
 
     def done(self, borrowed: BorrowedLease, reuse: bool, now: Instant, out: Outbox, run: str = "") -> bool:
-        """Remove a run, by default the oldest, from its lease. Return True if the lease may take another task."""
+        """Remove a run, by default the oldest, from its lease. Return True if the lease can be reused."""
         borrowed.drop(run or borrowed.run)
         if not borrowed.run:
             borrowed.step(BorrowedState.IDLE, out)
@@ -334,7 +334,7 @@ class Borrowing(Service):
             out.notify(AgentsMayBeFree())
 
     def _give_back(self, peer: PeerId, grant: LeaseGrant, now: Instant, out: Outbox) -> None:
-        """Release the leases in an unwanted grant, whose request was abandoned or has already been answered."""
+        """Release the leases in a grant that arrived after its request was abandoned or already answered."""
         for lease in grant.leases:
             if lease.id not in self._leases:
                 self._direct.send(peer, MessageType.LEASE_RELEASE, LeaseRelease(lease=lease.id), now, out)
@@ -344,8 +344,8 @@ class Borrowing(Service):
     def just_woke(self, now: Instant) -> bool:
         """Return True if this node resumed from a system suspend within the last lease period.
 
-        The node assumes that it was suspended if a lease renewal is long overdue. When this method detects that, it
-        restarts the timeouts of all leases.
+        The node assumes that it was suspended if a lease renewal is long overdue. When this method detects a suspend,
+        it restarts the timeouts of all leases.
         """
         if any(now - borrowed.asked > SLEPT for borrowed in self._leases.values()):
             self._woke = now

@@ -68,8 +68,8 @@ def _passed(last: Task, task: Task, tree: str | None) -> Check | None:
 
     Return None if the check did not pass, or if the two turns have different project settings.
 
-    If `tree` is given, it replaces the git tree ID in the result. This is needed because the tree ID depends on which
-    files were sent, and so can change between turns even if the work has not.
+    If `tree` is given, it replaces the git tree ID in the result. The tree ID depends on which files were sent, so it
+    can differ between turns even if the agent's work is unchanged.
     """
     if (check := last.check) is None or check.exit_status or check.tree is None or last.project != task.project:
         return None

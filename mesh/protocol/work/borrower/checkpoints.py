@@ -4,7 +4,7 @@ A late checkpoint must not replace a newer one. A task therefore accepts a check
 of its last attempt, and only if the checkpoint's number is higher than all earlier ones (see `Turn.takes`).
 
 The next turn is a separate task, with its own copy of the checkpoint that it starts from. A late checkpoint updates
-that copy only if the next turn has not started running.
+the next turn's copy only if that turn has not started running.
 """
 
 from __future__ import annotations
@@ -88,9 +88,9 @@ class Checkpoints:
             fetch(roots, "", now, out)
 
     def _taker(self, peer: PeerId, run: str, number: int) -> Task | None:
-        """Return the run's task if it accepts this checkpoint, or None.
+        """Return the task that the run belongs to, or None if the task does not accept this checkpoint.
 
-        The task is looked up on every call, because it may be archived while the checkpoint is being fetched.
+        The task is looked up on every call, because the task may be archived while the checkpoint is being fetched.
         """
         found = self._store.get(task_of(run))
         return self._store.whole(found) if found is not None and found.turn.takes(peer, run, number) else None

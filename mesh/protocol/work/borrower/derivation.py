@@ -1,7 +1,7 @@
-"""Derives a task from its parent: a next turn, an attempt, a check or a subtask.
+"""Derives a new task (a next turn, an attempt, a check or a subtask) from its parent task.
 
 `zenmesh.common.settings` defines which settings each kind inherits. No other code copies a setting between tasks. A
-retry is not a derived task: it reuses the same task, and `Task.order` gives it the remaining budget.
+retry is not a derived task. It runs the same task again, with the remaining budget (see `Task.order`).
 """
 
 from __future__ import annotations
@@ -56,9 +56,9 @@ def derive_replacement(task: Task, last: Task) -> None:
 
 
 def charge_to(task: Task, requester: Task, limits: Limits) -> None:
-    """Charge a task that is sent to another project to the requesting turn, `requester`. Raises Refused.
+    """Make the turn `requester` pay for a task that it sends to another project. Raises Refused.
 
-    The task does not inherit that turn's permissions.
+    The task does not inherit the permissions of `requester`.
     """
     if 0 in (limits.tokens, limits.micro_usd):
         raise Refused(

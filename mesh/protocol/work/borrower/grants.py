@@ -4,10 +4,10 @@ The run that may perform an effect is its *holder*. Even after the borrower has 
 still be performing the action. A retry therefore becomes the holder only in one of these cases:
 
 - The holder's lender has released the grant, or has reported the end of the run.
-- The grant has a timeout, which has expired. The holder's lender has killed the agent by then.
+- The grant's timeout has expired. By that time, the holder's lender has killed the agent.
 
 Until then the retry waits, and this node asks the holder's lender about the run. The holder is stored on disk. Timers
-are kept only in memory, so they start over after a restart or a takeover, which prolongs the wait.
+are kept only in memory, so a restart or a takeover resets them and prolongs the wait.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ _NO_LEASE = bytes(16)
 
 @dataclass(slots=True)
 class _Watch:
-    """Timing data for one effect grant: when its holder must have stopped, and how long other runs have waited."""
+    """Timing data for one effect grant: the holder's deadline, and how long other runs have waited."""
 
     holder: Holder
     free_at: Instant | None  # when the holder is certain to have stopped
@@ -102,7 +102,7 @@ class Grants:
             self._store.save_effect(replace(effect, holder=replace(holder, released=True)), now, out)
 
     def on_run_ended(self, peer: PeerId, run: str, now: Instant) -> None:
-        """Release the effect grants that a run holds, because its lender has reported the run's result."""
+        """Release a run's effect grants after the lender has reported the run's result."""
         for watch in self._watches.values():
             if (watch.holder.run, watch.holder.lender) == (run, peer):
                 watch.free_by(now if self._direct.knows(peer, Feature.EXCLUSIVE_EFFECTS) else now + STOP_MARGIN)
@@ -156,7 +156,8 @@ class Grants:
 
     def _fail(self, task: Task, now: Instant, out: Outbox) -> None:
         why = (
-            "an earlier attempt started a once-only action, and its lender has not confirmed that it stopped: "
-            "submit the task again when that lender is back, or check the action yourself and use a new --key"
+            "an earlier attempt started a once-only action, and its lender has not confirmed that the attempt"
+            " stopped. Submit the task again when that lender is back, or check the action's outcome yourself and use"
+            " a new --key"
         )
         self._tasks.terminate(task, TaskState.FAILED, Coded(Code.UNKNOWN_OUTCOME, why), now, out)

@@ -94,7 +94,7 @@ class BorrowedLease:
 
     @property
     def priority(self) -> int:
-        """The priority with which the user or the queens requested the lease."""
+        """The lease's priority, as requested by the user or decided by the queens."""
         return 1 if self.held is None else self.held.priority
 
     def drop(self, run: str) -> None:

@@ -101,8 +101,8 @@ class Live:
     def _follow_dialogue(self, line: Line) -> bool:
         """Update the open question and the set of delivered steering messages from an event.
 
-        Return False if the event is a duplicate: it reports the delivery of a message that an earlier attempt already
-        reported.
+        Return False if the event is a duplicate, which happens when an earlier attempt already reported delivering
+        the same message.
         """
         match decode(line.kind, line.text):
             case task_events.Said(id=id_) if id_ in self.heard:

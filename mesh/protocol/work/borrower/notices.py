@@ -12,7 +12,7 @@ from zenmesh import results
 
 
 class Granted(Struct, frozen=True):
-    """A lender granted these agents. The requesting service must use, hold or release each one immediately."""
+    """A lender granted these agents. The requesting service must use, hold or release each lease immediately."""
 
     request: Request
     leases: list[BorrowedLease]
@@ -53,7 +53,7 @@ class TaskCompares(Struct, frozen=True):
 class CheckSubmitted(Struct, frozen=True):
     """The user submitted a trial run of a project's setup and check commands.
 
-    Trial runs use a built-in pool, which must be started if it is not running yet.
+    The built-in pool for trial runs must now be started, unless it is already running.
     """
 
     task: Task

@@ -1,10 +1,10 @@
 """Notifies the node's owner when a turn, plan or review ends, and when an agent or a proposal needs a response.
 
-Normally, an agent asks questions only while a client is attached. With a notify command, however, the user can be
-notified and come back to answer. In that case, a turn that has had a client at any point counts as attached until it
-ends. The lender limits how long the agent waits for an answer.
+Normally, an agent asks questions only while a client is attached. If a notify command is configured, however, the
+user can be notified and come back to answer. In that case, once a client has attached to a turn, it counts as
+attached until the turn ends. The lender limits how long the agent waits for an answer.
 
-Notifications are not persisted. Each is sent after the event that caused it is written, so a crash in between loses
+Notifications are not persisted. The triggering event is written to disk first, so a crash right after the write loses
 the notification.
 """
 
@@ -50,7 +50,7 @@ _NO_MARKUP = str.maketrans("<>&\\", "\uff1c\uff1e\uff06\uff3c")  # their full-wi
 
 
 class Notifications(Service):
-    """Emits notifications about this node's own turns, plans and votes."""
+    """Emits notifications about this node's turns and plans, and about proposals that need its vote."""
 
     def __init__(self, context: Context, store: TaskStore, answers: Answers) -> None:
         self._context = context

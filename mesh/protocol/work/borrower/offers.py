@@ -77,7 +77,7 @@ class _Record:
 
 
 class ReceivedOffers:
-    """The pools that this node may borrow from, its own included."""
+    """The local and remote pools that this node may borrow from."""
 
     def __init__(
         self,
@@ -118,7 +118,7 @@ class ReceivedOffers:
     def refused(self, peer: PeerId, type_: str, why: str) -> None:
         """Record that the lender refused a request for this agent type.
 
-        `why` is empty if its agents were merely busy.
+        `why` is empty if all agents were busy.
         """
         if (offer := self.of(peer, type_)) is not None:
             self.adjust(peer, type_, -offer.free)
@@ -202,7 +202,7 @@ class ReceivedOffers:
         return (peer, type_) in self._denied
 
     def allows(self, want: Requirements, peer: PeerId, cost_milli: int) -> bool:
-        """Return True if this lender's agents meet every requirement. No task is sent without this check."""
+        """Return True if this lender's agents meet every requirement. This is checked before any task is sent."""
         return (
             self._is_named(want, peer)
             and (want.budget_milli is None or cost_milli <= want.budget_milli)
@@ -223,7 +223,7 @@ class ReceivedOffers:
         return offer is not None and offer.works_on
 
     def _unmet(self, want: Requirements, peer: PeerId) -> str:
-        """Describe which of a task's options, or its image, this lender's agents do not support."""
+        """Describe the task options or the image that this lender's agents do not support."""
         if want.choices is None and not want.image:
             return ""
         offer = self.of(peer, want.type) or Offer(want.type, 0, 0, 0, 0)
@@ -378,7 +378,7 @@ class ReceivedOffers:
     # messages for the user
 
     def why_paused_indefinitely(self, want: Requirements) -> str:
-        """Return the lenders' reasons if every matching pool is paused until its lender fixes it, or "" otherwise."""
+        """If every matching pool is paused until a lender fixes a problem, return the reasons. Otherwise ""."""
         matching = self.matching(want)
         if not matching or any(not offer.paused or offer.resumes_ms for _, offer in matching):
             return ""
@@ -422,7 +422,7 @@ class ReceivedOffers:
         return "" if self._context.is_out() else forbidden_text(want.type, self.allowed_types() or ())
 
     def _why_blocked(self, want: Requirements) -> str:
-        """Return an explanation if a lender offers the requested agent type but is excluded because it is blocked.
+        """Return an explanation if the requested agent type is offered by a blocked lender.
 
         Return an empty string if another suitable lender is temporarily offline, because the task can wait for that
         lender to reconnect.
@@ -526,7 +526,7 @@ class ReceivedOffers:
     def _why_not_offered(self, want: Requirements, named: list[PeerId], now: Instant) -> str:
         """Explain that the `named` members do not offer this agent type.
 
-        The message also lists the types that they do offer, and says how to get access.
+        The message also lists the agent types that those members do offer, and explains how to get access.
         """
         if (want.swarm or want.swarms) and not any(map(self._direct.reaches, named)):
             there = (
@@ -543,7 +543,7 @@ class ReceivedOffers:
         return Coded(Code.UNKNOWN_AGENT_TYPE, message)
 
     def warning(self, task: Task, lenders: Iterable[PeerId]) -> str:
-        """Return a warning that names the `lenders` whose version lacks a feature that the task uses."""
+        """Return a warning if any of `lenders` runs a zenmesh version that is too old for the task."""
         peers = list(lenders)
         lacks = []
         if task.swarms or task.budget_milli is not None:
@@ -566,7 +566,7 @@ class ReceivedOffers:
         )
 
     def unused_rights(self, task: Task, lenders: Iterable[PeerId]) -> str:
-        """Return a warning that lists the task's permissions that its agent cannot use."""
+        """Return a warning if the task was given permissions that its agent cannot use."""
         warnings = []
         if task.subtask_depth and any(self.coding_agent(peer, task.type) for peer in lenders):
             warnings.append(
@@ -582,7 +582,7 @@ class ReceivedOffers:
         return any(project in (one, "*") for one in offered if one)
 
     def _away_with(self, want: Requirements) -> list[PeerId]:
-        """Return the members that offered matching agents but are currently unreachable. They may reconnect."""
+        """Return the members that offered matching agents and are now unreachable, but may reconnect."""
         lenders = [peer for peer, types in self._away.items() if want.type in types]
         lenders += [
             member.peer
@@ -623,7 +623,7 @@ class ReceivedOffers:
 def _kind_of(want: Requirements) -> tuple[object, ...]:
     """Return a lookup key built from the requirements that restrict the choice of lender.
 
-    The key matches a task to the lender that has pre-started an agent for the same requirements.
+    The key is used to find a lender that has pre-started an agent for the same requirements.
     """
     choices = want.choices or Choices()
     return want.type, want.swarms, want.pinned_lender, choices.model, choices.effort

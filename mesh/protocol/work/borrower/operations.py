@@ -142,7 +142,7 @@ class TaskOperations(Service):
         return found[:count]
 
     def _lender_of(self, task: Task) -> str:
-        """Return the peer ID of the lender that is shown as the task's swarm in API results."""
+        """Return the peer ID of the lender that API results show in the task's `swarm` field."""
         if task.comparison and task.comparison.winner:
             task = self._store.get(task.comparison.winner.task) or task
         return next((one.lender for one in reversed(task.attempts) if one.swarm == task.at), "")

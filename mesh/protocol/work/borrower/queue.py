@@ -1,7 +1,7 @@
 """The tasks that are waiting for an agent, grouped by the kind of agent that they need.
 
-The scheduler examines groups rather than individual tasks, so ten thousand tasks with the same requirements take no
-longer to examine than one.
+The scheduler examines groups rather than individual tasks, so its cost does not grow with the number of tasks that
+have the same requirements.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
 """Handles lenders' reports about the runs of this node's tasks: progress, output, effects, moves and results.
 
-Only a node that was given a run may report on it (`mesh.protocol.work.senders`). After a move, the previous lender
-may still deliver output and report effects as done. Everything else is accepted only from the run's current lender.
+Only a node to which a run was assigned may report on that run (`mesh.protocol.work.senders`). After a move, the
+previous lender may still deliver output and report effects as done. Everything else is accepted only from the run's
+current lender.
 """
 
 from __future__ import annotations
@@ -104,7 +105,7 @@ class Reports(Service):
         return task is not None and any((attempt.run, attempt.lender) == (run, peer) for attempt in task.attempts)
 
     def _held(self, peer: PeerId, run: str) -> tuple[Task, Attempt] | None:
-        """Return the run's fully loaded task and its attempt, or None unless `peer` is the run's latest lender."""
+        """Return the run's fully loaded task and its attempt. Return None if `peer` is not the latest lender."""
         found = self._store.get(task_of(run))
         task = None if found is None else self._store.whole(found)
         attempt = None if task is None else task.attempt_of(run)
@@ -160,8 +161,8 @@ class Reports(Service):
     def _book(self, task: Task, attempt: Attempt, usage: Usage, now: Instant, out: Outbox, *, works: bool) -> None:
         """Add a run's newly reported usage to the task, its ancestors and the ledger.
 
-        Pass `works=True` if the run is still in progress, to also reserve the next portion of the task's budget for
-        it.
+        Pass `works=True` if the run is still in progress. The next portion of the task's budget is then reserved for
+        the run.
         """
         more = usage - attempt.usage
         if not more.total:
@@ -183,9 +184,10 @@ class Reports(Service):
         self._ledger.borrowed(PeerId(attempt.lender), task.type, more, now, out)
 
     def _limit_tokens(self, task: Task, now: Instant, out: Outbox) -> None:
-        """Fail the task or an ancestor if it has reached a limit shared with its subtasks or change requests.
+        """Enforce the limits that a task shares with its subtasks and change requests.
 
-        The borrower must check this, because a lender can enforce a limit only for a single run.
+        The task and each of its ancestors are checked, and a task that has reached such a limit fails. The borrower
+        must do this, because a lender can enforce a limit only for a single run.
         """
         for one in (task, *self._store.ancestors(task)):
             budget, others = one.budget, "change requests" if one.requests else "subtasks"
@@ -211,7 +213,7 @@ class Reports(Service):
             self._tasks.waiters.changed(task, now, out)
 
     def _follow_dialogue(self, task: Task, now: Instant, out: Outbox) -> None:
-        """Record whether the agent waits for an answer, and whether the task is in plan mode."""
+        """Record whether the agent is waiting for an answer, and whether the task is in plan mode."""
         live = self._store.live(task)
         asked = live.question if task.state is TaskState.RUNNING else None
         task.set_waiting(asked is not None, self._context.wall_ms(now))
@@ -371,7 +373,7 @@ class Reports(Service):
             self._move_conversation(task, peer, now)
 
     def _expect_checkpoint(self, task: Task, peer: PeerId, moved: TaskMoved, now: Instant) -> None:
-        """Record that a run migrated to `peer` before the request to cancel it reached its lender.
+        """Record that a run migrated to `peer` before the previous lender received the run's cancellation.
 
         This allows the task to accept the run's last checkpoint from `peer`.
         """
@@ -384,7 +386,8 @@ class Reports(Service):
     def _move_conversation(self, turn: Task, to: PeerId, now: Instant) -> None:
         """Record that the conversation has moved to the lender `to`.
 
-        This updates `turn`, and also the conversation's newest turn unless that turn is running or done.
+        This updates `turn`. It also updates the conversation's newest turn, unless the newest turn is running or
+        done.
         """
         was = turn.keeper
         self._tasks.relocate(turn, to, now)
@@ -408,7 +411,7 @@ def _without(missing: list[bytes], result: TaskResult) -> TaskResult:
 
 
 def _readable(result: TaskResult) -> TaskResult:
-    """Return the result, converted to an error if its value is not valid JSON.
+    """Return the result unchanged, or an error result if its value is not valid JSON.
 
     API responses embed the value verbatim, so invalid JSON would corrupt them.
     """

@@ -1,4 +1,4 @@
-"""Handles REQUEST_REPORT, in which a project owner's node reports its revisions of a change and their cost.
+"""Handles REQUEST_REPORT messages, which report how a project owner's node revised a change, and at what cost.
 
 A revision updates the original task instead of creating a new one, so a change request keeps its task ID. Reports
 contain cumulative costs, and the task stores how much it has already been charged. A repeated or delayed report

@@ -1,14 +1,14 @@
 """Sends lease requests and waits for the answers.
 
-The node prefers its own agents, which it requests with the same messages as remote agents
-(`mesh.protocol.core.direct`). If none is free, it picks two random lenders that have a free agent, and asks the one
-with the better terms (cost first, then load). If that lender does not respond within 50 ms, a second lender is asked
-too.
+The node prefers local agents. Local and remote agents are requested with the same messages
+(`mesh.protocol.core.direct`). If no local agent is free, the node picks two random lenders that have a free agent,
+and asks the one with the better terms (cost first, then load). If that lender does not respond within 50 ms, a second
+lender is asked too.
 
 An open booking overrides this selection: only the booking's lender is asked.
 
-A lender that refused because all its agents were busy sends new offers as soon as one is free. Each request ends with
-exactly one notice, `Granted` or `Declined`.
+If a lender refuses because all its agents are busy, it sends new offers as soon as an agent is free. Each request
+ends with exactly one notice, `Granted` or `Declined`.
 """
 
 from __future__ import annotations

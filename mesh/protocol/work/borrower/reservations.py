@@ -50,7 +50,7 @@ class _Order:
 
 
 class Reservations(Service):
-    """Requests agents to hold without a task, and asks `Borrowing` to keep their leases."""
+    """Requests leases that are not tied to a task, and asks `Borrowing` to keep them."""
 
     def __init__(self, context: Context, offers: ReceivedOffers, borrowing: Borrowing) -> None:
         self._context = context
@@ -101,7 +101,7 @@ class Reservations(Service):
     def _declined(self, notice: Declined, now: Instant, out: Outbox) -> None:
         """Handle a lender's refusal. For a `zenmesh request` command, try the next lender.
 
-        A request for agents that the queens allocated is not retried here, but when new offers arrive.
+        If the request was for agents that the queens allocated, it is retried only when new offers arrive.
         """
         if notice.request.command is not None:
             order = self._orders.pop(notice.request.command)
@@ -182,7 +182,7 @@ class Reservations(Service):
         """Ask the next lender for the agents that are still needed.
 
         Once there are enough agents, or no lender is left to ask, reply to the client with the leases obtained.
-        If none was obtained and the request allows waiting, wait for a free agent instead.
+        If no lease was obtained and the request allows waiting, wait for a free agent instead.
         """
         wanted, missing = order.operation, order.operation.count - len(order.got)
         others = [(peer, offer) for peer, offer in self._offers.matching(order.want) if peer not in order.asked]
@@ -227,7 +227,8 @@ class Reservations(Service):
         elif borrowed.run:
             task = borrowed.run[:8]
             message = (
-                f"the lease is in use by task {task}: wait for it to finish, or run `zenmesh task cancel {task}`"
+                f"the lease is in use by task {task}: wait for the task to finish,"
+                f" or run `zenmesh task cancel {task}`"
             )
             outcome = Failure(kind=FailureKind.REJECTED, message=message, retry_after_s=1.0)
         else:

@@ -1,4 +1,4 @@
-"""Holds back a result until this node has verified that it resolves the task's merge conflicts.
+"""Verifies that a task's merge conflicts were resolved before this node accepts the task's result.
 
 The lender's report of success is not trusted, and the project's check command may miss a conflict marker. A result
 that still has a conflict counts as a failed attempt.
@@ -33,7 +33,7 @@ class Resolutions:
         self._judged: dict[str, tuple[Task, TaskResult, Take]] = {}
 
     def judge(self, task: Task, result: TaskResult, take: Take, now: Instant, out: Outbox) -> None:
-        """Check a fetched result for unresolved conflicts, then pass it to `take`, with an error if any remain."""
+        """Check a fetched result for conflicts, then pass it to `take`. Unresolved conflicts make it an error."""
         given = task.combination
         is_answer = not (task.ended or result.error or result.lost)
         if not (is_answer and given and given.conflicts and given.changes and task.files):

@@ -4,8 +4,8 @@ The record tracks whether the request's outcome is still in the user's inbox, an
 cancelled. The request's text, review and cost are stored in its task instead, so that a revision and its cost are
 saved in one write.
 
-A request normally has one task. It has more if the user amends it, or if the project's owner sends the change back
-from a node that runs an older version.
+A request normally has one task. It has several tasks if the user amends it, or if the project's owner sends the
+change back from a node that runs an older version.
 """
 
 from __future__ import annotations
@@ -128,8 +128,8 @@ class SentRequests(Service):
     def followed_by(self, key: str, out: Outbox) -> tuple[Proposed, ...]:
         """Return the change requests with this key that are accepted or awaiting review. Raises StoreError.
 
-        Requests awaiting review are included because the project's owner may have accepted one without this node
-        knowing yet.
+        Requests awaiting review are included because the project's owner may already have accepted a change, and this
+        node may not know yet.
         """
         self._adopt(out)
         turns = (turn for one in self._requests.values() if one.key == key for turn in self._turns(one.id))
@@ -140,7 +140,7 @@ class SentRequests(Service):
     # cancellation
 
     def cancel(self, task: Task, now: Instant, out: Outbox) -> bool:
-        """Cancel the change request that `task` belongs to, which can still be open after the task has ended.
+        """Cancel the change request that `task` belongs to. A request can remain open after its task has ended.
 
         Return False if the task is not part of a request. Raises Refused, for example if the request has ended.
         """
@@ -188,7 +188,7 @@ class SentRequests(Service):
         return request is not None and request.cancel is not None and turn.id in request.cancel.tasks
 
     def confirm(self, peer: PeerId, report: RequestReport, out: Outbox) -> None:
-        """Stop resending a cancellation if a report from the node `peer` shows that it was processed."""
+        """Stop resending a cancellation once a report shows that `peer` has processed the cancellation."""
         request = self._requests.get(report.request)
         if request is None or request.cancel is None or request.confirmed or request.owner != peer:
             return
@@ -209,7 +209,8 @@ class SentRequests(Service):
     def _on_requested(self, notice: ChangeRequested, now: Instant, out: Outbox) -> None:
         """Record a change request and add it to the user's inbox.
 
-        If it repeats an earlier request that failed or expired, remove the earlier request from the inbox.
+        If the new request repeats an earlier request that failed or expired, remove the earlier request from the
+        inbox.
         """
         task = notice.task
         self._renew(task, out)
@@ -248,7 +249,7 @@ class SentRequests(Service):
     def _use(self, tasks: Iterable[str], out: Outbox, told: Container[str] | None = None) -> None:
         """Remove the change requests of these tasks from the user's inbox, unless the requests are still open.
 
-        Pass `told` when the outcomes were delivered to an agent: it contains the IDs of the delivered outcomes. A
+        If outcomes were delivered to an agent, pass their IDs as `told`. A
         request with an outcome that is not in `told` stays in the inbox.
         """
 

@@ -1,4 +1,4 @@
-"""Asks the lender that will run the next turn to pre-start its agent while the user is typing.
+"""While the user is typing, asks the next turn's lender to pre-start an agent.
 
 The request reveals only the agent type to the lender.
 """
@@ -81,8 +81,8 @@ class StandbyRequests(Service):
     def _cheapest(self, want: Requirements) -> PeerId | None:
         """Choose one of the cheapest lenders with a free agent.
 
-        Pre-starting an agent at a more expensive lender would be pointless, because the task would go to a cheaper
-        one.
+        Pre-starting an agent at a more expensive lender would be pointless, because the task would be sent to a
+        cheaper lender.
         """
         costs = [offer.cost_milli for offer in self._offers.candidates(want).values() if offer.free]
         return self._offers.choose(want._replace(budget_milli=min(costs))) if costs else None

@@ -1,7 +1,7 @@
 """The inputs of a plan step. Rerunning a plan reuses a step's task only if all its inputs are unchanged.
 
-The step's key is used to find the earlier task. It is a hash of the inputs that a task does not store in their
-original form. The remaining inputs are compared with the stored task's fields.
+The earlier task is looked up by the step's key. Some inputs are not stored in the task in their original form, so the
+key is a hash of those inputs. The remaining inputs are compared with the stored task's fields.
 
 Limits do not count as inputs, because they can stop a task but cannot change its result.
 """

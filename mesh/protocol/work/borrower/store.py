@@ -1,10 +1,10 @@
-"""Stores tasks and their once-only effects: first in memory and the journal, then in the archive once they end.
+"""Stores tasks and their once-only effects. A task is in memory and the journal until it ends, then in the archive.
 
     TASK record ──it ends──► WriteArchive ──ArchiveWritten──► ARCHIVED record, and out of memory
 
-The journal is authoritative until the archive acknowledges the write. After a crash in between, the write is
-repeated. Every read checks memory first, so callers need not know where a task is. A damaged archive raises
-StoreError.
+The journal is authoritative until the archive acknowledges the write. If the node crashes before the acknowledgement,
+the write is repeated. Every read checks memory first, so callers need not know where a task is. A damaged archive
+raises StoreError.
 """
 
 from __future__ import annotations
@@ -200,8 +200,8 @@ class TaskStore(Service):
     def load_in_memory(self) -> tuple[int, int]:
         """Return the number of waiting tasks, and the size in bytes of the task data in memory.
 
-        Queued tasks count as waiting. While archive writes are failing, so do ended tasks that have not been
-        archived.
+        Queued tasks count as waiting. While archive writes are failing, ended tasks that have not been archived also
+        count as waiting.
         """
         return self._states[TaskState.QUEUED] + (len(self._unarchived) if self._error else 0), self._bytes
 
@@ -220,7 +220,7 @@ class TaskStore(Service):
         )
 
     def active(self, id_: str) -> Task | None:
-        """Return the task if it has not ended. Never reads the archive."""
+        """Return the task, or None if it is unknown or has ended. Never reads the archive."""
         task = self._tasks.get(id_)
         return None if task is None or task.ended else task
 
@@ -336,7 +336,7 @@ class TaskStore(Service):
         return True
 
     def roots(self, now: Instant) -> list[bytes]:
-        """Return all directories that tasks still need."""
+        """Return the root hashes of all directories that tasks still need."""
         wall_ms, archive = self._context.wall_ms(now), self._archive
         archived = [] if archive is None else archive.roots(wall_ms - KEEP_FILES_MS, wall_ms - KEEP_LAST_WORK_MS)
         arriving = [root for live in self._live.values() for root in live.fetching]
@@ -403,7 +403,7 @@ class TaskStore(Service):
             self._when_saved.append(then)
 
     def commit(self, now: Instant, out: Outbox) -> None:
-        """Write all changed tasks with one sync. Call this before reporting any change."""
+        """Write all changed tasks to disk with a single fsync. Call this before reporting any change."""
         self._context.timers.cancel("save tasks")
         for task in self._unsaved.values():
             out.persist(RecordKind.TASK, cbor.encode_struct(task))
@@ -524,7 +524,7 @@ class TaskStore(Service):
             self._write(now, out)
 
     def _hand_over(self, order: WriteArchive, written: ArchiveWritten, out: Outbox) -> None:
-        """Drop the archived tasks from memory, unless they changed during the write."""
+        """Drop the newly archived tasks from memory, except those that changed during the archive write."""
         self._totals = written.totals
         self._context.counters["results_evicted"] += written.evicted
         removed = [search.prefix for search in order.remove if search.prefix and search.prefix in self._unarchived]
@@ -564,8 +564,8 @@ class TaskStore(Service):
 def _decoded(decoder: msgpack.Decoder[_Part], data: bytes, with_id: bytes) -> _Part:
     """Decode the head or body of an archived task.
 
-    Raises CorruptLog on failure. `with_id` is raw data that is searched for the task's ID, to name the task in the
-    error message.
+    Raises CorruptLog on failure. `with_id` is raw data that contains the task's ID. It is used only to name the task
+    in the error message.
     """
     try:
         return decoder.decode(data)

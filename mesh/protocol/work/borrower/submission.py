@@ -117,8 +117,8 @@ class Submission(Service):
     def next_turn(self, last: Task, remarks: Sequence[Remark], plan: bool, now: Instant, out: Outbox) -> Task:
         """Queue the turn that follows `last`, with the first steering message as its prompt. Raises Refused.
 
-        The new turn inherits the files and limits of `last`. It also starts from the agent's changes in `last`,
-        because no client is involved that could merge them with the user's edits.
+        The new turn inherits the files and limits of `last`. The new turn also starts from the changes that the agent
+        made in `last`. Those changes are not merged with the user's edits, because no client is involved.
         """
         origin, short = self._tasks.origin(last), last.id[:8]
         saved = origin.result_files is None or (origin.checkpoint and origin.checkpoint.changes)
@@ -172,7 +172,7 @@ class Submission(Service):
         return task
 
     def request(self, options: TaskSubmit, project: str, requester: Task | None, now: Instant, out: Outbox) -> Task:
-        """Queue a change request to a project. It stays queued while the owner is offline. Raises Refused."""
+        """Queue a change request to a project. The task stays queued while the owner is offline. Raises Refused."""
         task = self._task(self._draft(options, None, now), TaskItem(data=options.data, key=options.key), None)
         task.requested, task.works_on, task.conversation = project, True, task.id
         task.reuses_key = self._store.with_key(task.key) is not None
@@ -198,7 +198,8 @@ class Submission(Service):
     ) -> tuple[list[Task], list[Task]]:
         """Build the tasks for a plan without queueing them. Raises Refused.
 
-        Returns two lists: the task for each step, and the subset that is new rather than reused from an earlier run.
+        Returns two lists. The first contains the task for each step. The second contains only the new tasks, and
+        omits those reused from an earlier run.
         """
         tasks: dict[str, Task] = {}
         new, faults = list[Task](), dict[str, str]()
@@ -400,9 +401,9 @@ class Submission(Service):
     def _protect_open_agents(self, subtask: Task, parent: Task) -> None:
         """Raise Refused if a subtask could let a lender read this node's files through a local agent.
 
-        The check covers local agents that run outside the closed sandbox. A subtask may use such an agent only if the
-        agent's pool is lent to the lenders of all its ancestor tasks, or if the user named this swarm with `--to` on
-        the top-level task.
+        The check covers local agents that run outside the closed sandbox. A subtask may use such an agent only if
+        every lender that runs one of the subtask's ancestors may itself borrow the agent. The user can override this
+        by specifying this swarm with `--to` on the top-level task.
         """
         ancestors, me = [parent, *self._store.ancestors(parent)], self._context.me
         if me.swarm in ancestors[-1].swarms or not subtask.admits(me.swarm):
@@ -482,7 +483,7 @@ class Submission(Service):
         self._note_offers(tasks, want)
 
     def _check_names(self, options: TaskOptions, task: Task) -> None:
-        """Raise Refused unless this node is the queen and the request's swarms and lease exist."""
+        """Raise Refused if this node is not the queen, or if the request specifies an unknown swarm or lease."""
         if self._context.me.peer in self._context.successors():
             why = "NotLeader: another node took over as queen: submit the task on that node"
             raise Refused(FailureKind.REJECTED, Coded(Code.NOT_QUEEN, why))
@@ -503,7 +504,7 @@ class Submission(Service):
             raise Refused(FailureKind.REJECTED, unmet)
 
     def _note_offers(self, tasks: Sequence[Task], want: Requirements) -> None:
-        """Add a warning to each new task if the matching agents lack a feature or permission that it uses.
+        """Add a warning to each new task that uses a feature or permission that the matching agents do not support.
 
         Also start a conversation for a standalone task that asks about or changes a lender's project, so that a chat
         can follow the task while it is queued.
@@ -520,7 +521,7 @@ class Submission(Service):
             task.warn(Code.SETTINGS_NOTE, unused)
 
     def _find_conversation(self, task: Task, now: Instant) -> None:
-        """Set a new turn's lender and starting checkpoint from the turn that it continues. Raises Refused."""
+        """Copy the lender and the starting checkpoint from the previous turn to a new turn. Raises Refused."""
         last = self._answers.find(task.continues)
         if last.copied and self._context.backup() is not None:
             why = "NotLeader: this node is a backup: continue the conversation on the queen's node"
@@ -554,7 +555,7 @@ class Submission(Service):
 
 
 def subtask_keys(parent: Task) -> str:
-    """Return the key prefix for a task's subtasks. It is unique to the task, and the same for all of its attempts."""
+    """Return the key prefix for a task's subtasks. The prefix is unique per task and stable across attempts."""
     return f"{sha256(parent.key.encode())[:16].hex()}/"
 
 
@@ -578,14 +579,14 @@ def _check_is_last(last: Task, later: Sequence[Task]) -> None:
 
 
 def _warn_of_lost_work(task: Task, last: Task, skipped: Sequence[Task]) -> None:
-    """Warn if a new turn will start without the work done by a skipped turn, or without any conversation history."""
+    """Warn if a new turn will lack the work of a skipped turn, or will have no conversation history."""
     if task.turn.has_history:
         for other in skipped:
             if other.turn.has_history and other.checkpoint not in (other.began_with, task.checkpoint):
                 short = other.id[:8]
                 why = (
                     f"this turn starts without the work of the later task {short}: use --continue {short} to include"
-                    " it"
+                    " that work"
                 )
                 task.warn(Code.LATER_WORK, why)
                 return

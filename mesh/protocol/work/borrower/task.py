@@ -293,7 +293,7 @@ class Task(Struct, array_like=True, kw_only=True):
         return [*old, *(Coded(one.code, one.text) for one in self.noted)]
 
     def warn(self, code: Code, text: str) -> None:
-        """Store a warning, replacing any earlier one with this code. Does nothing if the text is empty."""
+        """Store a warning, replacing any earlier warning with the same code. Does nothing if the text is empty."""
         if text:
             self.withdraw_warning(code)
             self.noted += (TaskWarning(code.value, str(text)),)
@@ -315,9 +315,9 @@ class Task(Struct, array_like=True, kw_only=True):
     def may_spend(self) -> bool:
         """True if this change request's task may still incur costs.
 
-        An open task can always incur costs. A failed or cancelled task that allows revisions can too, until its last
-        run reports its final usage. This is because the project owner's node may keep revising the change until it
-        learns that the task has ended.
+        An open task can always incur costs. If the task allows revisions, it can also incur costs after it fails or
+        is cancelled, until the lender reports the last run's final usage. The project owner's node may keep revising
+        the change until that node learns that the task has ended.
         """
         is_unreported = self.state is not TaskState.DONE and any(one.run == self.run for one in self.reserved)
         return self.is_open or (is_unreported and self._revisions > 0)
@@ -406,8 +406,8 @@ class Task(Struct, array_like=True, kw_only=True):
     def left_ms(self, wall_ms: int) -> int:
         """Return the time until the task's deadline, in milliseconds.
 
-        If `wall_ms` is earlier than the submission time because the clock was set back, the submission time is used
-        instead. This limits how far a clock change can extend the deadline.
+        If the clock was set back, `wall_ms` may be earlier than the submission time. In that case, the submission
+        time is used as the current time. This limits how far a clock change can extend the deadline.
         """
         assert self.deadline_ms is not None, "the task must have a deadline"
         return self.deadline_ms + self._waited_ms(wall_ms) - max(wall_ms, self.submitted_ms)
@@ -458,7 +458,7 @@ class Task(Struct, array_like=True, kw_only=True):
             self.attempts[-1].cause_code = code_in(cause)
 
     def close(self, error: str, wall_ms: int) -> None:
-        """Record that the task has ended, and drop the fields that only another run would need."""
+        """Record that the task has ended, and clear the fields that are needed only to run it again."""
         self.leave(error or self.state.lower(), self.finished_ms or wall_ms)
         self.error = str(error)
         self.error_code = code_in(error)
@@ -472,7 +472,7 @@ class Task(Struct, array_like=True, kw_only=True):
         self.news = b""
 
     def describe(self) -> None:
-        """Compute the task's summary and digest, which remain available after the input is dropped."""
+        """Compute the task's summary and digest. Both are kept after the task's input is discarded."""
         self.summary = self.input[: 4 * SUMMARY].decode(errors="replace")[:SUMMARY]
         self.digest = sha256(cbor.encode([self.type, self.raw, self.input, self.input_files, self.continues]))[:8]
 

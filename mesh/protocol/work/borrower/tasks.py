@@ -98,8 +98,8 @@ NO_SETTINGS = (
     "command not found in the sandbox: {}. This project has no settings: run `zenmesh project init` to generate them"
 )
 NOT_FOLLOWED = (
-    "the agent will not see changes requested earlier in this conversation until the owner merges them. To include"
-    f" them as soon as they are accepted, the owner needs {needed_for(Feature.REQUESTS)}"
+    "the agent will not see changes requested earlier in this conversation until the owner merges them. To make"
+    f" changes visible as soon as they are accepted, the owner needs {needed_for(Feature.REQUESTS)}"
 )
 RESTORED = Coded(
     Code.RESTORED,
@@ -135,7 +135,7 @@ class Tasks(Service):
         files.keep_found("tasks", store.roots)
 
     def restore(self, kind: RecordKind, body: bytes) -> bool:
-        """Handle a RESTORED journal record, which indicates that this node's data was restored from a backup.
+        """Handle a RESTORED journal record. This record indicates that the node's data was restored from a backup.
 
         All tasks that were open at that point are marked as restored. Such a task still accepts a result from an
         earlier run, but is never run again.
@@ -146,7 +146,7 @@ class Tasks(Service):
         return kind is RecordKind.RESTORED
 
     def begin(self, now: Instant, out: Outbox) -> None:
-        """At startup, requeue the queued tasks and ask the lenders about the running ones.
+        """At startup, rebuild the task queue and ask the lenders for the status of the running tasks.
 
         A running task continues if its lender confirms the run within one lease period.
         """
@@ -163,7 +163,7 @@ class Tasks(Service):
         self._plan_look(now)
 
     def linked(self, link: Link, now: Instant, out: Outbox) -> None:
-        """Resume the abandoned runs at a lender that has reconnected, before their tasks restart elsewhere."""
+        """When a lender reconnects, resume its abandoned runs before their tasks are restarted at another lender."""
         for task in list(self._cut_off.values()):
             borrowed = self.borrowing.find(task.on)
             if borrowed is not None and borrowed.lender != task.lender:
@@ -232,8 +232,8 @@ class Tasks(Service):
     def checkpoint_came(self, task: Task, now: Instant, out: Outbox) -> None:
         """Save a task after one of its checkpoints has arrived.
 
-        If the task is queued for a retry, or its next turn is queued, that run will start from the new checkpoint. It
-        may run at a different lender.
+        If a retry of the task or its next turn is queued, the queued run will start from the new checkpoint. The
+        checkpoint may allow that run to use a different lender.
         """
         self._save(task, now, out)
         self._regroup(task, now)
@@ -306,7 +306,7 @@ class Tasks(Service):
             self._context.timers.set(("queue", task.id), now + WAIT_FOR_OTHERS, again)
 
     def _regroup(self, task: Task, now: Instant) -> None:
-        """Requeue a queued task, because it may now need a different lender."""
+        """Move a queued task to the appropriate queue group, because the task may now need a different lender."""
         if self.queue.group_of(task) is not None:
             self._enqueue(task, now)
 
@@ -354,7 +354,7 @@ class Tasks(Service):
         return Allowance(parent.budget.tokens_left, parent.budget.micro_usd_left).after(sum(held, NO_USAGE))
 
     def release(self, task: Task, run: str, now: Instant, out: Outbox) -> None:
-        """Release the reservation of a run whose lender has reported its final usage."""
+        """Release the budget reserved for a run, after the lender has reported the run's final usage."""
         waited = task.state is TaskState.QUEUED and task.budget.is_all_reserved
         if task.budget.release(run):
             self._store.save(task, now)
@@ -370,8 +370,8 @@ class Tasks(Service):
         Budget that is still reserved for the attempt is copied to the best-of task, because plans and later turns do
         not look at individual attempts.
 
-        `more` is added to the best-of task's usage only if that task has ended. An active best-of task already counts
-        it as subtask usage.
+        `more` is added to the best-of task's usage only if that task has ended. While the best-of task is active,
+        `more` is already counted as subtask usage.
         """
         if not (attempt.is_attempt and attempt.ended):
             return
@@ -430,7 +430,7 @@ class Tasks(Service):
             self.waiters.many_changed(now, out)
 
     def _remedy(self, want: Requirements) -> str:
-        """Return a hint for a user whose task is waiting because their other tasks occupy the matching coding agents.
+        """Return a hint for when a task is waiting because the user's other tasks occupy the matching coding agents.
 
         Return "" if none of this node's tasks is running on a matching agent.
         """
@@ -450,7 +450,7 @@ class Tasks(Service):
             self._context.timers.set("tasks", now + LOOK_AGAIN, self._look)
 
     def _look(self, now: Instant, out: Outbox) -> None:
-        """Fail queued tasks that can never start. Request agents again for the rest, in case a message was lost."""
+        """Fail queued tasks that can never start. Repeat the other tasks' lease requests, in case any were lost."""
         # A node that is not on the chain yet cannot determine which members have left.
         if self._context.chain.member_state(self._context.me.swarm) is not None:
             for group in self.queue.groups():
@@ -665,7 +665,7 @@ class Tasks(Service):
             self.terminate(task, TaskState.FAILED, Coded(Code.CONVERSATION_LOST, why), now, out)
 
     def relocate(self, task: Task, lender: PeerId, now: Instant) -> None:
-        """Record that a task's conversation has moved between two turns. The task must be fully loaded."""
+        """Record that a conversation migrated while no turn was running. `task` must be fully loaded."""
         task.keeper = lender
         self._store.save(task, now)
         if self.queue.group_of(task) is not None:
@@ -770,7 +770,7 @@ class Tasks(Service):
     def _gets_project_tools(self, task: Task, lender: PeerId, now: Instant) -> bool:
         """Return True if the agent should be given the tools for contacting other projects.
 
-        The agent gets them if the task has permission to send questions to a project, or if a user is attached who
+        The tools are provided if the task has permission to send questions to a project, or if a user is attached who
         can approve such questions. Once a turn has the tools, later turns keep them.
         """
         if not (self._offers.coding_agent(lender, task.type) and self._direct.knows(lender, Feature.PROJECTS)):
@@ -797,8 +797,8 @@ class Tasks(Service):
     def _resume(self, task: Task, now: Instant, out: Outbox) -> None:
         """Set a task back to RUNNING after the lender of its abandoned run has reconnected.
 
-        The abandoned run no longer counts towards MAX_LOST. It is counted again if the lender then reports it as
-        lost.
+        The abandoned run no longer counts towards MAX_LOST. The run counts again if the lender then reports that it
+        was lost.
         """
         self._step(task, TaskState.RUNNING, out, swarm=task.at, why="the lender reconnected")
         task.lost = max(0, task.lost - NODE_LOST)
@@ -983,7 +983,7 @@ class Tasks(Service):
         return max(half, min(retry_after_s * SECOND, LONGEST_RETRY_AFTER)) + self._context.rng.randbelow(half)
 
     def _free(self, borrowed: BorrowedLease, run: str, result: TaskResult | None, now: Instant, out: Outbox) -> None:
-        """Reuse the lease of an ended run for the next task, or release the lease.
+        """After a run ends, reuse its lease for the next task, or release the lease.
 
         `result` is None if the run was cancelled and its agent is still stopping.
         """

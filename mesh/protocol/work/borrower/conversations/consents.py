@@ -42,7 +42,7 @@ class Consents:
         self._tasks = tasks
 
     def given(self, task: Task, subject: str) -> bool | None:
-        """Return the user's answer about `subject`, or None if there is none."""
+        """Return the user's answer to the question about `subject`, or None if the user has not answered."""
         return dict(task.consents).get(_id_of(subject))
 
     def can_ask(self, task: Task, now: Instant) -> bool:

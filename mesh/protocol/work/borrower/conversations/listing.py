@@ -95,8 +95,8 @@ class ConversationList(Service):
     def _newest(self, operation: ListConversations) -> Iterator[list[Task]]:
         """Yield each conversation as a list of its turns, newest conversation first.
 
-        Conversations are found by searching for their last turns. An archived turn can still match that search after
-        a newer turn was added, so such matches are skipped to avoid listing a conversation twice.
+        This searches for the last turn of each conversation. The search can also return an archived turn that is no
+        longer the last. Such a turn is skipped, so that no conversation is listed twice.
         """
         before = operation.before
         while found := self._store.search(Search(last_turn=True, origin=operation.origin, before=before), PAGE):
@@ -150,7 +150,8 @@ class ConversationList(Service):
     def _turns(self, id_: str) -> list[Task]:
         """Return a conversation's turns, oldest first.
 
-        The first turn is also looked up by its task ID, because older versions did not store a conversation ID in it.
+        The first turn is also looked up by its task ID, because older versions did not store a conversation ID in the
+        first turn.
         """
         turns = self._store.search(Search(conversation=id_), MAX_TURNS)[::-1]
         first = self._store.get(id_) if turns and turns[0].id != id_ else None

@@ -47,7 +47,7 @@ def last_turn(store: TaskStore, request: Task) -> Task:
 
 
 def outcome_of(request: Task, turn: Task) -> dict[str, str]:
-    """Summarise a change request's outcome as of `turn`, whose output must already be loaded."""
+    """Summarise a change request's outcome as of `turn`. The turn's output must already be loaded."""
     review, is_done = turn.review, turn.state is TaskState.DONE
     without_review = "unchanged" if is_done else turn.state.value.lower()
     details = {
@@ -65,9 +65,9 @@ def outcome_of(request: Task, turn: Task) -> dict[str, str]:
 
 
 def add_request_outcomes(task: Task, earlier: Sequence[Task], store: TaskStore) -> None:
-    """Add the outcomes of the conversation's change requests to a new turn, unless the agent already knows them.
+    """Add any change request outcomes that the conversation's agent has not yet seen to a new turn.
 
-    `earlier` contains the conversation's previous turns, newest first. An outcome counts as known only if it was
+    `earlier` contains the conversation's previous turns, newest first. An outcome counts as seen only if it was
     included in a turn that succeeded. After the conversation is rewound, all outcomes are included again. Raises
     StoreError.
     """

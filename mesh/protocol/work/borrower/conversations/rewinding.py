@@ -1,8 +1,8 @@
 """Rewinds a conversation to the end of an earlier turn.
 
-The node adds a placeholder turn, which no agent runs. The placeholder continues the earlier turn and reuses that
-turn's files and checkpoint. The next turn therefore resumes from the earlier state, whichever client sends it. The
-skipped turns are not modified.
+The node appends a placeholder turn without running an agent. The placeholder reuses the earlier turn's files and
+checkpoint, and is recorded as continuing that turn. The next turn therefore resumes from the earlier state, whichever
+client sends it. The skipped turns are not modified.
 """
 
 from __future__ import annotations

@@ -3,13 +3,13 @@
     task/say ──► a `Remark` in the task, on disk ──TASK, TASK_STEER──► the agent ──TASK_RESULT──► delivered
                         └──► or the next turn
 
-A steering message is part of its task. Every attempt, and every lender after a move, receives all of them. The agent
-records their IDs in its history, so the model sees each one once, whichever checkpoint it starts from. The final
-result lists the delivered messages. Undelivered messages start the next turn if the task succeeds, and are dropped
-otherwise.
+Steering messages are stored in the task. All of them are sent with every attempt, and to the new lender after a
+migration. The agent records the message IDs in its history, so the model sees each message once, regardless of the
+checkpoint that the agent starts from. The final result lists the delivered messages. Undelivered messages start the
+next turn if the task succeeds, and are dropped otherwise.
 
-An answer is a steering message with its question's ID. It repeats the question, in case the agent is no longer
-waiting.
+An answer is a steering message that has the same ID as the question. The answer quotes the question, in case the
+agent is no longer waiting.
 """
 
 from __future__ import annotations
@@ -65,7 +65,7 @@ REJECTED = "The plan is not approved. Do not change anything yet."
 
 
 class Steering(Service):
-    """Delivers steering messages to the running agent, or starts the next turn with them if the task has ended."""
+    """Delivers steering messages to the running agent. If the task has ended, the messages start a new turn."""
 
     def __init__(
         self,
@@ -186,7 +186,7 @@ class Steering(Service):
         return self._store.search(Search(conversation=task.conversation or task.id), RECENT_TURNS) or [task]
 
     def _take(self, turn: Task, remark: Remark, plan: bool, now: Instant, out: Outbox) -> Task:
-        """Add a steering message to the last turn, or start the next turn with it. Raises Refused."""
+        """Add a steering message to the last turn, or use the message to start a new turn. Raises Refused."""
         if turn.ended:
             turn = self._submission.next_turn(turn, [remark], plan, now, out)
             self._tasks.may_begin(now, out)
@@ -206,9 +206,9 @@ class Steering(Service):
         """Raise Refused if the steering message exceeds a limit, or if the task's agent cannot receive it."""
         short, size = task.id[:8], sum(len(cbor.encode_struct(one)) for one in (*task.remarks, remark))
         room = MAX_VALUE - len(task.input + task.news) - (len(cbor.encode_struct(task.chat)) if task.chat else 0)
-        later = f"wait for it to finish, then use `zenmesh task submit --continue {short}`"
+        later = f"wait for the task to finish, then use `zenmesh task submit --continue {short}`"
         if blocked := self._why_blocked(task):
-            cancel = f"run `zenmesh task cancel {short}` to cancel it"
+            cancel = f"run `zenmesh task cancel {short}` to cancel the task"
             raise Refused(
                 FailureKind.REJECTED, f"{blocked}, so no more messages can be sent to task {short}: {cancel}"
             )

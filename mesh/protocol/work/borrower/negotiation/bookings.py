@@ -1,8 +1,8 @@
 """Stores this swarm's bookings. Each booking is persisted before it is reported to the user.
 
 The lender's list of bookings is authoritative for when a booking starts and whether it is still valid. If the lender
-lists a booking that this node has no record of, this node releases it. That happens if the booking was released while
-the lender was offline, or was confirmed too late.
+lists a booking that this node has no record of, this node releases the booking. That happens if the booking was
+released while the lender was offline, or was confirmed too late.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ WITHHELD = "the lender is draining and will not provide agents until it resumes"
 
 
 class HeldBookings(Service):
-    """Stores bookings until their time windows end. `Borrowing` requests their agents."""
+    """Stores bookings until their time windows end. `Borrowing` requests the booked agents."""
 
     name = "bookings"
 
@@ -103,7 +103,7 @@ class HeldBookings(Service):
         out.notify(AgentsMayBeFree())
 
     def _release(self, operation: ReleaseBooking, now: Instant, out: Outbox) -> Outcome:
-        """Release a booking. If its lender is offline, the lender is told when it reconnects."""
+        """Release a booking. An offline lender is notified when it reconnects."""
         found = [one for one in self._bookings.values() if one.id.hex().startswith(operation.booking)]
         if len(found) != 1:
             message = f"{'multiple bookings match' if found else 'no booking matches'} the ID {operation.booking}"

@@ -1,4 +1,4 @@
-"""Estimates when a lender will have an agent for this node, from bookings and from recent refusals."""
+"""Uses bookings and recent refusals to estimate when a lender will have an agent for this node."""
 
 from __future__ import annotations
 

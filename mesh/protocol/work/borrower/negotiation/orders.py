@@ -2,8 +2,8 @@
 
     ask each lender ──all have answered──► ask the best again, binding ──booked, or taken meanwhile──► the next best
 
-An offer reserves nothing, so the other lenders need no notification. Offers that start in time are ranked by most
-agents, then longest window, lowest cost and earliest start.
+An offer reserves nothing, so lenders whose offers were not chosen need no notification. Offers that start early
+enough are ranked by most agents, then longest window, lowest cost and earliest start.
 """
 
 from __future__ import annotations

@@ -38,8 +38,8 @@ class WaitingTasks(Service):
     def chain_grew(self, now: Instant, out: Outbox) -> None:
         """Update task priorities after the queens have voted on the priority of a lease.
 
-        The lease's priority applies to the tasks that run on the lease or wait for it, except for tasks whose
-        priority was set by a separate vote.
+        Tasks that are running on the lease or waiting for it inherit the lease's priority. A task whose priority was
+        set by a separate vote keeps that priority.
         """
         chain, queue = self._context.chain, self._tasks.queue
         if (decided := chain.standing.priorities) is self._decided:

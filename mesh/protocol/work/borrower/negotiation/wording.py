@@ -15,11 +15,11 @@ def offer_text(window: Window, starts_in_ms: int) -> str:
 
 
 def yield_text(promised_ms: int) -> str:
-    """Return the warning that a run may be restarted when another swarm's booking of its agent begins."""
+    """Return a warning that the run may be restarted because another swarm has booked the agent."""
     span = span_text(promised_ms)
     return (
-        f"another swarm has booked the agent: if this attempt takes longer than {span}, it may be restarted to free"
-        " the agent"
+        f"another swarm has booked the agent: if this attempt takes longer than {span}, the task may be restarted to"
+        " free the agent"
     )
 
 

@@ -1,10 +1,10 @@
-"""Handles calls from a running task: shared memory under one prefix, subtasks, and other projects.
+"""Handles a running task's calls to access shared memory, manage subtasks and contact other projects.
 
     TASK_CALL ──► ExecuteCall ──the control API parses it──► ForTask ──its Reply──► CallExecuted ──► CALL_ANSWER
 
-The control API validates a call's fields as it does for a local request. The call then returns to this service as
-`ForTask`, and is checked against the task's permissions. A call acts on behalf of the borrower, and is accepted only
-from the task's current run.
+A task may access only the shared memory keys under one prefix. The control API validates a call's fields as it does
+for a local request. The call then returns to this service as `ForTask`, and is checked against the task's
+permissions. A call acts on behalf of the borrower, and is accepted only from the task's current run.
 """
 
 from __future__ import annotations
@@ -192,7 +192,7 @@ class Calls(Service):
         self._deadlocks.watch(request_id, task, now)
 
     def _check_subtasks(self, parent: Task, *ids: str) -> None:
-        """Raise Refused unless all IDs are subtasks of `parent`.
+        """Raise Refused unless every ID refers to a subtask of `parent`.
 
         An unknown ID and the ID of an unrelated task produce the same error.
         """

@@ -2,7 +2,7 @@
 
 The search starts with all tasks that are blocked in a call, and repeatedly drops each task whose wait can still end.
 Any tasks that remain are deadlocked. To break the deadlock, the node fails the queued subtasks of the newest
-deadlocked task. That task then receives an error, and the others can continue.
+deadlocked task. That task then receives an error, and the other tasks can continue.
 
 This node sees only its own tasks, so it cannot detect a deadlock among the tasks of several borrowers.
 """
@@ -35,7 +35,7 @@ class Deadlocks:
     def watch(self, request_id: int, parent: Task, now: Instant) -> None:
         """Start checking for deadlocks that involve this call from `parent`.
 
-        Does nothing unless it waits for subtasks.
+        Does nothing unless the call is waiting for subtasks.
         """
         if self._tasks.waiters.awaited(request_id):
             if not self._waiting:

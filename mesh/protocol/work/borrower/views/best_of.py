@@ -1,4 +1,4 @@
-"""A task that runs several attempts and picks the best. Each attempt is a separate task."""
+"""A best-of task, which runs several attempts and picks the best result. Each attempt is a separate task."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ class BestOf:
         return None if comparison is None else comparison.start
 
     def become_attempt(self, parent: Record, number: int, lender: str) -> None:
-        """Turn this task, a copy of the best-of task `parent`, into an attempt that prefers to run at `lender`."""
+        """Convert this copy of the best-of task `parent` into an attempt. `lender` is its preferred lender."""
         task = self._task
         task.name = f"{parent.name[:50]} attempt {number}".strip()
         task.parent = parent.id

@@ -1,4 +1,4 @@
-"""A task's budget: its limits, what it has spent, and what is reserved for runs that have not reported."""
+"""A task's budget: its limits, what it has spent, and what is reserved for usage that is not yet reported."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from zenmesh.codes import Code, Coded
 
 
 class Reservation(Struct, frozen=True, array_like=True):
-    """An amount that a run may spend but has not reported. It is held until the run reports its final usage.
+    """Budget set aside for spending that a run has not reported yet. The run's final usage report releases it.
 
     A turn also has a reservation for each change request that it has made. In that case, `run` is the ID of the
     request's task.
@@ -33,7 +33,7 @@ class Reservation(Struct, frozen=True, array_like=True):
 
 
 class ConversationLimit(Struct, frozen=True, array_like=True):
-    """The spending limit for a whole conversation, and how much of it earlier turns have used."""
+    """The spending limit for a whole conversation, and the amount that earlier turns have used."""
 
     micro_usd: Natural
     spent: Natural = 0
@@ -130,7 +130,7 @@ class Budget:
 
     @property
     def is_bound_by_conversation(self) -> bool:
-        """True if the dollar amount that the task may still spend is determined by the conversation's limit."""
+        """True if the conversation's dollar limit, rather than the task's, determines how much the task may spend."""
         return self._conversation_left is not None and self._conversation_left == self.micro_usd_left
 
     def warnings(self) -> Iterator[Coded]:
@@ -156,7 +156,7 @@ class Budget:
 
     @property
     def is_all_reserved(self) -> bool:
-        """True if the whole remaining budget is reserved, so a new run must wait for an earlier run to report."""
+        """True if all remaining budget is reserved. A new run must then wait for an earlier run's usage report."""
         if not self._task.reserved or self.used_up:
             return False
         return self.free.tokens == 0 or self.free.micro_usd == 0
@@ -208,7 +208,7 @@ class Budget:
         return self._task.reserved != before
 
     def hold_for(self, request: Record, *, is_open: bool) -> bool:
-        """Reserve, in this turn's budget, the full amount that the change request `request` may still spend.
+        """Reserve enough of this turn's budget to cover everything that a change request may still spend.
 
         Return True if the reservation changed.
         """
@@ -220,7 +220,7 @@ class Budget:
 
     @property
     def _held(self) -> list[Reservation]:
-        """The reservations of all runs except the currently running one."""
+        """The reservations of all runs except the run that is in progress."""
         task = self._task
         working = task.run if task.state is TaskState.RUNNING else None
         return [one for one in task.reserved if one.run != working]
@@ -260,8 +260,7 @@ class Budget:
         self._task.conversation_limit = replace(limit, spent=spent)
 
     def count_removed(self, turns: Sequence[Record], removed: Container[str]) -> None:
-        """Update this turn's record of what the conversation's other turns have spent, before some of them are
-        removed.
+        """Record the conversation's spending in this turn, so that the total survives the removal of other turns.
 
         Amounts reserved for the `removed` turns are counted as spent, because their actual usage can no longer be
         recorded.

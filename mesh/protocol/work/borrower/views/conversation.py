@@ -85,9 +85,7 @@ class Turn:
 
     @property
     def may_be_unheard(self) -> bool:
-        """True if this chat turn failed or was cancelled before using any tokens, so no model has answered its
-        prompt.
-        """
+        """True if no model answered this chat turn, because the turn failed or was cancelled before using tokens."""
         task = self._task
         return bool(task.checks) and task.state in (TaskState.FAILED, TaskState.CANCELLED) and not task.usage.total
 
@@ -114,7 +112,7 @@ class Turn:
         return last.run == run and last.lender == lender and number > last.checkpoint
 
     def keep_checkpoint(self, new: Checkpoint, number: int, *, lender_has_history: bool = False) -> None:
-        """Store a checkpoint whose directories have arrived. Fill its missing parts from the previous checkpoint."""
+        """Store a checkpoint whose directories have arrived. Missing parts come from the previous checkpoint."""
         task, old = self._task, self._task.checkpoint
         task.attempts[-1].checkpoint = number
         if is_progress(new):
@@ -131,7 +129,7 @@ class Turn:
             self.open_conversation()
 
     def keep_work(self, result: TaskResult) -> None:
-        """Store the checkpoint and the conversation's lender from a result, for the next attempt or turn."""
+        """Save a result's checkpoint, and which lender stores the conversation, for the next attempt or turn."""
         task, attempt = self._task, self._task.attempt_of(result.run)
         assert attempt is not None, "the result must belong to one of the task's attempts"
         task.attempts[-1].checkpoint = LAST
@@ -145,7 +143,7 @@ class Turn:
             self.pin_to_lender(attempt.lender)
 
     def progress_for(self, lender: str) -> Checkpoint | None:
-        """Return the checkpoint from which the next attempt should start at `lender`, or None.
+        """Return the starting checkpoint for the next attempt, which runs at `lender`, or None if there is none.
 
         If the previous attempt ran at a different lender, the returned copy has its sequence number reset to 0.
         """
