@@ -431,7 +431,7 @@ class TaskInfo(TypedDict):
 
 
 class TaskReview(TypedDict):
-    """The current status of a task's review, when the task changes a lender's project."""
+    """The current review status of a task that changes a lender's project."""
 
     task: TaskInfo
     """The turn whose review is reported. With `follow`, this may be later than the requested one."""
@@ -1293,7 +1293,7 @@ class Leases(HeldLeases):
 
 
 class Move(_From):
-    """A migration of an agent to another swarm, which may be in progress or finished."""
+    """An ongoing or finished migration of an agent to another swarm."""
 
     id: str
     """The move ID."""
@@ -2067,7 +2067,7 @@ class RelayStatus(TypedDict):
 
 
 class RelayDropped(Written):
-    """Confirmation that this swarm has dropped a relay. All nodes stop using it once enough voters do the same."""
+    """Confirmation that this swarm has dropped a relay. All nodes stop using it once enough voters drop it."""
 
     name: str
     """The relay's `HOST:PORT`."""
@@ -2396,7 +2396,7 @@ class Clone(TypedDict):
 
 
 class WithoutVote(TypedDict):
-    """A non-voting member. It gets a vote once the other members run `zenmesh federation admit`."""
+    """A non-voting member. It becomes a voter once the other members run `zenmesh federation admit`."""
 
     swarm: str
     """The member's name."""

@@ -4,8 +4,8 @@
     new local transcript ◄──quote── messages ◄──read── the last turn's checkpoint
 
 Transcript records are never copied. Readers extract only message text, and writers create each record from scratch.
-Tool results, instructions, account data and settings therefore cannot leak, and any supported agent can continue
-another's conversation. The presets implement the transcript formats.
+Tool results, instructions, account data and settings therefore cannot leak, and a conversation can move between any
+two supported agents. The presets implement the transcript formats.
 
 This package is internal, except for the names that docs/reference/stability.md lists.
 """

@@ -1,7 +1,7 @@
 """Mask secrets in messages, since an agent may repeat what it has read and a user may paste one.
 
-A value counts as a secret if it appears in a secrets file that is not sent, if the transcript assigns it to a name
-such as API_KEY anywhere, or if it matches a well-known token format.
+A value counts as a secret in three cases: it appears in a secrets file that is not sent, it is assigned to a name
+such as API_KEY anywhere in the transcript, or it matches a well-known token format.
 """
 
 from __future__ import annotations

@@ -94,7 +94,7 @@ def newest(messages: Sequence[Message]) -> tuple[list[Message], int]:
     """Return the newest messages that fit the size limit, and the number of older messages that were omitted.
 
     When an agent compacts its context, it writes a summary that may quote anything it has read, including secrets.
-    Such a summary is therefore included only if some of the messages that it summarizes are missing from the result.
+    Such a summary is therefore included only if some of the summarized messages are missing from the returned list.
     """
     room, start = MAX_TEXT, len(messages)
     while start and (room := room - len(messages[start - 1].text) * _is_said(messages[start - 1])) >= 0:

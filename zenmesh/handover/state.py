@@ -47,7 +47,7 @@ def program_of(preset: str, home: Path | None = None) -> Program:
 
 
 def pack(preset: str, messages: Sequence[tuple[str, str]], store: Chunks) -> bytes:
-    """Store an agent home whose transcript contains these `(role, text)` messages. Return its root hash."""
+    """Store an agent home directory with a transcript of the `(role, text)` messages, and return the root hash."""
     id_, said = str(uuid4()), [Message(Role(role), text) for role, text in messages]
     name, transcript = program_of(preset).write(id_, said, Path("/"), at_lender=True)
     path = f"{_folder(preset)}/{name}".encode()

@@ -137,7 +137,7 @@ def _pools(session: Session) -> list[Mapping[str, Any]]:
     """Return the available agents that work on files sent by the borrower.
 
     Agents that work on their lender's own project are excluded. The list is empty if the session is not allowed to
-    list agents, for example because it uses a task's socket or restricted credentials.
+    list agents, for example because the session uses a task's socket or restricted credentials.
     """
     with suppress(Rejected):
         listed = session.retry("agents")

@@ -1,7 +1,7 @@
 """Fetch registry credentials from the user's Docker credential helper, and pass them to skopeo in a file.
 
-skopeo cannot be left to call the helper itself, for two reasons. It ignores Docker's `credsStore` setting, and during
-a pull it runs with a read-only file system, which crashes gcloud's helper.
+zenmesh calls the helper instead of letting skopeo do so, for two reasons. First, skopeo ignores Docker's `credsStore`
+setting. Second, skopeo pulls images with a read-only file system, and gcloud's helper crashes there.
 """
 
 from __future__ import annotations

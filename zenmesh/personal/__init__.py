@@ -2,7 +2,8 @@
 
     settings_file ──► sending ──► one directory in the chunk store ──► receiving ──► the agent's own locations
 
-The directory layout is the same for all agents. `rules` defines what it may contain, and both sides enforce that.
+The directory layout is the same for all agents. `rules` defines what it may contain, and both the borrower and the
+lender enforce those rules.
 
     instructions/*.md    skills/NAME/…    subagents/NAME.md    commands/**/NAME.md
 

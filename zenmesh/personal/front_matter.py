@@ -1,7 +1,7 @@
 """Read and write Markdown front matter, restricted to simple values.
 
 Agents use different YAML parsers, which may read the same text differently. Front matter is therefore always
-rewritten from the parsed values, so that no agent can find a key that this module missed.
+rewritten from the parsed values, so an agent never sees a key that this module did not parse.
 """
 
 from __future__ import annotations

@@ -11,8 +11,8 @@ INSTRUCTIONS = "instructions.md"  # all instructions in one file, next to the di
 def links_of(places: Places) -> dict[str, str]:
     """Return the symlinks to create so that an agent finds the borrower's personal files.
 
-    The result maps each path at which the agent looks for files to the symlink's target. Targets are relative to the
-    directory that contains the agent's sockets.
+    Each key is a path where the agent looks for files, and its value is the symlink's target. Targets are relative to
+    the directory that contains the agent's sockets.
     """
     names = {places.instructions: INSTRUCTIONS, places.skills: "skills"}
     names |= {places.subagents: "subagents", places.commands: "commands"}

@@ -1,4 +1,4 @@
-"""Normalize a sub-agent's tool restrictions, for which each agent has its own syntax and tool names.
+"""Normalize a sub-agent's tool restrictions. Each coding agent has its own syntax and tool names for them.
 
 A restriction is sent as a list of `SUBAGENT_TOOLS`. A restricted sub-agent has no other tools.
 """

@@ -2,8 +2,8 @@
 
 The node reuses a finished step only if the step's input has exactly the same root hash as before. That hash also
 covers modification times, the commit and the plan file itself, so it can change even if the project's files have not.
-The previous run's root hash is therefore sent again if only those details differ, or if the user asked to keep the
-previous files (`keep_base`).
+If only those details differ, the previous run's root hash is sent again. It is also sent again if the user asked to
+keep the previous files (`keep_base`).
 
 After a failover, the previous run's files may have been sent from another machine. The local clone is then treated as
 their source directory.
@@ -40,8 +40,8 @@ class Bases:
     """Decides whether a plan's steps start from the files of its previous run or from the user's current files.
 
     If `keep` is true, the previous files are reused even if the user's files have changed. `keep` can also be a
-    function that makes this decision. It is called with a description of the changes whenever they would cause a
-    completed step to run again.
+    function that makes this decision. The function receives a description of the user's changes, and is called only
+    if those changes would cause a completed step to run again.
     """
 
     def __init__(
@@ -83,8 +83,8 @@ class Bases:
 
         `last` is the root hash of those files, and `now` is the root hash of the repository's current files.
 
-        The previous run may have been submitted from a clone on another machine. If `may_adopt` is true, its files
-        are accepted and recorded as coming from `repo`, so that the ignore rules of `repo` apply to them. This
+        The previous run may have been submitted from a clone on another machine. If `may_adopt` is true, that run's
+        files are accepted and recorded as coming from `repo`, so that the ignore rules of `repo` apply to them. This
         requires `repo` to contain the commit that the files were based on. If that commit is missing and the user
         asked to keep the previous files, UsageError is raised.
         """
@@ -147,7 +147,10 @@ class Bases:
         if changes and self._keep:
             warn(f"the plan is using the files from its previous run, although you have changed {changes} in {repo}")
         elif changes:
-            warn(f"you have changed {changes} in {repo}, so its steps will run again. Use --keep-base to avoid this")
+            warn(
+                f"you have changed {changes} in {repo}, so its steps will run again. Use --keep-base to reuse the"
+                " files from the previous run"
+            )
         return self._keep or not changes
 
     def _changes(self, repo: Path, old: bytes, new: bytes, was: BaseTree, now: BaseTree) -> Iterator[str]:

@@ -97,10 +97,9 @@ class Plan:
         return made
 
     def _warn_of_steps_before(self, last: PlanStepInfo) -> None:
-        """Warn about files that a lender did not return from a step that precedes the step `last`.
+        """Warn about files that lenders did not return from a repository's earlier steps.
 
-        `last` is the final step for its repository. The files will be missing from the branch that is created from
-        it.
+        `last` is the repository's final step. The files will be missing from the branch created from that step.
         """
         for step in self.info["steps"]:
             if step["origin"] == last["origin"] and step is not last:

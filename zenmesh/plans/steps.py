@@ -45,9 +45,9 @@ class Merge(Step):
 def with_merges(steps: Sequence[Step]) -> list[Step]:
     """Return `steps` with merge steps inserted, so that the changes to each repository end up in one final step.
 
-    A step starts from the changes of its nearest dependencies in the same repository, including indirect dependencies
-    through steps in other repositories. If it has more than one such dependency, a merge step is inserted before it.
-    The merge step uses the same agent type as the step that follows it.
+    A step starts from the changes of its nearest dependencies in the same repository. These may be indirect
+    dependencies, reached through steps in other repositories. If a step has more than one such dependency, a merge
+    step is inserted before that step. The merge step uses the same agent type as the step that follows it.
     """
     result: list[Step] = []
     above: dict[str, set[str]] = {}  # for each step: its direct and indirect dependencies that have a repository
@@ -101,13 +101,13 @@ def _merge_fields(like: Step) -> dict[str, Any]:
 def _all_commands(merge: Merge, key: str, project: Mapping[str, object]) -> str:
     """Return one command that runs the setup or check commands of all merged steps. Raises UsageError.
 
-    Each runs in its own shell, so that its `cd`, `exit` or variables do not affect the next.
+    Each step's command runs in its own shell, so that `cd`, `exit` and variables do not affect later commands.
     """
     named = (str(fields.get(key, project.get(key, ""))) for fields in merge.merged)
     commands = [command for command in dict.fromkeys(named) if command.strip()]
     joined = commands[0] if len(commands) == 1 else "\n".join(f"sh -ec {quote(one)}" for one in commands)
     if len(joined) > MAX_COMMAND:
-        why = f"together they exceed {MAX_COMMAND:,} characters: move them into a script in the repository"
+        why = f"the combined commands exceed {MAX_COMMAND:,} characters: move them into a script in the repository"
         raise UsageError(
             f"the merge of {', '.join(merge.needs)} runs the {key} command of every preceding step, but {why}"
         )
@@ -168,8 +168,8 @@ def _at_project(file: PlanFile, step: Step, agents: Agents) -> Step:
 def with_restrictions(file: PlanFile, steps: Sequence[Step], agents: Agents, rules: Mapping[str, Any]) -> list[Step]:
     """Apply the restrictions from the user's settings file to the steps. Raises UsageError.
 
-    A step receives the diffs of its dependencies, so the restrictions also apply to a step that has no repository but
-    depends on a step that has one.
+    The restrictions apply even to a step without a repository, if one of its dependencies has a repository. This is
+    because a step receives the diffs of its dependencies.
     """
     rules, result, with_files = dict(rules), list[Step](), set[str]()
     if most := rules.pop("conversation_usd", None):  # a step is a conversation of one turn

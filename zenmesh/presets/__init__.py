@@ -1,7 +1,8 @@
 """Presets for the supported coding agents. Each module or package here, except `preset`, describes one agent.
 
 A module's name is the value for `--preset`, and its `PRESET` contains everything specific to that agent. The client,
-node and adapter read it and have no agent-specific code, so a preset must do no I/O and import little.
+node and adapter have no agent-specific code. All three import the presets, so a preset must not perform I/O and
+should have few imports.
 
 CONTRIBUTING.md explains how to add a preset. This package is internal. docs/reference/stability.md lists the stable
 names.

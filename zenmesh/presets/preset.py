@@ -88,8 +88,8 @@ PLAIN_ACP = Dialect()
 def any_of(dialects: Sequence[Dialect]) -> Dialect:
     """Combine the ACP dialects of several agents into one that can handle messages from any of them.
 
-    The result includes only the dialect fields that are triggered by an agent-specific marker in a message. Those
-    fields are safe to combine, because they have no effect on agents that never send the marker.
+    The result includes only the dialect fields that take effect when a message contains an agent-specific marker.
+    Those fields are safe to combine, because they have no effect on agents that never send the marker.
     """
 
     def plain_form(message: str, form: Json) -> tuple[str, Json]:

@@ -59,7 +59,7 @@ _SETTINGS: dict[str, tuple[str, Callable[[object], bool]]] = {
     ),
     "tools": (f'a list of up to {MAX_NEEDS} program names, such as ["uv"]', lambda value: are_names(value, TOOL)),
     "env": (
-        f'a table of up to {MAX_NEEDS} short strings, such as {{ TZ = "UTC" }}, and cannot set PATH, HOME, TMPDIR,'
+        f'a table of up to {MAX_NEEDS} short strings, such as {{ TZ = "UTC" }}. It cannot set PATH, HOME, TMPDIR,'
         " LD_* or proxy variables",
         are_variables,
     ),

@@ -2,8 +2,8 @@
 
 `sh -e` alone is not enough: it continues after `a && b` if `a` fails, and after `! a` if `a` succeeds. However, it
 does stop if such a line is followed by `(exit $?)`. `strict()` therefore inserts `(exit $?)` wherever a newline or a
-`;` ends a command. This preserves the exit status, so it is harmless where the shell tests the status, such as after
-`if` or before `||`.
+`;` ends a command. The inserted command preserves the exit status, so it is harmless where the shell tests the
+status, such as after `if` or before `||`.
 """
 
 from __future__ import annotations

@@ -177,7 +177,7 @@ class Execution:
             if node.steps > self.submission.max_steps:
                 raise AssertionError(
                     f"the worker did not finish within {self.submission.max_steps} calls of save and sleep: it may"
-                    " be in an infinite loop. If it is not, increase max_steps"
+                    " be in an infinite loop. If the worker needs more calls, increase max_steps"
                 )
             self.run.saved, self.run.files = node.task.saved, _read_files(node.task.out)
             return node.checkpoint

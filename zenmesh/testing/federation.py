@@ -71,8 +71,8 @@ class Federation(LocalFederation):
     Specify a node by its swarm name or its client. A fault that cannot take effect, such as killing a node that is
     down, raises `UsageError`.
 
-    Leaving the `with` block calls `verify`. If that fails or the block raised an exception, the logs and a timeline
-    are kept, and a note on the exception gives their paths. Otherwise, `directory` is deleted.
+    Leaving the `with` block calls `verify`. If verification fails or the block raised an exception, the logs and a
+    timeline are kept, and a note on the exception gives their paths. Otherwise, `directory` is deleted.
 
     - `config`: fields of config.toml for every node.
     - `parent_directory`: where to create `directory`. Defaults to the system's temporary directory.
@@ -290,7 +290,7 @@ def _async_fault(
 class AsyncFederation(AsyncLocalFederation):
     """The asynchronous version of a running `Federation`, for asyncio and trio.
 
-    Its nodes are `AsyncClient`s, and its methods must be awaited. The condition of `wait_for` may be async.
+    Its nodes are `AsyncClient`s, and its methods must be awaited. The condition passed to `wait_for` may be async.
     """
 
     def __init__(self, federation: Federation) -> None:

@@ -27,7 +27,7 @@ Worker = str | Callable[[Task], object] | Agent
 class CrashTestFailed(AssertionError):
     """Raised by `run_with_crashes` if the worker does not recover from a crash, or if no crash could be tested.
 
-    `failures` maps each such `Crash` to the exception that the worker or the check raised.
+    `failures` maps each `Crash` that caused a failure to the exception raised by the worker or the check.
     """
 
     def __init__(self, message: str, failures: Mapping[Crash, BaseException]) -> None:
@@ -80,9 +80,10 @@ def run_with_crashes(
 ) -> list[WorkerRun]:
     """Run a worker without a crash, and then once for each possible crash. Return the runs in that order.
 
-    The crashes are before and after each `save`, before and after each once-only action, and before the result is
-    delivered. Each crashed attempt is retried with the state that it left. If it left any, another run retries it
-    without that state, because a checkpoint can be lost. The other arguments are those of `run_worker`.
+    A crash is simulated before and after each `save`, before and after each once-only action, and before the result
+    is delivered. Each crashed attempt is retried from its saved state. Because a checkpoint can be lost, an attempt
+    that saved state is also retried without that state, in a separate run. The other arguments are those of
+    `run_worker`.
 
     Args:
         reset: Called before each run, to restore whatever the worker changes, such as a fake payment service.

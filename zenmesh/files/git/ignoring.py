@@ -1,7 +1,7 @@
 """Match gitignore patterns without git, for `.zenmeshignore` and for rules that an agent or a borrower wrote.
 
-Compiled to a single regular expression, a rule such as `*a*a*a*a*a*a*b` would backtrack for hours while holding the
-GIL. `fnmatch` does not backtrack, so rules are matched with it, one path component at a time.
+Rules are matched one path component at a time with `fnmatch`, which does not backtrack. If a rule such as
+`*a*a*a*a*a*a*b` were compiled to a single regular expression, matching could take hours while holding the GIL.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Prevents text from triggering forge actions: mentions, closing issues, quick actions and skipping CI.
 
-A code block is not enough. Titles and commit messages have none, GitLab looks for closing keywords in the raw text, a
-squash turns a description into a commit message, and bots read the raw text too. So a zero-width space is inserted
-into each such pattern, which leaves the text looking the same.
+A zero-width space is inserted into each trigger, so the text still looks the same. Wrapping the text in a code block
+would not be enough. Titles and commit messages do not support code blocks, and a squash merge turns a description
+into a commit message. GitLab also looks for closing keywords in the raw text, and bots read the raw text too.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ def inert(text: str, *, in_code: bool = False) -> str:
     new trigger.
 
     Set `in_code` if the text will appear in a code block. Issue URLs are then left intact, because a forge does not
-    turn them into links there. Keywords such as "closes" are neutralized either way.
+    create links inside code blocks. Keywords such as "closes" are neutralized either way.
     """
     broken = rf"\g<0>{BREAK}"
     return _ACTIVE.sub(broken, text if in_code else _LINK.sub(broken, text))

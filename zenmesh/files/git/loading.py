@@ -1,8 +1,8 @@
 """Find the working-tree files that a command in git's config may load, without running anything.
 
-A command is assumed to load every file that it mentions. If such a file is a script, the script is assumed to load
-the files that it mentions, and all files in the same language in or below its directory. Python, for example,
-searches a script's directory first for every import.
+A command is assumed to load every file that it mentions. If one of those files is a script, the same assumption
+applies to the script. A script is also assumed to load all files in the same language that are in or below its
+directory. Python, for example, searches a script's directory first for every import.
 """
 
 from __future__ import annotations
@@ -69,7 +69,7 @@ def loaded_by(
 def runs_installed_module(command: str, directory: Path) -> bool:
     """Return True if `command` runs an installed Python module, as in `python -m nbstripout`.
 
-    This matters because files in `directory` could then shadow the modules that it imports.
+    This matters because files in `directory` could then shadow that module's imports.
     """
     return bool(_PYTHON_WITHOUT_SCRIPT.search(command)) and not _modules_in(command, directory, directory)
 

@@ -49,7 +49,7 @@ class OwnGit:
     ) -> str:
         """Commit `tree` on the current branch, and return the commit. Raises DirectoryError and OSError.
 
-        `merged` lists additional parents. It is not needed to conclude a merge that is already in progress.
+        `merged` lists additional parents. Omit it when concluding a merge that is already in progress.
         """
         with tempfile.TemporaryDirectory(prefix="zenmesh-") as scratch, _merging(top, merged, message):
             index, text = Path(scratch, "index"), Path(scratch, "message")
@@ -65,7 +65,9 @@ class OwnGit:
                 self._run(top, command, variables)
             except CommitFailed:
                 if (tip := git.commit_of(top, "HEAD")) != before and _was_made(top, tip, variables):
-                    tell("git was stopped after it had made the commit")  # as by Ctrl-C in a post-commit hook
+                    tell(
+                        "git was interrupted, but the commit had already been created"
+                    )  # as by Ctrl-C in a post-commit hook
                     return tip
                 if self.must_sign:
                     raise
@@ -118,8 +120,9 @@ def _merging(top: Path, merged: Sequence[str], message: str) -> Iterator[None]:
     The state is the same as after `git merge --no-commit`, so the user can finish the merge if this process is
     killed.
 
-    If the commit fails, any merge state that existed before the block is restored. A hook may have cleared it by
-    running `git stash`, and without it, a retry would create an ordinary commit rather than a merge commit.
+    If the commit fails, any merge state that existed before the block is restored. A hook may have cleared that state
+    by running `git stash`. Without the merge state, a retry would create an ordinary commit rather than a merge
+    commit.
     """
     texts = {"MERGE_MSG": message, "MERGE_MODE": "no-ff", "MERGE_HEAD": "\n".join([*merged, ""])}
     own = git.path_in_git(top, "MERGE_HEAD").parent

@@ -14,7 +14,7 @@ from zenmesh.files.trees.store import Chunks, deleted, entries_of, root_of
 
 
 def edits_of(sent: SentTree, result: bytes | None, store: Chunks) -> dict[bytes, Edit]:
-    """Return all of a conversation's edits up to `result`, before any rule is applied. Raises ManifestError."""
+    """Return all of a conversation's edits up to `result`, without filtering them. Raises ManifestError."""
     after = {} if result is None else _changed(sent.entries, result, store)
     edits = {}
     for path in sorted(after.keys() | sent.local.keys()):

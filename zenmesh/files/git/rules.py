@@ -1,7 +1,7 @@
 """Decide which files may be sent. The user's ignore rules must have allowed a file throughout the conversation.
 
 A conversation stores every version of the ignore rules that it has seen, and a file must pass all of them. An agent
-therefore cannot cause a private file to be sent by editing an ignore file, however that edit is applied.
+therefore cannot cause a private file to be sent by editing an ignore file, regardless of how that edit is applied.
 """
 
 from __future__ import annotations
@@ -159,7 +159,7 @@ def under(places: Iterable[bytes], paths: Iterable[bytes]) -> list[bytes]:
 def outermost(paths: Collection[bytes], others: Iterable[bytes]) -> list[bytes]:
     """Shorten a list of paths by collapsing whole directories.
 
-    Each path is replaced by its highest parent directory that contains none of the paths in `others`.
+    Each path is replaced by its outermost ancestor directory that contains none of the paths in `others`.
     """
     used = {parent for path in others for parent in parents(path)} if paths else set()
     return sorted({min((one for one in parents(path) if one not in used), default=path) for path in paths})

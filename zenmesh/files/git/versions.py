@@ -40,7 +40,7 @@ def changed_between(place: Path, old: str, new: str) -> list[bytes]:
 
 
 def with_lost_lines(place: Path, commits: Sequence[str], last: str) -> set[bytes]:
-    """Return the paths in which one of `commits` adds lines that are missing from the final tree, `last`."""
+    """Return the files that have lost lines: lines added by one of `commits` but missing from the tree `last`."""
     found = set[bytes]()
     for commit in commits:
         options = "-r", "-z", "-c", "--root", "--no-commit-id", "--name-only"

@@ -1,7 +1,7 @@
 """Fingerprint the files that remain on a lender, such as `node_modules`, to detect whether they were changed.
 
 A fingerprint is unaffected by `cp -a` or a rename, and symlinks are not followed. The caches and reports that tools
-write on every run are omitted, because they do not decide whether a check passes.
+write on every run are omitted, because they do not affect whether a check passes.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The lender's side of the git data, which is written to `.git/zenmesh` as plain files and read back from there.
+"""Transfer a task's git data into and out of a lender's sandbox, as plain files in `.git/zenmesh`.
 
 Only a program inside the sandbox opens the repository (see `mesh.agents.run.git_program`).
 """
@@ -157,8 +157,8 @@ def stamp_of_refs(directory: Path) -> int | None:
 def pack_work(top: int, store: Chunks, tell: Tell, caps: Caps) -> tuple[Listing, set[bytes]]:
     """Store the agent's commits in the chunk store.
 
-    Return the listing of the stored data, and the paths of new files that the agent committed although git ignores
-    them. Errors are reported rather than raised, so that the changed files can still be sent to the borrower.
+    Return the listing of the stored data, and the paths of new git-ignored files that the agent committed anyway.
+    Errors are reported rather than raised, so that the changed files can still be sent to the borrower.
     """
     try:
         with parent_of(top, _DATA + WORK.encode()) as (parent, name):

@@ -1,7 +1,7 @@
 """Record the files written for a repository task, and find those that the agent left untouched.
 
 The agent is not trusted, so a file counts as untouched only if its inode, ctime and contents are unchanged. An agent
-cannot set a ctime, and changing the mode, owner, extended attributes or hard links updates it.
+cannot forge a ctime, and any change to a file's mode, owner, extended attributes or hard links updates the ctime.
 
 Contents can change without a ctime update in two ways: through `mmap` on some file systems, such as tmpfs, and
 through the ioctls that exchange blocks between two files. Unless the caller rules out both, the contents are read
@@ -33,7 +33,7 @@ _BLOCK = 4096  # the assumed disk overhead of each entry, in bytes
 
 
 class Item(msgspec.Struct, array_like=True, gc=False):
-    """A manifest entry, together with the status that its file had when it was written to disk."""
+    """A manifest entry, together with its file's `stat` result from when the file was written to disk."""
 
     entry: Entry
     digest: bytes = b""  # the git object ID of a file or symlink, or the SHA-1 of a file in `.git`
@@ -100,7 +100,7 @@ def await_tick(directory: Path) -> bool:
 def notes_mapped_writes(directory: Path) -> bool:
     """Return True if writing through `mmap` updates a file's ctime on the file system of `directory`.
 
-    This creates a probe file in `directory`, which must not be accessible to agents.
+    This creates a probe file in `directory`. Agents must not have access to that directory.
     """
     with (
         suppress(OSError),

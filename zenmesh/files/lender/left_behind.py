@@ -39,7 +39,7 @@ def summary(paths: Sequence[bytes]) -> str:
 def without_caches(sentence: str) -> str:
     """Remove cache directories from a message that `summary()` produced. Return "" if it lists nothing else.
 
-    This is needed for messages from lenders that run an older release, which list cache directories in every turn.
+    This is needed because lenders on older releases list cache directories in every turn.
     """
     gaps = gaps_in("log", Code.IGNORED_FILES, sentence)
     if not gaps or (found := MORE_NAMES.fullmatch(gaps[0])) is None:
@@ -58,7 +58,7 @@ def _sentence(names: str) -> str:
 def whole_directories(paths: Sequence[bytes]) -> list[bytes]:
     """Return the ignored paths, replacing a directory's entries with the directory itself if all are ignored.
 
-    This is the case when a directory's own `.gitignore` ignores everything in it.
+    A directory is collapsed when its own `.gitignore` file is among the ignored paths.
     """
     whole = {os.path.dirname(path) for path in paths if path.endswith(b"/.gitignore")}
     return list(dict.fromkeys(above if (above := os.path.dirname(path)) in whole else path for path in paths))

@@ -1,7 +1,7 @@
 """The lender's side: write a task's files to disk, and pack what the agent changed.
 
-The changes are packed as a directory that contains the new and modified entries, plus the deleted paths. It may
-include files whose timestamps changed but whose contents did not, so the borrower compares contents.
+The changes are packed as a directory that contains the new and modified entries, plus the deleted paths. The packed
+changes may include files whose timestamps changed but whose contents did not, so the borrower compares contents.
 """
 
 from __future__ import annotations

@@ -54,8 +54,8 @@ class UsedTree(NamedTuple):
 class RepositoryWriter:
     """Writes a repository into the empty directory `top`. Raises ManifestError or OSError.
 
-    The `packer` callback runs `write_packs_in()` in another process. If no earlier tree is being reused, this process
-    writes the files concurrently.
+    The `packer` callback runs `write_packs_in()` in another process. If no earlier tree is being reused, the current
+    process writes the working tree while the packs are being written.
     """
 
     def __init__(self, top: int, store: Chunks, used: UsedTree | None = None, packer: PackJob | None = None) -> None:
@@ -116,7 +116,7 @@ class RepositoryWriter:
         write_tree(self._top, self._outermost(), contents_in_order(self._store), written=self._note, moved=self._move)
 
     def _place_packs(self, written: Packs) -> None:
-        """Record the newly written packs, and move the reusable ones from the used tree into the new repository."""
+        """Record the new packs, and move reusable packs from the earlier task's tree into the new repository."""
         for page, items in self._new.pages.items():
             if page in written:
                 files, digests = written[page]

@@ -4,8 +4,8 @@ Only paths that the agent changed, or that differ between the two manifests, are
 correct keeps its inode and modification time. Any other file gets the current time, as if someone had just saved it.
 `.git` is not modified here: the caller is told whether it must be updated too (see `git_lending.LentRepository`).
 
-The agent's process is paused, but is not trusted to remain so. Every operation uses a single name relative to an open
-directory, and never follows a symlink.
+The agent's process is paused, but is not trusted to remain so. Every operation therefore uses a single path component
+relative to an open directory, and never follows a symlink.
 """
 
 from __future__ import annotations

@@ -129,7 +129,7 @@ def rows_of(repository: OwnRepository, commit: str, hidden: Iterable[Path] = ())
 def _select(
     repository: OwnRepository, commit: str, base: str, hidden: Iterable[Path]
 ) -> tuple[list[Row], list[bytes], set[bytes]]:
-    """Like `rows_of`, but also return the files that the ignore files in `commit` or `base` exclude."""
+    """Like `rows_of`, but also return the paths excluded by the ignore rules of `commit` or `base`."""
     files, withheld = dict[bytes, Row](), list[bytes]()
     for line in git.names(repository.run("ls-tree", "-r", "-l", "-z", "--full-tree", commit)):
         about, _, path = line.partition(b"\t")
@@ -206,7 +206,7 @@ def exclusion_in(repository: OwnRepository, commit: str) -> Callable[[bytes], bo
 
 
 def rules_in(repository: OwnRepository, tree: str) -> Rules:
-    """Return the rules from each `.zenmeshignore` in a commit or tree. Raises DirectoryError if one is ambiguous."""
+    """Return the rules from each `.zenmeshignore` in a commit or tree. Raises DirectoryError on ambiguous rules."""
     found = Rules()
     rows = git.names(repository.run("ls-tree", "-r", "-t", "-z", "--full-tree", tree))
     named = (row.partition(b"\t")[::2] for row in rows if b"zen" in (lower := row.lower()) or b"mesh" in lower)

@@ -50,7 +50,7 @@ def kept_commits(
     try:
         commits = _commits(data, edits, final, gate)
     except ManifestError as error:
-        tell(f"the agent's commits are squashed into one, without their messages: {error}")
+        tell(f"the agent's commits are squashed into a single commit, and their messages are dropped: {error}")
         return []
     gate.tell(tell)
     return commits

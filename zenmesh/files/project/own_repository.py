@@ -66,8 +66,8 @@ class OwnRepository:
     def fetch(self, branch: str, ref: str) -> None:
         """Fetch the remote's version of `branch` into `ref`, without updating any other ref.
 
-        In particular, remote-tracking refs such as origin/main are left alone. `git push --force-with-lease` assumes
-        that the owner has seen the commits that they point to.
+        In particular, remote-tracking refs such as origin/main are left alone. Updating those refs would make
+        `git push --force-with-lease` assume that the owner has already seen the fetched commits.
         """
         remote, source = self._upstream(branch)
         only = "--refmap=", "--no-tags", "--no-prune", "--no-write-fetch-head", "--no-recurse-submodules"

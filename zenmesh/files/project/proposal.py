@@ -1,7 +1,7 @@
 """A change that an agent proposes to the lender's own project: the diff to review, and the branch if it is accepted.
 
-The branch contains the agent's commits (see `kept_commits.py`), followed by one for any uncommitted changes. Its
-final tree is exactly the base plus the diff.
+The branch contains the agent's commits (see `kept_commits.py`), followed by an extra commit for any uncommitted
+changes. The branch's final tree is exactly the base commit plus the diff.
 """
 
 from __future__ import annotations
@@ -43,9 +43,9 @@ MAX_PROTECTED = 200
 class Proposal:
     """A proposed change: the agent's `result` on top of the packed commit `base`. Raises DirectoryError.
 
-    `tell` is called with a warning for any of the agent's work that is omitted. If a check passed, `checked` is the
-    ID of the tree that it ran on, and `tell` also reports what the check did not cover. Without `with_commits`, the
-    branch has a single commit. `strict` is as for `CommitFilter`.
+    `tell` is called with a warning for any of the agent's work that is omitted. If the project's check passed,
+    `checked` is the ID of the checked tree, and `tell` also receives warnings about what the check did not cover. If
+    `with_commits` is false, the branch has a single commit. `strict` has the same meaning as in `CommitFilter`.
     """
 
     def __init__(
@@ -203,7 +203,7 @@ class Proposal:
             )
         if rules_in(repository, tree) != rules_in(repository, self.commit):
             raise DirectoryError(
-                "the change would modify a file that a .zenmeshignore links to: send it back for revision"
+                "the change would modify a file that a .zenmeshignore links to: send the change back for revision"
             )
 
     def _made(self, repository: OwnRepository, tree: str, mark: str) -> tuple[str, str] | None:

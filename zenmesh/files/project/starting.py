@@ -4,8 +4,9 @@
     the first accepted change -/           /
     the second accepted change -----------/
 
-A change that is already in the base is skipped, whether the owner merged, rebased or squashed it. The merges are
-commits in the owner's repository that belong to no branch, and the same inputs always produce the same commit.
+A change that is already in the base branch is skipped, whether the owner merged, rebased or squashed it. The merge
+commits are created in the owner's repository, but are not on any branch. The same inputs always produce the same
+commit.
 """
 
 from __future__ import annotations
@@ -74,7 +75,7 @@ def lacking(repository: OwnRepository, tip: str, changes: Sequence[AcceptedChang
         elif not change.optional:
             raise UnusableChange(
                 f"it needs {change.label}, but the owner has deleted that branch without merging it into the"
-                " base. Request the change again, or run this task without it"
+                " base branch. Request the change again, or run this task without the change"
             )
     return found[::-1]
 
@@ -117,7 +118,10 @@ def _marked(repository: OwnRepository, change: AcceptedChange, *revisions: str) 
 
 
 def _is_on_a_branch(repository: OwnRepository, change: AcceptedChange) -> bool:
-    """Return True if a branch has the change's trailer, or if the change's own branch still contains its edits."""
+    """Return True if the change still exists on a branch.
+
+    Either a commit on any branch has the change's trailer, or the change's own branch still contains the edits.
+    """
     if _marked(repository, change, "--branches", "--remotes"):
         return True
     branch = repository.commit_of(f"refs/heads/{change.branch}")
@@ -127,8 +131,8 @@ def _is_on_a_branch(repository: OwnRepository, change: AcceptedChange) -> bool:
 def _landed_with(repository: OwnRepository, change: AcceptedChange, later: str, landing: str) -> bool:
     """Return True if `change` was merged into the base branch as part of merging the commit `later`.
 
-    `landing` is the commit on the base branch that resulted from that merge. The result is True if `later` is built
-    on top of `change`, unless the project's owner cherry-picked only `later`.
+    `landing` is the commit on the base branch that resulted from that merge. The function returns True if `later` is
+    built on top of `change`, unless the project's owner cherry-picked only `later`.
     """
     if not repository.is_ancestor(change.commit, later):
         return False
@@ -145,7 +149,7 @@ def _stack_squash_of(repository: OwnRepository, change: AcceptedChange, tip: str
     """Like `squash_of`, but for a change that is stacked on other changes that are not ancestors of `tip`.
 
     Such a change can look merged when it is not. For example, if it only deletes a line that an earlier change in the
-    stack added, a base branch with neither change also lacks that line. A commit is therefore accepted only if it
+    stack added, a base branch with neither change also lacks that line. A commit is therefore returned only if it
     introduced the change's edits, or if it also contains the whole stack.
     """
     fork = repository.merge_base(change.commit, tip)
@@ -202,7 +206,7 @@ def _merge(repository: OwnRepository, tip: str, ours: str, change: AcceptedChang
         names = some([shown(path) for path in sorted({*merge.conflicts, *moved} & edits.edits.keys())])
         raise UnusableChange(
             f"it needs {change.label}, which conflicts with the base or with another accepted"
-            f" change{f' in {names}' if names else ''}. Run this task again once the owner has merged them"
+            f" change{f' in {names}' if names else ''}. Run this task again after the owner has merged the changes"
         )
     with as_directory_error(repository.top), tempfile.TemporaryDirectory(prefix="zenmesh-") as scratch:
         variables = repository.variables | _signature(repository, ours, change.commit)

@@ -1,7 +1,8 @@
 """Safely walk and remove directories that an untrusted party controls.
 
-Every operation uses a single name relative to an open directory, and never follows a symlink. The owner of the files
-therefore cannot redirect an operation, even by replacing files concurrently. Deep nesting cannot overflow the stack.
+Every operation uses a single path component relative to an open directory, and never follows a symlink. The owner of
+the files therefore cannot redirect an operation, even by replacing files concurrently. Deep nesting cannot overflow
+the stack.
 """
 
 from __future__ import annotations
@@ -193,9 +194,9 @@ def empty(directory: Path) -> None:
 def disk_usage(directory: Path, see: See | None = None) -> int:
     """Return the disk usage of the contents of `directory` in bytes, counting at least 512 bytes per entry.
 
-    Directories that their owner cannot read are made readable, since they could otherwise hide any amount of data.
-    The `see` callback is called with each path, and a directory is passed after its contents. If a path is far too
-    long to send, some of its components may be omitted.
+    Unreadable directories are made readable, since they could otherwise hide any amount of data. The `see` callback
+    is called with each path, and a directory is passed after its contents. If a path is far too long to send, some of
+    its components may be omitted.
 
     Raises DirectoryError, including when a directory is moved during the count. In that case, retry later.
     """

@@ -31,7 +31,7 @@ def in_git_among(paths: Iterable[bytes]) -> list[bytes]:
 
 
 def is_git_head(path: bytes, pieces: Iterable[bytes]) -> bool:
-    """Return True if the file looks like git's HEAD. Git treats any directory with such a file as a `.git`."""
+    """Return True if the file looks like git's HEAD. Git may treat its parent directory as a repository."""
     return file_name(path) == "head" and _HEAD.match(b"".join(islice(pieces, 2))) is not None
 
 

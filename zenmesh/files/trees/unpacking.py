@@ -182,5 +182,5 @@ def _for_a_person(entries: Iterable[Entry], contents: Contents, report: Report) 
         above, _, name = entry.path.rpartition(b"/")
         pieces = [entry.target] if entry.kind is Kind.LINK else contents.of(entry)
         if (in_git(name) or is_git_head(name, pieces)) and not in_git(above):
-            report(entry.path, "is git data from the agent. Warning: git would run its config and hooks")
+            report(entry.path, "is git data from the agent. Warning: git would use the agent's config and hooks")
         yield entry
