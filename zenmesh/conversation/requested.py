@@ -29,7 +29,7 @@ def current_requests(client: Client) -> list[ChangeRequest]:
 
 
 class RequestWatch:
-    """Tracks which stage of each change request has already been shown."""
+    """Remembers the last stage that was shown for each change request, so that only new progress is reported."""
 
     def __init__(self, client: Client) -> None:
         self._client = client

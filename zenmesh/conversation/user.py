@@ -1,4 +1,4 @@
-"""The interface through which commands interact with the user of a chat or editor. Text is never markup."""
+"""The interface that commands use to interact with the user of a chat or editor. All text is plain, not markup."""
 
 from __future__ import annotations
 

@@ -14,7 +14,8 @@ from zenmesh.conversation.conversation import Conversation
 class UserMessage:
     """A message for the agent.
 
-    Generated text may quote other people, so file mentions are attached only if `is_typed` is set.
+    Files that the message mentions are attached only if the user typed it (`is_typed`), because generated text may
+    quote other people.
     """
 
     text: str

@@ -90,7 +90,7 @@ def test_filter_is_disabled_while_its_script_has_uncommitted_changes(talk, comma
     talk.turn("true")
     assert git.run(talk.home, "diff", "--name-only").stdout == b"a\ntool\n"
     for land in (talk.commit, talk.branch):
-        with raises(files.DirectoryError, "filter.t.clean", "uncommitted changes in tool"):
+        with raises(files.DirectoryError, "filter.t.clean", "may cause git to run tool"):
             land()
     assert not mark.exists()
 
@@ -98,9 +98,9 @@ def test_filter_is_disabled_while_its_script_has_uncommitted_changes(talk, comma
 def test_changed_signing_or_login_program_is_not_run(talk):
     talk.at_home("git config gpg.program ./tool; git config commit.gpgSign true; git config core.sshCommand ./tool")
     mark = change_the_tool(talk)
-    with raises(files.DirectoryError, "could execute", "changes in tool"):
+    with raises(files.DirectoryError, "may cause git to run tool"):
         talk.commit()
-    with pytest.raises(files.DirectoryError, match="could execute"):
+    with pytest.raises(files.DirectoryError, match="may cause git to run"):
         Programs(talk.home, prompts=False).git("fetch", "localhost:shop")
     assert not mark.exists()
 
@@ -133,7 +133,7 @@ def test_filter_is_disabled_while_a_file_that_its_script_loads_has_changes(talk,
     talk.at_home(f"git add lib; git commit -qm lib; git config filter.t.clean {shlex.quote(command)}")
     code = 'open("mark", "w")' if path.endswith(".py") else "touch mark"
     talk.work(f"echo '{code}' > {path}; sed -i s/line/LINE/ a")
-    with raises(files.DirectoryError, "could execute", f"changes in {path}"):
+    with raises(files.DirectoryError, f"may cause git to run {path}"):
         talk.commit()
     git.run(talk.home, "diff")
     assert not (talk.home / "mark").exists()
@@ -162,6 +162,6 @@ def test_changed_filter_in_a_submodule_is_disabled(talk, setting):
 def test_a_changed_ssh_command_is_not_asked_about_an_alias(talk):
     talk.at_home("""git remote add origin work:shop; git config core.sshCommand "'$PWD/tool'" """)
     mark = change_the_tool(talk)
-    with pytest.raises(files.DirectoryError, match=r"core\.sshcommand could execute"):
+    with pytest.raises(files.DirectoryError, match=r"core\.sshcommand may cause git to run"):
         Remotes(Programs(talk.home, prompts=False), "main", ()).source()
     assert not mark.exists()

@@ -122,7 +122,7 @@ def test_an_ignored_new_file_is_named_kept_for_the_agent_and_taken_on_request(lo
     assert [one.path for one in loan.apply()] == [".gitignore", "old.py"]
     assert loan.told[:2] == [
         "old.pyc is ignored by git: left out. Use `--include PATTERN` to apply it",
-        "old.py is deleted. Warning: the agent moved it to old.pyc, which is not applied to your files",
+        "old.py is deleted. Warning: the agent moved it to old.pyc, but that new file is not applied",
     ]
     loan.turn("test -f old.pyc")
     taken = files.apply(loan.sent, loan.result, loan.store, pytest.fail, include=["*.pyc"])

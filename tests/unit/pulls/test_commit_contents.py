@@ -60,7 +60,7 @@ def test_changed_login_program_is_not_committed_and_a_branch_names_it(talk):
     talk.branch()
     assert talk.heard("tools/run.sh, which git's credential.helper may run")
     talk.work("true")
-    with pytest.raises(files.DirectoryError, match=r"credential\.helper could execute"):
+    with pytest.raises(files.DirectoryError, match=r"credential\.helper may cause git to run"):
         talk.commit()
 
 

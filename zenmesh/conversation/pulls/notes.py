@@ -1,6 +1,6 @@
 """Records what zenmesh has pushed, so that it can tell its own commits from other people's.
 
-The records are stored in the user's state directory. A branch without a record counts as somebody else's.
+The records are stored in the user's state directory. A branch without a record is assumed to belong to somebody else.
 """
 
 from __future__ import annotations
@@ -64,7 +64,7 @@ class PullRequestRecord:
 class PushRecords:
     """The push records of one conversation, plan or review in one repository.
 
-    They are keyed by branch, with the most recently saved record last.
+    The records are keyed by branch name. The most recently saved record comes last.
     """
 
     def __init__(self, top: Path, owner: str) -> None:

@@ -149,7 +149,7 @@ class OwnBranch:
             ]
 
     def _unchecked(self) -> list[str]:
-        """Describe how the commit differs from the files on which the check passed."""
+        """Return warnings about how the branch's last commit differs from the files on which the check passed."""
         task, files, remarks = self._task, self._drafts.files, list[str]()
         if task._checked is None:
             return remarks

@@ -1,6 +1,6 @@
 """Runs the programs that use the user's credentials, such as git, ssh and the forge's CLI.
 
-An agent can write any file in the repository, so no such file may determine which program runs.
+Files in the repository must never determine which program runs, because an agent can edit them.
 """
 
 from __future__ import annotations
@@ -76,7 +76,7 @@ class Programs:
             return self._run(os.path.basename(command[0]), self.find(command), Path(empty), stdin, FORGE_S)
 
     def set_variables(self, variables: Mapping[str, str]) -> None:
-        """Add environment variables for all later programs."""
+        """Set environment variables for all programs that are run after this call."""
         self._environment |= variables
 
     def git(self, *arguments: str, hooks: bool = False, stdin: bytes = b"", place: Path | None = None) -> str:

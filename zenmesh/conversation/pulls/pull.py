@@ -118,7 +118,7 @@ class Pull:
         return "\n\n".join(filter(None, [title or drafted, body, template]))
 
     def facts(self) -> str:
-        """Return the description section that zenmesh maintains, without its markers, for display to the user."""
+        """Return zenmesh's section of the pull request description for display, without the section's markers."""
         return self._facts(()).removeprefix(BEGIN).removesuffix(END).strip()
 
     def prepare(self) -> None:

@@ -72,7 +72,7 @@ class Push:
         return sorted(set(self.log("--format=", "--name-only", "--no-renames", "--root", "-c")))
 
     def within_reach_of_hook(self, made: Collection[str], uncommitted: Collection[str]) -> list[str]:
-        """Return the working tree files that the agent changed, any of which a pre-push hook could execute."""
+        """Return the working tree files that the agent changed. A pre-push hook could execute any of these files."""
         if not self.runs_hook:
             return []
         work = self.repository.run("rev-list", "--topo-order", "--reverse", self._tip, f"^{self._to.base_commit}")
@@ -137,7 +137,7 @@ class Push:
             )
 
     def _continues(self, remote: str) -> bool:
-        """Return True if the work started on the branch being pushed, and descends from the commit `remote`."""
+        """Return True if the work started on the branch being pushed, and `remote` is an ancestor of its tip."""
         return self._to.is_start and self.repository.is_ancestor(remote, self._tip)
 
     def _may_replace(self, remote: str) -> bool:

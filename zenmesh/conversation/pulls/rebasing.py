@@ -139,9 +139,9 @@ class _Rebase:
         return _Merged(start, last, landed, pushed.original) if landed else None
 
     def _found(self) -> _Merged | None:
-        """Return the leading commits of the work whose changes are already in the base.
+        """Return the range of commits at the start of the work whose changes are already in the base branch.
 
-        This compares contents, so it works without a record of the earlier push.
+        File contents are compared, so no record of the earlier push is needed.
         """
         base = self._to.base_commit
         options = "-z", "--format=", "--name-only", "--no-renames"
@@ -283,7 +283,7 @@ class _Rebase:
         return self._writer.tree(onto, merge.writes), list(merge.conflicts)
 
     def _check_submodules(self, before: str) -> None:
-        """Reject a change to a submodule's commit, because `Merge` handles only files."""
+        """Raise OperationFailed if the work updates a submodule, because `Merge` can only merge files."""
         rows = git.names(self._repository.run("diff-tree", "-r", "-z", before, self._work.tip))
         pairs = zip(rows[::2], rows[1::2], strict=True)
         if paths := [path for row, path in pairs if b"160000" in row.removeprefix(b":").split()[:2]]:

@@ -197,7 +197,7 @@ def parse_url(url: str) -> Address:
 
 
 def _ssh_arguments(url: str) -> list[str]:
-    """Return the options, the host and the command that git gives to ssh for a URL. No connection is made."""
+    """Return the arguments (options, host and command) that git would pass to ssh for `url`, without connecting."""
     if ":" not in url or url.startswith(("http://", "https://")):
         return []
     with tempfile.TemporaryDirectory(prefix="zenmesh-") as empty:

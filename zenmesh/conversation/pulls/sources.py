@@ -90,7 +90,7 @@ def task_work(
 
 
 def task_facts(task: Task, unchecked: Sequence[str], to: Destination) -> tuple[Facts, list[Turn]]:
-    """Return the agents, check result and cost of a conversation, and the turns that lead to `task`."""
+    """Return a conversation's `Facts` (its agents, check result and cost), and its turns up to `task`."""
     conversation = cast("ConversationTurns", task._session.retry("conversation/show", {"conversation": task.id}))
     turns = _lineage(conversation["turns"], task.id)
     earlier_turns = to.earlier_turns - {task.id}
@@ -257,7 +257,7 @@ def _work(
 
 
 def _committed_work(to: Destination, head: str, authorship: Authorship) -> str:
-    """Return `head` if it contains agent commits that are not in the base branch, and otherwise "".
+    """Return `head` if its history has agent commits that are not in the base branch. Otherwise, return "".
 
     `head` is the commit from which the last turn was sent. It can contain work from earlier turns that the user has
     already committed.
@@ -270,7 +270,7 @@ def _committed_work(to: Destination, head: str, authorship: Authorship) -> str:
 
 
 def _lineage(turns: Sequence[Turn], last: str) -> list[Turn]:
-    """Return the turns that lead to `last`, oldest first, without those that were rewound."""
+    """Return the conversation's turns up to `last`, oldest first. Turns that were rewound are omitted."""
     by_id, found = {turn["id"]: turn for turn in turns}, list["Turn"]()
     while turn := by_id.pop(last, None):
         found += [] if is_rewind(turn) else [turn]

@@ -61,7 +61,7 @@ class PullRequestStatus:
 
     @property
     def checks_state(self) -> State | Literal["none"]:
-        """The worst state of any check."""
+        """The overall state of the pull request's checks, which is the worst of their individual states."""
         return min((check.state for check in self.checks), key=STATES.index) if self.checks else "none"
 
     def _read_checks(self) -> list[Check]:

@@ -48,7 +48,7 @@ class SubmoduleUpdate:
 
 
 def submodule_commits(place: Path, commit: str) -> dict[bytes, str]:
-    """Map the path of each submodule in `commit` to the commit that it records for that submodule."""
+    """Map the path of each submodule to the submodule commit ID that is recorded in `commit`."""
     rows = (row.partition(b"\t") for row in git.names(git.run(place, "ls-tree", "-r", "-z", commit).stdout))
     return {path: entry.split()[2].decode() for entry, _, path in rows if entry.startswith(b"160000 ")}
 
@@ -59,8 +59,8 @@ def plan_updates(
     """Yield the updates needed to move each submodule to its commit in `after`, fetching that commit first.
 
     `before` and `after` map each submodule's path to the commit that the parent repository records for it, before and
-    after the checkout. If a submodule has unpushed commits, it is skipped when both values are the same, and
-    UsageError is raised when they differ. Other failures raise ZenmeshError.
+    after the checkout. A submodule with unpushed commits is never moved: it is skipped if `before` and `after` record
+    the same commit for it, and otherwise UsageError is raised. Other failures raise ZenmeshError.
     """
     for name, new in after.items():
         path = prefix + name

@@ -1,4 +1,4 @@
-"""Finds the repository's pull request template. As on a forge, it is read from the base branch."""
+"""Finds the repository's pull request template. The template is read from the base branch, as forges do."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ _MAX_BYTES = 16 * KIB
 def template_in(top: Path, commit: str) -> tuple[bytes, str]:
     """Return the path and text of the default pull request template, or of the repository's only template.
 
-    Both are empty if there is none.
+    Both values are empty if no such template exists.
     """
     paths = git.names(git.run(top, "ls-tree", "-z", "--name-only", commit, "--", *_FOLDERS, *_OF_SEVERAL).stdout)
     named = list(filter(_NAMED.search, paths))

@@ -1,4 +1,4 @@
-"""The commits for one pull request, with the information needed to check them before a push and to describe them."""
+"""The commits for one pull request, and the information needed for its description and its pre-push checks."""
 
 from __future__ import annotations
 

@@ -1,1 +1,1 @@
-"""The borrower's side: send a repository, and turn a result into a diff, an apply, a branch or the next turn."""
+"""The borrower's side: send a repository, and use a task's result to diff, apply, branch or start the next turn."""

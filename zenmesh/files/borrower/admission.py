@@ -80,7 +80,7 @@ class ChangeFilter:
         return refused
 
     def _rule_paths(self, changes: Iterable[bytes]) -> set[bytes]:
-        """Return the paths of the `.zenmeshignore` files, and of the symlinks that lead to them.
+        """Return the paths of the `.zenmeshignore` files, and of any symlinks that point to those files.
 
         If the user's directory is not available, only the parent directories of the changed paths are searched.
         Finding every ignore file would require reading the whole stored tree.
@@ -104,7 +104,7 @@ class ChangeFilter:
         return own
 
     def _in_index(self, new: list[bytes], place: Path, known: git.ListedPaths) -> set[bytes]:
-        """Return the paths in `new` that collide with a tracked path which is missing on disk.
+        """Return the paths in `new` that collide with a path that is in git's index but not on disk.
 
         Tracked paths can be missing in a sparse checkout, for example.
         """

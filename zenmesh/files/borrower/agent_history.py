@@ -76,7 +76,7 @@ class AgentHistory:
     Attributes:
 
     - `foundations`: the existing commits that the agent merged or rebased onto, except the commit that the user sent.
-    - `theirs`: for each of those commits, the changes that it has made since it diverged from the user's branch.
+    - `theirs`: the changes between each of those commits and its merge base with the user's branch.
     - `replaced`: the commits on the user's branch that the agent's rebase replaced.
     """
 
@@ -136,7 +136,7 @@ class AgentHistory:
         return found
 
     def theirs_among(self, changes: Changes) -> Entries:
-        """Return the subset of `changes` that came from the commits that the agent merged or rebased onto."""
+        """Return the subset of `changes` that the agent brought in from existing commits by merging or rebasing."""
         return _among(changes, self.theirs)
 
     def user_changes(self) -> Entries:

@@ -1,7 +1,7 @@
 """Apply a task's result to the directory that it was sent from, and undo an apply.
 
 An apply first undoes, in memory, any earlier apply of the same task (see `journal`). The same code therefore handles
-the first run, a rerun after a crash, and a result that has grown since its checkpoint was applied.
+the first apply, a retry after a crash, and applying a task's final result after one of its checkpoints.
 """
 
 from __future__ import annotations

@@ -130,8 +130,8 @@ def pack_allowed(
 def note(root: bytes, survey: DirectoryScan, rules: Rules, kept: Collection[bytes] = ()) -> None:
     """Record which directory the files with the hash `root` were sent from, and which ignore rules applied.
 
-    If the same files were sent before, the rules recorded at that time are not replaced, because they are at least as
-    strict as `rules`.
+    If the same files were sent before, the previously recorded rules are kept. Those rules are at least as strict as
+    `rules`.
     """
     origin = origins.recall(root) or origins.Origin(str(survey.place), list(rules.exclude), rules=rules)
     origin.branch = None if survey.checkout is None else current_branch(survey.place)

@@ -148,7 +148,7 @@ def make_branch(
         if source is not None and source not in others:
             there = ", ".join(shown(one.encode()) for one in others) or "none"
             raise DirectoryError(
-                f"the agent has no branch named {shown(os.fsencode(source))}; its other branches: {there}"
+                f"the agent has no branch named {shown(os.fsencode(source))}. The agent's other branches: {there}"
             )
         if source is None:
             patch = Patch(sent, result, store, report, opened, include, target=Target.COMMITS, checked=checked)
@@ -310,7 +310,7 @@ class _Builder:
         return self._unless_empty(*self._commit_all(files, data, history, final))
 
     def _merged_with_start(self, patch: Patch) -> Changes:
-        """Merge the agent's edits into the branch's starting commit, for files that changed after the agent got them.
+        """Merge the agent's edits with the branch's starting commit, for files that the user changed after sending.
 
         A file can change in this way if the user pulls or switches branches between turns. Return the merged files.
         Raises DirectoryError on a conflict.
@@ -333,7 +333,8 @@ class _Builder:
     def _removed(self, final: Changes, applied: Collection[bytes]) -> list[bytes]:
         """Return the files in which the user has reverted a change that the new branch still contains.
 
-        This covers only uncommitted changes that the user reverted in the working tree after the last turn.
+        Only uncommitted changes are considered, and only if the user reverted them in the working tree after the last
+        turn.
         """
         with working_tree(self._place) as disk:
             had = {path: blob if path in applied else self._tree.own(path) for path, blob in final.items()}

@@ -120,15 +120,13 @@ class BranchFiles:
         return self.taken({path: final(path) for path in committed}) | self.taken(others, include)
 
     def kept(self) -> Changes:
-        """Return the paths that must stay as they are in the user's commit, even if the agent changed them."""
+        """Return the paths that must keep their version from the user's commit, even if the agent changed them."""
         others = self._tracked.keys() - self._submodules - {entry.path for entry in self._tree.tree.files()}
         paths = self._left_out | self._private | {path for path in others if not self._was_sent(path)}
         return {path: OWN_VERSION if path in self._tracked else None for path in paths - self._aside}
 
     def changed_submodules(self) -> list[bytes]:
-        """Return the submodules that were sent with local changes, and so differ from the commit recorded for
-        them.
-        """
+        """Return the submodules that had local changes when they were sent, relative to their recorded commits."""
         dirty = self._tree.record.dirty if self._tree.record else frozenset()
         return sorted(path for path in self._submodules if digest_of(path) in dirty)
 

@@ -82,7 +82,7 @@ class Combined:
 
 
 def same_repository(one: bytes, other: bytes, store: Chunks) -> bool:
-    """Return True if two roots were sent from the same directory of a repository. Raises DirectoryError."""
+    """Return True if two file trees were sent from the same directory of a repository. Raises DirectoryError."""
     with as_directory_error():
         first, second = (read_root(store.get(root)) for root in (one, other))
     return bool(first.checkout and second.checkout and first.origin) and first.origin == second.origin
@@ -115,7 +115,7 @@ def combine(sent: bytes, parts: Sequence[Part], store: Chunks) -> Combined:
 
 
 def _for_later(patch: Patch, later: SentTree | None) -> dict[bytes, Edit]:
-    """Return the edits in `patch`, except for edits to existing files that the `later` task does not receive."""
+    """Return the edits in `patch`. Edits to existing files are omitted if the `later` task lacks those files."""
     edits = patch.edits.items()
     return {path: edit for path, edit in edits if later is None or edit.base is None or later.base(path) is not None}
 
@@ -249,7 +249,7 @@ class _History:
         return files
 
     def _between(self, old: Writes, new: Writes) -> Writes:
-        """Return the file changes needed to get from `old` to `new`. Both are relative to the sent files."""
+        """Return the file changes that turn `old` into `new`. Each argument is a set of changes to the sent files."""
         before, after = Overlay(self._files, old), Overlay(self._files, new)
         return {path: blob for path in sorted({*old, *new}) if (blob := after.get(path)) != before.get(path)}
 
@@ -297,7 +297,7 @@ class _History:
     def _replayed(self, changes: Writes, earlier: BaseTree, parent: str) -> Writes:
         """Return a commit's changes, merged with the edits that the user has made since the `earlier` task was sent.
 
-        Changes to files that the earlier task received but the later task does not are omitted.
+        A change is omitted if its file was sent with the earlier task but not with the later task.
         """
         before = {path: was for path in changes if (was := earlier.sent(path)) != self._files.get(path)}
         if not before:

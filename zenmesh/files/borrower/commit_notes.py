@@ -32,7 +32,10 @@ class Made(NamedTuple):
 
 
 class CommitNotes:
-    """Inspects the commits on top of `start`. `turns` holds the agent's edits in each turn. Raises DirectoryError."""
+    """Reports how the commits created on top of the commit `start` differ from the agent's edits.
+
+    `turns` contains the agent's edits for each turn. Methods raise DirectoryError.
+    """
 
     def __init__(
         self, place: Path, start: str, turns: Sequence[Mapping[bytes, Edit]], mask: Callable[[str], str]
@@ -67,7 +70,7 @@ class CommitNotes:
                 report(path, f"was committed with your edits, because they overlap the agent's{lines}")
 
     def _other_lines(self, path: bytes, earlier: Iterable[Blob | None], last: Blob | None) -> str:
-        """Describe the lines in `path` that were added or removed by the commits, but not by the agent.
+        """Describe the lines that the commits add to or remove from `path`, excluding the agent's own edits.
 
         The text is meant to be appended to a message. It is empty if there are no such lines.
         """

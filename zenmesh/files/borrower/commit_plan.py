@@ -421,7 +421,7 @@ class Plan:
         return found
 
     def _on_disk(self, edits: Mapping[bytes, Edit]) -> Edits:
-        """Return the edits that are at least partly in the working tree, omitting edits that the user reverted."""
+        """Return the `edits` that are still present in the working tree, at least in part."""
         back = {path: Edit(edit.result, edit.result, edit.base) for path, edit in edits.items()}
         merge = Merge(Edits(back), self._working)
         return Edits({path: one for path, one in edits.items() if path in merge.writes or path in merge.conflicts})

@@ -1,7 +1,7 @@
 """Commits the agent's work on the current branch, and leaves the user's own changes uncommitted.
 
-`commit_plan.py` plans the commits, and the user's git creates them. The working tree is only read, so anything that
-is not committed remains there.
+`commit_plan.py` plans the commits, and the user's git creates them. The working tree is never modified, so it keeps
+any changes that are not committed.
 """
 
 from __future__ import annotations
@@ -74,7 +74,7 @@ class Commits:
     """Creates git commits from the agent's changes, after they have been applied to the working tree.
 
     `turns` lists the turns to commit, oldest first. `checked` is the ID of the tree on which the project's check
-    passed, "" if that tree is unknown, or None if no check passed. Unless it is None, the user is warned if the
+    passed, "" if that tree is unknown, or None if no check passed. If a check passed, the user is warned when the
     committed files differ from the checked files. Methods raise DirectoryError.
     """
 
@@ -129,7 +129,7 @@ class Commits:
             if made and message and made.keys().isdisjoint((REST, MERGE)):
                 self.tell(
                     "your message was not used, because the agent committed all its work. Use `git commit --amend`"
-                    " to edit its message"
+                    " to edit the agent's message"
                 )
             if made and self.checked is not None:
                 sent, result, _ = self.turns[-1]
@@ -181,8 +181,7 @@ class _Maker:
     def make(self, steps: Sequence[Step], rest: Step, *, user_message: str) -> str:
         """Create a commit for each of `steps` and for the final step `rest`. Return the last commit.
 
-        If git rejects one of the commits, the user still gets the usual report on the commits that succeeded before
-        it.
+        If git rejects a commit, the commits that were already created are still reported to the user.
         """
         plan = self._plan
         if user_message:

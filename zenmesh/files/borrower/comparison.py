@@ -25,7 +25,7 @@ class Comparison:
 
 
 def begin_comparison(place: Path) -> Comparison:
-    """Start the comparison for the current operation. Call this just before packing the files."""
+    """Start comparing the working tree with HEAD, once per operation. Call this just before packing the files."""
     return remembered(("comparison", place), lambda: Comparison(place))
 
 

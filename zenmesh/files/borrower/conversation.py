@@ -1,4 +1,4 @@
-"""Associate the files that were sent with a task with their local directory and the conversation's ignore rules."""
+"""Look up the local directory that a task's files were sent from, and the conversation's ignore rules."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from zenmesh.files.trees.store import Chunks
 
 
 class Conversation:
-    """The tree `sent`, with its local directory and ignore rules, opened for a diff, an apply or the next turn.
+    """Provides a task's sent files (`sent`), local directory and ignore rules for a diff, an apply or the next turn.
 
     - `directory`: any directory in the repository. Defaults to where `sent` came from.
     - `required`: if False, a default directory that no longer exists is not an error, and `survey` is None.
@@ -100,7 +100,7 @@ class Conversation:
 
     @property
     def place(self) -> Path:
-        """The local directory that currently corresponds to the sent tree."""
+        """The current location of the directory that the task was sent from."""
         assert self._place is not None
         return self._place
 
@@ -111,7 +111,7 @@ class Conversation:
 
 
 def place_of(checkout: Checkout | None, directory: Path | None, origin: origins.Origin | None) -> Path:
-    """Return the local directory that currently corresponds to a sent tree. Raises DirectoryError or OSError."""
+    """Return the current location of the directory that a task was sent from. Raises DirectoryError or OSError."""
     if directory is None or (origin is not None and os.path.realpath(directory) == origin.directory):
         if origin is None:
             raise DirectoryError(

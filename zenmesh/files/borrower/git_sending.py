@@ -196,7 +196,7 @@ class _NextTurn:
         return files | {WORK: [msgspec.json.encode(work)]}
 
     def _without_repeats(self, work: Work, before: Sent, record: Sent, tell: Tell) -> Work:
-        """Drop the agent's merge or rebase from `work` if the user's branch has since made it obsolete.
+        """Remove the agent's merge or rebase from `work` if later changes to the user's branch made it obsolete.
 
         A rebase is obsolete once the user's branch has moved. A merge is obsolete once the user's branch contains the
         merged commits. Keeping an obsolete merge or rebase could duplicate commits.
@@ -234,10 +234,10 @@ class _NextTurn:
             return dropped.get(one, one if one in known or moved_to is None else BASE)
 
         def merged(one: str) -> str:
-            """Map a parent of a merge commit, other than its first parent, to the ID to use in the rewritten history.
+            """Return the ID to use in the rewritten history for a merge commit's second (or later) parent.
 
-            A parent from the user's git history keeps its ID until the user's branch contains it. After that, it maps
-            to `BASE`, the placeholder ID for the conversation's starting files.
+            A commit from the user's git history keeps its ID, unless the user's branch already contains that commit.
+            In that case, the result is `BASE`, the placeholder ID for the conversation's starting files.
             """
             place = self._place
             if moved_to and one not in known and was_sent(one, moved_to, place):

@@ -1,7 +1,7 @@
 """Pack the history of the borrower's branch, with its tags and the default branch.
 
-History is sent in layers of one git pack each, and the layers of the last send are recorded in the state directory.
-The next send reuses the layers that are still part of the history, and packs only the newer commits.
+History is sent as a series of git packs, called layers. The layers of the last upload are recorded in the state
+directory. The next upload reuses the layers that are still part of the history, and packs only the newer commits.
 """
 
 from __future__ import annotations
@@ -57,7 +57,10 @@ def check_history(top: Path, prefix: bytes, head: str) -> None:
 
 
 def paths_in_history(top: Path, head: str, sent: Iterable[str] = ()) -> dict[bytes, set[bytes]]:
-    """Return each path that any commit touches, with its blob IDs. Skip commits that are reachable from `sent`."""
+    """Map each path that was changed in the history of `head` or the default branch to its blob IDs.
+
+    Commits that are reachable from the commits in `sent` are skipped.
+    """
     revisions = _commits([head, *_branches(top).values()], sent)
     commits = _run(top, "rev-list", "--ignore-missing", "--stdin", stdin=revisions)
     options = "--stdin", "-r", "-z", "-c", "--root", "--raw", "--no-commit-id"

@@ -1,4 +1,4 @@
-"""Records how a hook rewrote files before it rejected a commit, so that the next attempt can repeat those edits.
+"""Records the edits that a git hook made while rejecting a commit, so that the next commit attempt can repeat them.
 
 A formatter rewrites the whole file in the working tree, which may also contain the user's uncommitted lines. The next
 attempt is therefore planned from the files as they were before the hook ran, and only the hook's edits are added.
@@ -32,7 +32,7 @@ def read_files(disk: WorkingTree, paths: Iterable[bytes]) -> dict[bytes, Blob]:
 
 
 class HookEdits:
-    """The edits that hooks have made in `disk` since the last successful commit."""
+    """The edits that git hooks have made in the working tree `disk` since the last successful commit."""
 
     def __init__(self, disk: WorkingTree) -> None:
         self._disk = disk

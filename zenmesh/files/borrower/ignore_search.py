@@ -112,7 +112,8 @@ def _parent_directories(place: Path, listed: Collection[bytes]) -> set[bytes]:
 def _listed(top: int, path: bytes) -> tuple[list[str], list[str]]:
     """List the directory `path`, returning the names of its subdirectories and of its other entries.
 
-    Both lists are empty if the directory cannot be entered, since it is then not sent either.
+    Both lists are empty if the directory is inaccessible. Such a directory is not sent, so its ignore files do not
+    matter.
     """
     directories, others = list[str](), list[str]()
     try:

@@ -204,7 +204,7 @@ class Merge:
         """Return True if git's merge output for a conflicting path should be written.
 
         If both sides have a file at `path`, the output is written when it differs from the user's version. For other
-        kinds of conflict, it is never written over one of the user's files.
+        kinds of conflict, the output never overwrites one of the user's files.
         """
         if versions.has_two_files:
             return self.writes.get(path) not in (None, self._ours.get(path))
@@ -234,7 +234,7 @@ class Merge:
     def _check_places(self) -> None:
         """Record a conflict for each new file that cannot be created.
 
-        That is the case if its parent is a file, or if a non-empty directory exists at its path.
+        A file cannot be created if its parent path is a file, or if a non-empty directory exists at its own path.
         """
         blocked = {}
         for path in [path for path, blob in self.writes.items() if blob and self._ours.get(path) is None]:

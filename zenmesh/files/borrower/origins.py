@@ -62,7 +62,7 @@ def remember(root: bytes, origin: Origin) -> None:
 
 
 def copy(root: bytes, other: bytes) -> None:
-    """Copy the origin record of `root` to `other`, a root with the same files."""
+    """Copy the origin record from the root hash `root` to the root hash `other`, which has the same files."""
     if (origin := recall(root)) is not None:
         remember(other, replace(recall(other) or origin, branch=origin.branch))
 
@@ -97,7 +97,7 @@ def note_applied(sent: bytes, result: bytes, place: Path, *, applied: bool, rest
 
 
 def note_undone(sent: bytes, result: bytes, place: Path, paths: Iterable[bytes]) -> None:
-    """Record that the apply of `result` was undone for these paths."""
+    """Record that the changes from `result` were undone for the given paths."""
     if (origin := recall(sent)) is not None and result.hex() in origin.applied:
         rest = {*map(os.fsencode, origin.unapplied.get(result.hex(), ())), *paths}
         note_applied(sent, result, place, applied=True, rest=rest)
@@ -109,7 +109,7 @@ def note_on_branch(result: bytes) -> None:
 
 
 def was_taken(origin: Origin, result: bytes) -> bool:
-    """Return True if all of `result` was ever applied or put on a branch, regardless of the current files."""
+    """Return True if `result` was ever fully applied or saved to a branch, even if it was later reverted."""
     is_applied = result.hex() in origin.applied and not origin.unapplied.get(result.hex())
     return is_applied or os.path.exists(_on_branch(result))
 
@@ -138,12 +138,12 @@ def branch_of(task: str, sent: bytes) -> str | None:
 
 
 def note_plan_file(task: str, file: Path) -> None:
-    """Record the plan file that `task` is a step of."""
+    """Record the path of the plan file that defines `task` as one of its steps."""
     write_note(_of_task("plans", task), os.fsencode(file))
 
 
 def plan_file_of(task: str) -> Path | None:
-    """Return the plan file that `task` is a step of, if this user ran the plan."""
+    """Return the path of the plan file that defines `task`, or None unless this user ran the plan."""
     with suppress(OSError):
         return Path(os.fsdecode(_of_task("plans", task).read_bytes()))
     return None

@@ -35,11 +35,11 @@ def tell_other_work(work: Work, others: dict[str, str], tell: Tell) -> None:
         tell(f"the agent left work on another branch or in a worktree: {names}. {advice}")
     if work.stashes:
         names = some([shown(message.encode("latin-1")) for _, message in work.stashes])
-        tell(f"the agent left work in a git stash: {names}. To retrieve it, ask the agent in the next turn")
+        tell(f"the agent left work in a git stash: {names}. Ask the agent to restore the stash in the next turn")
 
 
 def name_other_work(result: bytes, store: Chunks, tell: Tell) -> None:
-    """Tell the user about any work in a result that is not part of its changed files."""
+    """Tell the user about work that a result's diff does not show, such as other branches and stashes."""
     with suppress(ManifestError):  # `--branch` reports the error
         if (work := GitData(result, store).work()) is not None:
             tell_other_work(work, other_work(work), tell)

@@ -98,7 +98,7 @@ def _not_added(paths: list[bytes]) -> DirectoryError:
 
 
 def _merged_cleanly(place: Path, conflicts: list[bytes]) -> str:
-    """Return the ID of the tree in the index, without the paths in `conflicts`."""
+    """Return the ID of a tree that contains the index entries, except for the paths in `conflicts`."""
     with tempfile.TemporaryDirectory(prefix="zenmesh-") as scratch:
         variables = {"GIT_INDEX_FILE": str(shutil.copy2(git.index_of(place), scratch))}
         names = b"".join(path + b"\0" for path in conflicts)

@@ -1,8 +1,8 @@
 """Compute which of an agent's changes may be applied to the user's files, and the resulting tree.
 
 Size measurements, diffs, reviews, checks, applies, branches and later steps all get their files from `Patch` and do
-no filtering of their own. They are therefore consistent, and `Patch` can report how its tree differs from the one
-that was checked.
+no filtering of their own. They therefore all see the same files, and `Patch` can report how those files differ from
+the checked files.
 """
 
 from __future__ import annotations
@@ -195,8 +195,7 @@ class Patch(Edits):
                     old,
                     Coded(
                         Code.LEFT_OUT,
-                        f"is deleted. Warning: the agent moved it to {shown(new)}, which is not applied to your"
-                        " files",
+                        f"is deleted. Warning: the agent moved it to {shown(new)}, but that new file is not applied",
                     ),
                 )
 

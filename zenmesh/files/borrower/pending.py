@@ -85,7 +85,7 @@ def seems_applied(sent: bytes, result: bytes, store: Chunks) -> bool | None:
 
 
 def edits_behind(paths: Collection[bytes], edits: Edits, ours: Overlay) -> set[bytes]:
-    """Map `paths` that a merge wrote or reported as conflicting back to the paths in `edits` that caused this.
+    """Given the `paths` that a merge wrote or reported as conflicting, return the corresponding paths in `edits`.
 
     The result can differ from `paths` if the user has moved a file and the merge applied an edit at the new location.
     If an edit is a rename, both its old and new paths are returned.

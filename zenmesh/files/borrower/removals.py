@@ -1,7 +1,7 @@
 """Find uncommitted lines that the user removed between two turns, regardless of who wrote them.
 
-The conversation's base files and the agent's commits may still contain those lines. Both are sent to each later
-lender and end up on the branch, so the lines must be removed from both.
+Those lines must also be removed from the conversation's base files and from the agent's commits. Otherwise, the lines
+would be sent to each later lender and would end up on the branch.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Pack a repository without reading the files that have not changed since it was last sent.
 
 The walk is split into sections, each with its own pages and chunks. The cache is keyed by a hash of each section's
-paths, inodes, sizes and timestamps. The root is the same with or without the cache. Sections that git shows to be
+paths, inodes, sizes and timestamps. The cache does not affect the root hash. Sections that git shows to be
 unchanged are not even walked (see `last_walk.py`).
 """
 
@@ -123,8 +123,8 @@ def _walk_with_cache(
 ) -> tuple[list[_Walked], dict[bytes, _Section], LastWalk | None]:
     """Walk the directory, using the cache to skip unchanged sections of its listing.
 
-    Return all sections, the cached data for the sections whose files need not be read again, and a record of this
-    walk to save for the next one.
+    Return a tuple of three values: all sections, the cached data for the unchanged sections, and a record of this
+    walk for the next walk to use.
     """
     candidates = None if kinds else candidates  # a disk without modes may have no ctimes either
     if candidates and (last := _still_true(cache.last, candidates, rules)):
@@ -155,7 +155,7 @@ def _walked(chosen: Iterable[Found], kinds: Kinds) -> list[_Walked]:
 
 
 def _walked_between(same: Container[bytes], last: LastWalk, walk: Walk) -> list[_Walked]:
-    """Return all sections of the directory listing, reading only those that may have changed from disk.
+    """Return all sections of the directory listing. Only sections that may have changed are read from disk.
 
     `last` is the record of the previous walk, and `same` contains the cache keys of the sections that are unchanged
     since then. If a changed section no longer ends where the following unchanged section begins, return []. The

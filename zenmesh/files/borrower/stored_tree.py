@@ -1,4 +1,4 @@
-"""Exposes a directory in the chunk store as one side of a merge.
+"""Lets a merge read and update a directory that is in the chunk store rather than on disk.
 
 Only the manifest pages that a change affects are read and written.
 """

@@ -1,4 +1,4 @@
-"""Scan a user's directory for the files that git lists and the ignore rules that currently apply."""
+"""Scan a user's directory to find its files, as listed by git, and its current ignore rules."""
 
 from __future__ import annotations
 
@@ -75,7 +75,7 @@ class DirectoryScan:
         return rules.joined(self._search.rules(self._unsent() - entered, rules.exclude))
 
     def rule_paths(self) -> set[bytes]:
-        """Return the paths of all `.zenmeshignore` files, and of the symlinks that lead to them."""
+        """Return the paths of all `.zenmeshignore` files, and of any symlinks that point to those files."""
         files = (os.fsencode(directory / IGNORE_FILE) for directory in self._search.directories)
         paths = (path for file in files for path in links_from(file, _target_of))
         return {os.path.relpath(path, os.fsencode(self.place)) for path in paths}

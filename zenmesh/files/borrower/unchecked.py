@@ -23,7 +23,7 @@ OWN_VERSION = Blob(Kind.FILE, -1, tuple)  # a placeholder for an unread user fil
 
 
 def still_checked(sent: bytes, result: bytes | None, checked: str | None, root: bytes, store: Chunks) -> str | None:
-    """Return the tree ID of `root` if its files are exactly the files on which the last turn's check passed.
+    """Return the tree ID of `root` if the last turn's check passed on exactly the same files.
 
     Otherwise return None. Raises DirectoryError.
     """

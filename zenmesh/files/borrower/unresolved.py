@@ -1,9 +1,9 @@
-"""Find the merge conflicts that a task received but did not resolve, which a check might not notice.
+"""Find merge conflicts that a task left unresolved. The project's check might not detect them.
 
 A text conflict is resolved when its markers are gone. Other conflicts have no markers, for example when one side
-changed a file and the other deleted it. The task then starts with one side's version. An unchanged file could be
-either a decision or an oversight, so the agent must change or remove the file, or include the line `Keep: PATH` in
-its reply.
+changed a file and the other deleted it. The task then starts with one side's version. Leaving the file unchanged
+could be deliberate or an oversight. To resolve such a conflict, the agent must therefore change the file, remove it,
+or include the line `Keep: PATH` in its reply.
 """
 
 from __future__ import annotations
@@ -29,7 +29,10 @@ _KEEP = re.compile(r"^\W{0,4}Keep:(.+)$", re.MULTILINE)
 
 @dataclass(frozen=True, slots=True)
 class Unresolved:
-    """The files that are still in conflict, and those that the agent has kept on purpose. Paths are for display."""
+    """The files that are still in conflict, and the conflicting files that the agent deliberately left unchanged.
+
+    The paths are formatted for display.
+    """
 
     marked: tuple[str, ...]
     untouched: tuple[str, ...]

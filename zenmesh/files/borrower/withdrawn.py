@@ -20,8 +20,8 @@ from zenmesh.files.trees.store import Chunks
 def newly_excluded_files(sent: bytes, store: Chunks) -> str:
     """Return a short list of the files that were sent in `sent` but that the ignore rules now exclude.
 
-    The list is formatted as text for a message. It is "" if there are no such files, or if another user sent them.
-    Raises DirectoryError if the rules cannot be read.
+    The list is formatted as text for a message. It is "" if there are no such files, or if another user sent the
+    task. Raises DirectoryError if the rules cannot be read.
     """
     if (origin := origins.recall(sent)) is None:
         return ""

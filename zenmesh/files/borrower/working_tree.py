@@ -98,7 +98,7 @@ class WorkingTree:
         return found
 
     def change(self, writes: Mapping[bytes, Blob | None]) -> None:
-        """Write the files in `writes`, and delete the paths that it maps to None.
+        """Apply `writes` to the working tree. A path that maps to None is deleted.
 
         Each path must have been read with `get()` first.
         """
@@ -211,7 +211,7 @@ class WorkingTree:
             os.rmdir(name, dir_fd=parent)
 
     def _exists(self, path: bytes) -> bool:
-        """Return True if `path` exists in exactly this case. On macOS, `lstat` would also match another case."""
+        """Return True if `path` exists, comparing names case-sensitively. On macOS, `lstat` ignores case."""
         above, _, name = path.rpartition(b"/")
         if above not in self._names:
             self._names[above] = set(names_in(self._at(path)[0])) if not above or self._exists(above) else set()
@@ -249,8 +249,8 @@ class WorkingTree:
 def _order(writes: Mapping[bytes, Blob | None]) -> Callable[[tuple[int, bytes]], int]:
     """Return the sort key that orders writes.
 
-    Deletions normally come last, so that a renamed file exists under at least one name at all times. A deletion that
-    is in the way of a write comes first.
+    Deletions normally come last, so that a renamed file exists under at least one name at all times. However, a
+    deletion comes first if the deleted path would block a write.
     """
     gone = [path for path, blob in writes.items() if blob is None]
     new = [path for path, blob in writes.items() if blob] if gone else []

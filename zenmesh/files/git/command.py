@@ -3,7 +3,8 @@
 A user's working tree contains files that an agent wrote, and the user's git config could make git execute them.
 Hooks, the file system monitor, and diff and merge drivers are therefore disabled. Filters remain enabled, because a
 commit made without Git LFS or git-crypt would be wrong. A filter is disabled only while a file that it may load has
-uncommitted changes. In the same situation, a command that needs an authentication program is refused.
+uncommitted changes. If an authentication program may load such a file, git commands that need the program are
+refused.
 """
 
 from __future__ import annotations
@@ -92,9 +93,9 @@ def named_programs(directory: Path, environment: Mapping[str, str], pattern: str
 
 
 def changed_files(directory: Path, settings: Sequence[Setting], environment: Mapping[str, str]) -> dict[Setting, str]:
-    """Map each git setting in `settings` to an uncommitted file that the setting's program may load.
+    """Find the git `settings` whose programs may load a file that has uncommitted changes.
 
-    A file counts as uncommitted if it has any uncommitted changes. Settings without such a file are omitted.
+    Return a mapping from each such setting to the file's path.
     """
     if not settings or not (top := _top_of(directory, environment)):
         return {}
@@ -102,7 +103,7 @@ def changed_files(directory: Path, settings: Sequence[Setting], environment: Map
 
 
 def check_login(directory: Path, environment: Mapping[str, str]) -> None:
-    """Raise DirectoryError if a program that git uses to reach a remote may load a file with uncommitted changes.
+    """Raise DirectoryError if one of git's authentication programs may load a file with uncommitted changes.
 
     Unlike a hook or filter, such a program cannot be disabled for one command.
     """
@@ -112,11 +113,11 @@ def check_login(directory: Path, environment: Mapping[str, str]) -> None:
 
 
 def refusal(setting: Setting, file: str) -> str:
-    """Return an error message saying that the git `setting` could execute uncommitted changes in `file`."""
+    """Return an error message saying that `setting` may cause git to run `file`, which has uncommitted changes."""
     variable = shown(os.fsencode(".".join(filter(None, setting[:3]))))
     return (
-        f"the git setting {variable} could execute uncommitted changes in {shown(os.fsencode(file))}. Review the"
-        " changes, then commit or restore that file with git"
+        f"the git setting {variable} may cause git to run {shown(os.fsencode(file))}, which has uncommitted changes."
+        " Review the changes, then commit or restore that file with git"
     )
 
 

@@ -108,7 +108,7 @@ class Work(msgspec.Struct, frozen=True):
         return self.refs.get(head, BASE if head.startswith("refs/") else head)
 
     def line_to(self, tip: str) -> tuple[list[Commit], str]:
-        """Return the agent's first-parent commits up to `tip`, oldest first, and the commit that they start from."""
+        """Return the agent's first-parent commits up to `tip`, oldest first, and the parent of the oldest commit."""
         by_id, line = {one.id: one for one in self.commits}, list[Commit]()
         while one := by_id.pop(tip, None):
             line.append(one)
@@ -209,7 +209,7 @@ class GitData:
 
 
 def has_history(root: bytes, store: Chunks) -> bool:
-    """Return True if a sent root includes the git history. Raises DirectoryError."""
+    """Return True if the git history was sent along with a task's files. Raises DirectoryError."""
     with as_directory_error():
         record = GitData(root, store).sent()
         return record is not None and record.history is not None

@@ -63,7 +63,7 @@ def missing_from(start: bytes, paths: Iterable[bytes], prefix: bytes = b"") -> l
 
 
 def truncation_warning(missing: list[bytes], named: int = _NAMED) -> str:
-    """Return a warning that lists the files from `missing_from`."""
+    """Return a warning that a diff is truncated, listing the omitted files that `missing_from` found."""
     more = f" and {len(missing) - named:,} more" * (len(missing) > named)
     return Coded(
         Code.UNREADABLE,
@@ -132,7 +132,7 @@ def _size(edits: dict[bytes, Edit]) -> int:
 
 
 def _by_form(edits: dict[bytes, Edit], prefix: bytes, *options: str, limit: int | None = None) -> bytes:
-    """Diff the edits, letting `form_of` rather than git decide which files are text and which are binary."""
+    """Diff the edits. Files are classified as text or binary by `form_of`, not by git."""
     texts = {path: edit for path, edit in edits.items() if form_of(path, edit) is Form.TEXT}
     others = {path: edit for path, edit in edits.items() if path not in texts}
     groups = (texts, "diff"), (others, "-diff")

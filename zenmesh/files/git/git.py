@@ -1,6 +1,6 @@
 """Run git on a user's own repository or in a scratch directory, never in a directory that an agent controls.
 
-These processes run outside any sandbox, so those that read untrusted data are given memory and time limits.
+Git runs outside any sandbox, so it is given memory and time limits whenever it reads untrusted data.
 """
 
 from __future__ import annotations
@@ -117,7 +117,7 @@ def run(
 
 
 def environment() -> dict[str, str]:
-    """Return the environment in which to run git: the user's own, without the variables that git sets for hooks."""
+    """Return the user's environment variables for running git, except for those that git sets for its hooks."""
     return {name: value for name, value in os.environ.items() if name not in OF_A_HOOK}
 
 
@@ -353,8 +353,8 @@ def _run_limited(
 def _end_with_pipe(group: int, watched: int) -> None:
     """Arrange for a process group to be killed when this process dies, even by SIGKILL.
 
-    `watched` is the read end of a pipe whose write end this process holds. When that end closes, Linux sends the
-    group SIGIO, which is fatal. On other systems, git keeps running until its time limit.
+    `watched` is the read end of a pipe whose write end this process holds. When the write end closes, Linux sends
+    SIGIO to the group, which terminates its processes. On other systems, git keeps running until its time limit.
     """
     with suppress(OSError):
         fcntl.fcntl(watched, fcntl.F_SETOWN, -group)

@@ -1,7 +1,7 @@
 """Merge two sets of files with git in a scratch repository, using only its built-in drivers and no user config.
 
-`git merge-tree` needs no working tree. Before git 2.38 it cannot merge, so `git merge` runs in a scratch working tree
-with symlinks disabled. Both use the same algorithm.
+`git merge-tree` needs no working tree. It requires git 2.38, so with older versions, `git merge` runs in a scratch
+working tree with symlinks disabled. Both commands use the same algorithm.
 """
 
 from __future__ import annotations
@@ -82,7 +82,7 @@ def merge_files(base: Files, ours: Files, theirs: Files, attributes: Files, labe
 
 
 def _stranded(base: Files, one: Files, other: Files) -> list[bytes]:
-    """Return the files that the merge side `one` has added inside directories that the side `other` has removed."""
+    """Given the two sides of a merge, return the files that `one` added in directories that `other` removed."""
     before, after = ({parent for path in side for parent in parents(path)} for side in (base, other))
     removed = before - after
     return [path for path in one if path not in base and not removed.isdisjoint(parents(path))]
@@ -119,7 +119,7 @@ class _Scratch:
         return "AUTO_MERGE", git.names(self._run("ls-files", "-z", "--unmerged").stdout), not done.returncode
 
     def read(self, tree: str, rows: list[bytes]) -> Merged:
-        """Return how the merged tree differs from our tree, and the file versions in the unmerged index `rows`."""
+        """Return the changes from our tree to the merged tree, and the conflicting file versions in `rows`."""
         aside = re.compile(rf"~({self._our_label}|{self._theirs})(_\d+)?\Z".encode())
         stages = defaultdict[bytes, dict[int, _Object]](dict)
         for row in rows:

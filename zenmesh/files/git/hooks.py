@@ -33,7 +33,8 @@ _INCLUDES = r"^include(if\..+)?\.path$"
 def hooks_directory(place: Path) -> Path:
     """Return the repository's hooks directory.
 
-    Git is queried with hooks enabled, because zenmesh disables hooks by overriding this very setting.
+    zenmesh normally disables hooks by overriding `core.hooksPath`. This query runs without that override, so that git
+    reports the real directory.
     """
     return place / os.fsdecode(git.run(place, "rev-parse", "--git-path", "hooks", hooks=True).stdout[:-1])
 

@@ -35,7 +35,7 @@ def is_misnamed(name: str) -> bool:
 
 
 def may_name_it(text: str) -> bool:
-    """A fast prefilter: return False if no name in `text` can be `.zenmeshignore` or a typo for it."""
+    """Quickly check whether `text` might contain the name `.zenmeshignore` or a misspelling of that name."""
     return "zen" in (folded := text.casefold()) or "mesh" in folded
 
 
@@ -59,7 +59,7 @@ def flaw_in(text: str, directory: Path | None = None) -> str:
 def flaw_in_exclude(pattern: str, directory: Path | None) -> str:
     """Return the reason why an `--exclude` pattern cannot match anything in `directory`, or "" if it can.
 
-    Unlike in an ignore file, unusual characters are allowed.
+    Unusual characters are allowed in `--exclude` patterns, although they are rejected in ignore files.
     """
     if pattern.startswith("#"):
         return "a leading #, which makes it a comment: write \\# instead"
