@@ -94,8 +94,8 @@ def decode(data: bytes, limit: int = DEFAULT_LIMIT, items: int = MAX_ITEMS) -> o
     """Decode deterministic CBOR, and refuse any other encoding.
 
     Raises:
-        DecodeError: over `limit` bytes or `items` items, nested deeper than `MAX_DEPTH`, or not deterministic CBOR of
-            our types.
+        DecodeError: the data exceeds `limit` bytes or `items` items, is nested deeper than `MAX_DEPTH`, is not
+            deterministic CBOR, or contains an unsupported type.
     """
     if len(data) > limit:
         raise DecodeError(f"{len(data)} bytes where {limit} are allowed", Offence.OVERSIZE)
@@ -146,8 +146,8 @@ def _immutable(kind: inspect.Type) -> bool:
 def most_items(kind: type[msgspec.Struct]) -> int:
     """Return the maximum number of CBOR items in a message of class `kind`.
 
-    This includes room for fields that later versions may append. A field without its own bound is limited only by the
-    size of the message.
+    This includes room for fields that later versions may append. A field that declares no maximum length is limited
+    only by the size of the message.
     """
     return _most(inspect.type_info(kind))
 

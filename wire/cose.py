@@ -78,7 +78,10 @@ def parse(raw: bytes, limit: int = cbor.DEFAULT_LIMIT) -> Envelope:
 
 
 def check(envelope: Envelope, federation: bytes, verify: keys.Verify = keys.verify) -> None:
-    """Raises BadSignature unless the envelope was signed by its kid for `federation` (or `GENESIS`)."""
+    """Verify an envelope's signature with the public key in its `kid` header.
+
+    Raises BadSignature unless the signature is valid for `federation`, which is a federation ID or `GENESIS`.
+    """
     check_signature(envelope.content_type, envelope.payload, envelope.kid, envelope.signature, federation, verify)
 
 
@@ -108,7 +111,7 @@ def open_as(
 
 
 def reassemble(content_type: str, payload: bytes, kid: PublicKey, signature: bytes) -> Envelope:
-    """Rebuild the envelope that `kid` signed from its payload and signature."""
+    """Rebuild a signed envelope from its parts. `kid` is the signer's public key."""
     protected = _protected(content_type, kid)
     raw = _TAG_SIGN1 + cbor.encode([protected, {}, payload, signature])
     return Envelope(raw, content_type, kid, payload, protected, signature)
@@ -135,7 +138,7 @@ def _no_tag(*_args: object) -> NoReturn:
 def _read_protected(protected: bytes) -> tuple[str, PublicKey]:
     """Return (content type, kid) from a protected header.
 
-    `wire.cbor` cannot decode it, because it has integer keys.
+    The header is a map with integer keys, which `wire.cbor` does not support.
     """
     if len(protected) > 256:
         raise DecodeError("protected header over 256 bytes", Offence.OVERSIZE)

@@ -40,7 +40,7 @@ class FailureKind(IntEnum):
 
 
 class ConfigError(ZenmeshError):
-    """A setting or a file in the home is invalid. Raised before the node starts."""
+    """A setting, or a file in the node's home directory, is invalid. Raised before the node starts."""
 
     _general_code = Code.BAD_SETTING
 

@@ -68,7 +68,7 @@ def unpack_message(message: bytes, limit: int = MAX_BODY) -> tuple[int, bytes]:
 def code_of(message: bytes) -> int:
     """Return a message's type code without validating the message.
 
-    For a malformed message, the result is arbitrary, or -1 if the message is too short.
+    Return -1 if the message is too short. For any other malformed message, the result is arbitrary.
     """
     at = 2 if message[1:2] == b"\x18" else 1
     return message[at] if len(message) > at else -1
@@ -80,7 +80,7 @@ def type_name(message: bytes) -> str:
 
 
 def _value(message: bytes | memoryview, at: int) -> tuple[int, int]:
-    """Return the value of the CBOR head at `at`, and the offset after it. Raises IndexError if truncated."""
+    """Return the value of the CBOR head at offset `at`, and the next offset. Raises IndexError on truncated data."""
     value = message[at] & 31
     if value == 24:
         return message[at + 1], at + 2

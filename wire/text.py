@@ -30,10 +30,12 @@ def dump_json(value: object, *, ascii_only: bool = False) -> str:
 
 
 def saved_text(data: bytes) -> str:
-    """Decode a user's text file: UTF-8, or UTF-16 as Notepad and PowerShell save it. CRLF becomes LF.
+    """Decode a user's text file as UTF-8 or UTF-16, and convert CRLF to LF.
+
+    UTF-16 is supported because Notepad and PowerShell can save files in that encoding. A byte-order mark is optional.
 
     Raises:
-        UnicodeDecodeError: `data` is neither UTF-8 nor UTF-16. A byte-order mark is optional in both.
+        UnicodeDecodeError: `data` is neither UTF-8 nor UTF-16.
     """
     encoding = next((name for mark, name in _MARKS.items() if data.startswith(mark)), None)
     if encoding is None:  # without a mark, assume that the text begins with an ASCII character

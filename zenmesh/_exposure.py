@@ -24,7 +24,7 @@ def changes_rules(paths: Iterable[bytes]) -> bool:
 def exposed(place: Path, known: set[bytes]) -> list[bytes]:
     """Return the files in the directory `place` that git does not ignore and that are not in the set `known`.
 
-    A directory that contains no known files is returned as a single path.
+    If a subdirectory contains no known files, the result lists that subdirectory instead of its files.
     """
     return outermost(set(git.repository_paths(place, lambda _: None)) - known, known)
 

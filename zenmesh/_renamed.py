@@ -688,7 +688,7 @@ def _load(name: str, module: str = "") -> Any:
 
 
 def _method(function: str) -> Callable[[Any], object]:
-    """Return a getter that exposes `function`, which used to be a method, as a bound method of an object."""
+    """Return a getter that binds `function` to an object, so that it can still be called as a method."""
     return lambda owner: partial(_load(function), owner)
 
 

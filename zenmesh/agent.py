@@ -43,11 +43,11 @@ _SAVED = "zenmesh-saved.json"  # in the task's state directory
 _MAX_KEY = 256  # characters in the key of a once-only action
 _MAX_TIMEOUT_S = 24 * 3600
 _POLL_S = 1.0  # the interval between requests while an earlier attempt may still be running an action
-_NEEDS_AWAIT = "task.once cannot await its action or happened: use `await task.once_async(...)`"
+_NEEDS_AWAIT = "task.once cannot await its action or happened callback: use `await task.once_async(...)`"
 _CLOSED_STATE = Path("/home/agent")  # the task's state directory in a closed sandbox
 _NO_NETWORK = (
     ". The agent runs in a closed sandbox, which can reach only its pool's allow_hosts, through $HTTPS_PROXY."
-    " The lender can use `zenmesh lend` with --add-host HOST:PORT, or with --open"
+    " To allow more, the lender can run `zenmesh lend` with --add-host HOST:PORT, or with --open"
 )
 _WATCHDOG_S = 1.0  # the process exits this long after an action's timeout, if the node has not killed it by then
 
@@ -171,8 +171,8 @@ class Task:
     def idempotency_key(self, key: str) -> str:
         """Return an idempotency key for the action `key`, to pass to an external service.
 
-        It consists of 32 hexadecimal digits. It is the same in every attempt and at every lender, and for a task
-        that is submitted again with the same `--key`. It differs between actions, tasks and borrowers.
+        The result consists of 32 hexadecimal digits. It stays the same across attempts and lenders, and when the task
+        is resubmitted with the same `--key`. It differs between actions, tasks and borrowers.
         """
         import hashlib
 
@@ -198,11 +198,11 @@ class Task:
             key: The name of the action within the task, 1 to 256 characters.
             action: The function to run. Its return value is ignored.
             happened: Returns whether the action has taken effect. It is called, possibly many times, if an earlier
-                attempt started the action but did not report that it finished. `False` leads to a new call of
-                `action` only after that attempt is known to have stopped.
-            timeout: The most seconds that `happened` and `action` may take together, up to one day. After that, the
-                agent is killed and the task is retried. This lets a retry proceed while the first lender is
-                unreachable. Without it, the retry waits up to five minutes for that lender.
+                attempt started the action but did not report that it finished. If it returns `False`, `action`
+                is called again, but only once the earlier attempt is known to have stopped.
+            timeout: The time limit in seconds for `happened` and `action` combined, at most one day. When it expires,
+                the agent is killed and the task is retried. A timeout lets a retry proceed while the first lender is
+                unreachable. Without a timeout, the retry waits up to five minutes for that lender.
 
         Returns:
             `True` if this call ran `action`, `False` if it had already happened.
@@ -234,7 +234,8 @@ class Task:
     ) -> bool:
         """Like `once`, but without blocking the event loop. `action` and `happened` may return awaitables.
 
-        If the task is cancelled or moves while `action` is running, the cancellation is delayed until it returns.
+        If the task is cancelled or moves while `action` is running, the cancellation is delayed until `action`
+        returns.
         """
         return await self._once(key, action, happened, timeout, self._changes.wait_async, _resolve)
 
@@ -347,7 +348,7 @@ class Task:
             self._on_interrupt()
 
     def _cancel(self, cancel: Callable[[], object]) -> None:
-        """Cancel the agent's async function, unless it is in a once-only action or is already unwinding.
+        """Cancel the agent's async function, unless it is running a once-only action or was already cancelled.
 
         A second cancellation would interrupt the function's `finally` blocks.
         """
@@ -437,7 +438,8 @@ def _explain_unknown(key: str, before: str) -> str:
 def _watchdog(timeout: float | None) -> Iterator[None]:
     """Exit the process if the block takes longer than `timeout`, plus a grace period.
 
-    This is a fallback. The node normally enforces the timeout, but it may hang or be too old to do so.
+    This is a fallback. The node normally enforces the timeout, but the node may hang, or run a version that does not
+    support timeouts.
     """
     if timeout is None:
         yield
@@ -452,7 +454,10 @@ def _watchdog(timeout: float | None) -> Iterator[None]:
 
 
 class _Changes:
-    """A lock for state that threads share. Leaving `with changes:` wakes everything that waits for that state."""
+    """A lock for state that is shared between threads.
+
+    Releasing the lock wakes all threads and async tasks that are waiting for the state to change.
+    """
 
     def __init__(self) -> None:
         self._condition = threading.Condition()
@@ -613,7 +618,9 @@ class Agent:
 
     def _connect(self) -> _Node:
         if os.isatty(0):
-            sys.exit('this program is a zenmesh agent: add it to a pool with mode = "lines", and the node starts it')
+            sys.exit(
+                'this program is a zenmesh agent: add it to a pool with mode = "lines", and the node will start it'
+            )
         node = _Node()
         node.send("ready", **self._ready)
         threading.Thread(target=node.listen, daemon=True).start()
@@ -760,8 +767,8 @@ def agent(
 
     Args:
         version: The version of the saved state. A running task moves only to an agent with the same version.
-        programs: Programs that the destination of a move must have.
-        variables: Environment variables that the destination of a move must have.
+        programs: Programs that must be installed on a node for the agent to move there.
+        variables: Environment variables that must be set on a node for the agent to move there.
         loop: The event loop in which `Agent.run` runs an async function.
     """
     if loop not in ("asyncio", "trio"):

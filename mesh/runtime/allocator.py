@@ -55,7 +55,7 @@ async def keep_trimming() -> None:
 
 
 def use_huge_pages() -> None:
-    """Move densely used memory to huge pages, unless transparent huge pages are disabled on this machine."""
+    """Back heavily used memory regions with huge pages, unless this machine disables transparent huge pages."""
     with suppress(OSError):
         if "[never]" in (_HUGE_PAGES / "enabled").read_text():
             return

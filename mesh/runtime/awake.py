@@ -1,7 +1,7 @@
 """A trio clock that excludes the time during which this process was suspended.
 
-With the normal clock, timeouts would fire on resume and blame peers for the delay. With this clock, data that arrived
-during the suspension is read first.
+With the normal clock, timeouts would fire as soon as the process resumed, and peers would be blamed for the delay.
+With this clock, data that arrived during the suspension is read first.
 """
 
 from __future__ import annotations

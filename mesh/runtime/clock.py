@@ -21,7 +21,10 @@ def now() -> Instant:
 
 
 def until_next_second() -> float:
-    """Return the delay until `now` reaches a whole second. Periodic work aligns to that, to minimize wakeups."""
+    """Return the delay until `now` reaches a whole second.
+
+    Periodic tasks all run on whole seconds, to minimize wakeups.
+    """
     return 1 - now() % SECOND / SECOND
 
 

@@ -5,9 +5,9 @@
     node ◄──ports── helper         the ports on which the helper reached the node
 
 The node cannot choose which host is dialled: the helper dials only the address that the request came from. The helper
-rate-limits requests, and accepts them only from peers for which it would relay. It reports a port only if the
-requesting node itself answers there. It disconnects right after the Noise handshake, so the test does not create or
-replace a link.
+rate-limits requests, and accepts them only from peers whose connections it is willing to relay. It reports a port
+only if the requesting node itself answers on that port. The helper disconnects right after the Noise handshake, so
+the test does not create or replace a link.
 """
 
 from __future__ import annotations

@@ -47,7 +47,9 @@ _turn: ContextVar[trio.Lock | None] = ContextVar("turn", default=None)  # shared
 
 
 async def overlapping(attempts: Iterable[Callable[[], Awaitable[bool]]], pause: float = STAGGER_S) -> bool:
-    """Run `attempts` concurrently, starting each when the previous one fails or `pause` seconds have passed.
+    """Run `attempts` concurrently, with staggered starts.
+
+    Each attempt starts when the previous attempt fails or has been running for `pause` seconds.
 
     The first attempt to succeed cancels the others. Return True if one succeeded.
     """

@@ -1,4 +1,6 @@
-"""The voting hook: an operator's program that decides this queen's vote on proposals that its policy does not cover.
+"""Runs the voting hook, an operator's program that decides how this queen votes.
+
+The hook is consulted only for proposals that the voting policy does not cover.
 
 The program reads one proposal as a JSON object on stdin, writes one object to stdout, and exits with status 0:
 
@@ -55,7 +57,7 @@ class HookConfig:
 
 
 class HookFailed(Exception):
-    """The voting hook produced no valid vote. The message explains why, without quoting its input or output."""
+    """The voting hook produced no valid vote. The message says why, without quoting the hook's input or output."""
 
 
 class _Answer(msgspec.Struct):
@@ -89,7 +91,9 @@ class Hook:
             self._asked[str(proposal["proposal"])] = trio.CancelScope()
 
     def conclude(self, proposal: str) -> None:
-        """Stop the hook for a proposal that has been decided, or skip it if it has not started.
+        """Cancel the hook for a proposal that has been decided.
+
+        A running hook is killed, and a queued hook never starts.
 
         `proposal` is a hex ID.
         """
@@ -192,7 +196,7 @@ async def _say(stream: trio.abc.SendStream, question: bytes) -> None:
 
 
 async def _end(process: trio.Process) -> None:
-    """Kill the hook's process group, so that its children exit even if the hook itself already has."""
+    """Kill the hook's process group, to stop any child processes even if the hook itself has already exited."""
     with suppress(ProcessLookupError):
         os.killpg(process.pid, signal.SIGKILL)
     with trio.CancelScope(shield=True):

@@ -97,8 +97,8 @@ class InterfaceWatch:
     """Detects network changes, for example when a laptop switches networks.
 
     Listing the interfaces every second would account for a tenth of an idle node's CPU time. Linux reports changes on
-    a netlink socket, so the interfaces are listed only after a change. On other systems, every poll counts as a
-    change.
+    a netlink socket, so the interfaces are listed only after a change. On other systems, every call to `poll` assumes
+    that the network has changed.
     """
 
     def __init__(self) -> None:
@@ -178,11 +178,12 @@ def dialable(
     """Return at most `MAX_ANNOUNCED` addresses to announce, limited to the IP `versions` that the node listens on.
 
     The default-route addresses in `first` are listed first. Bridges are listed last, so that container bridges do not
-    displace a VPN. Older interfaces come before newer ones, and within an interface IPv4 comes before IPv6.
+    push a VPN address off the list. Older interfaces come before newer ones, and within an interface IPv4 comes
+    before IPv6.
 
-    If there is no default route, as on a direct cable without DHCP, an interface that has only link-local addresses
-    announces those. Loopback is a last resort for a machine with no other address, where it keeps the node reachable
-    locally.
+    Without a default route, for example on a direct cable without DHCP, link-local addresses are included for
+    interfaces that have no global address. Loopback addresses are returned only if there are no other addresses, so
+    that the node can still be reached from this machine.
     """
     candidates = [entry for entry in addresses if entry.version in versions]
     by_scope = {scope: [entry for entry in candidates if entry.scope is scope] for scope in Scope}

@@ -73,7 +73,7 @@ _SLOW = frozenset((SaveFile, Settle, Joined))  # the loop waits for these effect
 
 
 class Network(Protocol):
-    """The node loop's interface to the network. A peer's behaviour can never make a send raise."""
+    """The node loop's interface to the network. Sending never raises an exception because of a peer."""
 
     async def receive(self) -> NetworkEvent: ...
     def deliver_directly(self, take: Callable[[NetworkEvent], bool]) -> None: ...
@@ -101,7 +101,7 @@ Upgrade = Callable[[Joined], tuple[Machine, list[Effect]]]
 
 
 class Deliberation(Protocol):
-    """Decides this queen's votes on proposals that its policy does not cover. The methods never block."""
+    """Decides how this queen votes on proposals that the voting policy does not cover. The methods never block."""
 
     def ask(self, proposal: Mapping[str, object]) -> None: ...
 
@@ -223,7 +223,10 @@ class NodeLoop:
         return has_room
 
     async def _pump_network(self) -> None:
-        """Deliver the network events that `_take` declined because the next round was full."""
+        """Forward network events to the loop's inbox.
+
+        These are the events that `_take` could not queue directly, for example because the next round was full.
+        """
         self._network.deliver_directly(self._take)
         while True:
             event = await self._network.receive()
@@ -242,7 +245,10 @@ class NodeLoop:
             await trio.sleep(clock.until_next_second())
 
     async def _wait(self, deadline: Instant | None, timer: trio.CancelScope) -> None:
-        """Wait until an event is queued. The cancel scope `timer` is set to cancel the wait at `deadline`."""
+        """Wait until an event is queued, or until `deadline`.
+
+        The deadline is enforced by setting it on the cancel scope `timer`.
+        """
         if self._inbox:
             await trio.lowlevel.checkpoint()
             return

@@ -4,10 +4,10 @@
 each record is `dnsaddr=<multiaddr>`, and may refer to another dnsaddr. These records are resolved with dnspython,
 which blocks, so it runs in a thread with a timeout.
 
-Host names use the system resolver, which has no timeout option. If one name server is down, each lookup takes 5 s,
-and if all are down, a minute. A lookup therefore continues after the dial that started it gives up, and the next dial
-uses its result. Lookups run in dedicated threads, because dead name servers would soon block all of trio's shared
-threads, and with them the disk writes.
+Host names use the system resolver, which has no timeout option. Each lookup takes 5 s if one name server is down, and
+a minute if all are down. A lookup therefore continues after the dial that started it gives up, and the next dial uses
+its result. Lookups run in dedicated threads, because unresponsive name servers would soon tie up trio's shared thread
+pool, which disk writes also need.
 """
 
 from __future__ import annotations

@@ -315,7 +315,10 @@ class Libp2pNetwork:
         return peer in self.relays and bool(muxed.is_initiator)
 
     def link_up(self, peer: PeerId, muxed: Any, connection: Any) -> _Link:
-        """Return the link for a new connection, creating one if there is none or the old link must be replaced."""
+        """Return the link that a new connection to `peer` belongs to.
+
+        A new link is created if the peer has no link, or if this connection replaces the existing link.
+        """
         link = self._links.get(peer)
         address = remote_address(connection, muxed)
         if link is not None:
@@ -331,7 +334,7 @@ class Libp2pNetwork:
         return link
 
     def _replace(self, peer: PeerId, link: _Link, muxed: Any, reason: str) -> None:
-        """Drop a link that a new connection replaces, and close its connections. Its queued messages are lost."""
+        """Drop a link that has been replaced. The old link's connections are closed, and its queued messages lost."""
         del self._links[peer]
         self._trust.withdraw(peer)
         for scope in link.scopes:
@@ -365,14 +368,17 @@ class Libp2pNetwork:
         self._inbox.post(peer, PeerDown(peer=peer, reason=link.reason))
 
     def set_trusted(self, peer: PeerId, trusted: bool) -> None:
-        """Lift or restore the non-member limits on a peer, for as long as its link is up."""
+        """Set whether `peer` is trusted, and therefore exempt from the limits on non-members.
+
+        Trust lasts only until the link to `peer` goes down.
+        """
         if trusted and peer in self._links:
             self._trust.give(peer)
         elif not trusted:
             self._trust.withdraw(peer)
 
     def disconnect(self, peer: PeerId, reason: str) -> None:
-        """Close every connection to `peer`, once its queued messages are written."""
+        """Close every connection to `peer`, after sending the messages that are queued for it."""
         link = self._links.get(peer)
         if link is not None:
             link.reason = reason
@@ -475,7 +481,10 @@ class Libp2pNetwork:
         await first(places, lambda place: swarm._dial_addr_single_attempt(Multiaddr(place), target))
 
     def _lacks(self, peer: PeerId, address: str) -> bool:
-        """Return True if `peer` has no link, or if its link is relayed and `address` is direct."""
+        """Return True if dialling `peer` at `address` would be useful.
+
+        That is the case if there is no link to `peer`, or if the link is relayed and `address` is direct.
+        """
         link = self._links.get(peer)
         return link is None or (link.carried and carrier_of(address) is None)
 

@@ -76,6 +76,6 @@ def moved(before: str, now: str) -> bool:
 
 
 def _host(address: str) -> tuple[str, str]:
-    """Return the IP family ("ip4" or "ip6") and host of a multiaddr, or two empty strings if it is relayed."""
+    """Return a multiaddr's IP family ("ip4" or "ip6") and host. Both are empty for a relayed address."""
     parts = address.split("/")
     return (parts[1], parts[2]) if parts[1:2] in (["ip4"], ["ip6"]) and carrier_of(address) is None else ("", "")

@@ -178,8 +178,8 @@ class Reader:
     async def _keep_pace(self, message: bytes, bucket: Bucket) -> None:
         """Wait until the rate limit allows this message.
 
-        Raises EOFError if a non-member disconnects during the wait. Without that, the reader could keep running long
-        after the disconnect, since one small frame can hold seconds' worth of messages.
+        Raises EOFError if a non-member disconnects during the wait. Otherwise the reader could keep running long
+        after the disconnect, because the messages in one small frame can take several seconds to pass the rate limit.
         """
         cost, now = 1 + len(message) // MESSAGE_UNIT, trio.current_time()
         if not self._trusted():

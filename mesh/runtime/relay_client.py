@@ -59,13 +59,14 @@ class _Relay:
     def candidates(self) -> list[RelayAddress]:
         """Return the relay's addresses in the order in which they should be tried.
 
-        Addresses with a member token come first, and those whose token was rejected come last.
+        Addresses with a member token come before those with a guest token. Addresses whose token the relay rejected
+        come last.
         """
         return sorted(self.states, key=lambda one: (self.states[one].code == Code.RELAY_TOKEN_REFUSED, one.guest))
 
 
 class RelayClient:
-    """Maintains connections to the relays listed in the most recent `UseRelays` instruction.
+    """Maintains connections to the relay servers listed in the most recent `UseRelays` instruction.
 
     The `dial` callback connects to a peer, and raises an exception on failure.
     """

@@ -123,7 +123,9 @@ def _local_time(second: int) -> str:
 
 
 class _RotatingHandler(logging.StreamHandler[IO[str]]):
-    """A log handler for when standard error is the file `path`. At `LOG_BYTES`, it rotates the file to `path.1`.
+    """A rotating log handler, used when standard error is redirected to the file `path`.
+
+    When the file reaches `LOG_BYTES` bytes, its content is moved to `path.1`.
 
     Rotation copies and truncates the file rather than renaming it, because the node's child processes have it open
     too.
@@ -215,5 +217,5 @@ class Reporting:
             self._trace_file.write(dump_json(line, ascii_only=True) + "\n")
 
     def offence(self, peer: PeerId, offence: Offence, detail: str) -> None:
-        """Count an offence. It is not logged here, because the accompanying trace record is."""
+        """Count an offence. It is not logged here, because its trace record is logged separately."""
         self.offences[offence.value] += 1

@@ -33,9 +33,9 @@ Connect = Callable[[PeerId, str], Awaitable[None]]
 class SeedHosts:
     """Probes each host indefinitely, and reports the peers that it finds. `hosts` are multiaddrs without a peer ID.
 
-    If this node is itself one of the `hosts`, it may create a new federation when it finds its own peer ID. That ID
-    is therefore reported only after every host has been tried, because a slower host may already belong to a
-    federation that this node should join.
+    This node may itself be one of the `hosts`. Its own peer ID is reported only after every host has been tried,
+    because that report can make the node create a new federation. A host that responds more slowly may already belong
+    to a federation, and this node should join that federation instead.
     """
 
     def __init__(

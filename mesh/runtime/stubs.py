@@ -1,4 +1,6 @@
-"""Imports py-libp2p without the parts that the daemon never uses, which would take a third of the daemon's memory.
+"""Imports py-libp2p without the parts that the daemon never uses.
+
+Those parts would account for a third of the daemon's memory.
 
 `import libp2p` loads every transport, key type and discovery service that the library supports, along with their
 dependencies. zenmesh uses only TCP, Noise, Yamux and Ed25519. The daemon's entry point therefore makes the following
@@ -134,7 +136,10 @@ def _is_pinned(module: str) -> bool:
 
 
 def _deferred(name: str, fromlist: Sequence[str]) -> object:
-    """Return a lazy stand-in if `import a` or `from a import b` names a module in `DEFERRED`, or None if not."""
+    """Return a lazily loaded module if an import statement names a module in `DEFERRED`. Otherwise return None.
+
+    Both `import a` and `from a import b` are supported.
+    """
     if not fromlist and name in DEFERRED and "." not in name:
         return _DeferredModule(name)
     if len(fromlist) == 1 and (child := f"{name}.{fromlist[0]}") in DEFERRED:

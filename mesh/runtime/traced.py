@@ -1,7 +1,7 @@
 """Adds a node's messages to its trace file, so that `zenmesh chaos timeline` can draw them.
 
-Each line records a message's type, size and checksum, but none of its content. The checksum matches a message's line
-in the sender's trace with its line in the receiver's trace.
+Each line records a message's type, size and checksum, but none of its content. The checksum is used to find the same
+message in the sender's trace and in the receiver's trace.
 """
 
 from __future__ import annotations

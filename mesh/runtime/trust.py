@@ -1,9 +1,9 @@
 """Tracks the trusted peers, and pauses each gossip stream until its peer is trusted.
 
-The node trusts a connected peer that is a member according to the chain. A non-member may use the node's channels
-within strict limits, but must not receive gossip, so its gossip streams are not read. Its subscriptions and grafts
-stay buffered in the stream, in order, so none is lost if the peer becomes trusted a moment later. The streams are
-closed when trust is withdrawn or the link goes down.
+A connected peer is trusted if the chain lists it as a member. A non-member may use the node's channels within strict
+limits, but must not receive gossip, so its gossip streams are not read. Its subscriptions and grafts stay buffered in
+the stream, in order, so none is lost if the peer becomes trusted a moment later. The streams are closed when trust is
+withdrawn or the link goes down.
 """
 
 from __future__ import annotations

@@ -123,7 +123,9 @@ class ChunkStore:
             return self._touch(name, fetched)
 
     def put(self, chunk: bytes, name: bytes | None = None, *, fetched: bool = False) -> bytes:
-        """Store `chunk` and return its name. It is durable once `settle` returns. Set `fetched` if a peer sent it.
+        """Store `chunk` and return its name, which is its SHA-256 hash.
+
+        The chunk is durable once `settle` returns. Set `fetched` if the chunk came from a peer.
 
         Raises:
             WrongChunk: the chunk's hash is not `name`. It is not stored.
@@ -181,8 +183,8 @@ class ChunkStore:
     def named_by(self, page: bytes) -> tuple[int, list[bytes]]:
         """Return the number of chunk references in a manifest page, and the distinct chunks that it references.
 
-        Results are cached, because each turn on a repository reads nearly the same pages. Raises MissingChunk,
-        StoreError, or DecodeError for an invalid page.
+        Results are cached, because successive agent turns in the same repository read nearly the same pages. Raises
+        MissingChunk, StoreError, or DecodeError for an invalid page.
         """
         chunk = self.get(page)  # read even if cached, to detect damage
         if (known := self._pages.get(page)) is None:
@@ -199,8 +201,8 @@ class ChunkStore:
         """Evict cached chunks that are not in `keep`, and return how many were removed. Raises StoreError.
 
         Chunks that have been unused for `idle_s` seconds are removed. The least recently used chunks are then removed
-        until the rest fit in `room` bytes. Recently used chunks are exempt for a grace period. When the store is
-        opened, all existing chunks count as just used for this purpose.
+        until the rest fit in `room` bytes. Recently used chunks are exempt for a grace period. Chunks that exist when
+        the store is opened get the same grace period.
         """
         now, wall, cached, dropped = self._clock(), self._wall(), [], 0
         with disk_errors(self._directory):
@@ -317,7 +319,9 @@ class ChunkStore:
 
 
 def missing(root: bytes, store: ChunkStore, most: int = 1024, limit: int = MAX_SIZE) -> list[bytes]:
-    """Return up to `most` missing chunks of the directory `root`, starting with missing manifest pages.
+    """Return the names of up to `most` chunks of the directory `root` that are missing from `store`.
+
+    Missing manifest pages are returned before any file content.
 
     Raises StoreError, or DecodeError if `root` is not a directory or its files exceed `limit` bytes.
     """
@@ -349,7 +353,10 @@ def missing(root: bytes, store: ChunkStore, most: int = 1024, limit: int = MAX_S
 
 
 def chunks_of(root: bytes, store: ChunkStore) -> set[bytes]:
-    """Return the names of the chunks in the directory `root`, skipping missing pages. Raises StoreError."""
+    """Return the names of the chunks in the directory `root`. Raises StoreError.
+
+    Manifest pages that are missing from the store are skipped.
+    """
     return chunks_of_all([root], store)
 
 

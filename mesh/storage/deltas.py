@@ -66,8 +66,8 @@ def pack_delta(root: bytes, bases: Sequence[bytes], store: ChunkStore) -> Delta 
 def unpack_delta(delta: Delta, allowed: Collection[bytes], store: ChunkStore, limit: int) -> int:
     """Store the chunks in `delta`, and return their total size in bytes.
 
-    A part is skipped if it refers to a base outside the `allowed` directories. If the files in the directory being
-    received exceed `limit` bytes, only its root chunk is stored.
+    A part of the delta is skipped if it refers to a base directory that is not in `allowed`. If the received
+    directory's files total more than `limit` bytes, only the directory's root chunk is stored.
 
     Raises DecodeError if the delta exceeds a limit or contains a chunk that is not in the directory, and StoreError
     if a disk operation fails.
@@ -194,7 +194,7 @@ class _Earlier:
         return pages, contents
 
     def _find(self, path: bytes, *, is_git: bool) -> tuple[bytes, Entry] | None:
-        """Return the page and entry for `path` in the newest base that contains it, or None."""
+        """Return the manifest page and entry for `path` in the newest base directory that has this path, or None."""
         key = order(Entry(path, Kind.FILE))
         for name, base in list(self._bases.items()):
             try:

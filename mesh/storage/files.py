@@ -82,7 +82,10 @@ class FileSystem(Protocol):
         ...
 
     def open_neighbour(self, path: Path) -> tuple[int, Path]:
-        """Create a file (0600 from the start) with a random name beside `path`. Return its handle and path."""
+        """Create a randomly named file in the same directory as `path`, and return its handle and path.
+
+        The file has mode 0600 from the moment it is created.
+        """
         ...
 
     def open_append(self, path: Path) -> int:
@@ -119,7 +122,7 @@ class FileSystem(Protocol):
 
 
 class PosixFileSystem:
-    """The real file system. It warns if the disk is so slow that peers may think this node failed."""
+    """The real file system. Logs a warning if the disk is so slow that peers may consider this node offline."""
 
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
         self._clock = clock
@@ -224,7 +227,7 @@ class Damage:
 
 @contextlib.contextmanager
 def disk_errors(path: Path) -> Iterator[None]:
-    """Convert any `OSError` in this block to a `DiskFull` or `StoreError` that names `path`."""
+    """Convert any `OSError` in the `with` block to a `DiskFull` or `StoreError` whose message includes `path`."""
     try:
         yield
     except OSError as error:

@@ -57,7 +57,8 @@ class Scan:
     """The result of reading a journal segment.
 
     `end` is the offset at which the valid data ends. `cut` is set if invalid bytes follow `end`. `torn` is set if
-    those bytes are shorter than a complete record, which means that only a write that was never durable is lost.
+    those bytes are shorter than a complete record. In that case the last write was interrupted, and no durable data
+    was lost.
     """
 
     salt: bytes = b""
@@ -162,7 +163,7 @@ class _Reader:
         return None, len(self._raw), len(self._raw)
 
     def shrunk(self, offset: int) -> bool:
-        """Return True if the file ends inside the record or record header at `offset`."""
+        """Return True if the record at `offset`, or its header, is cut off by the end of the file."""
         there = len(self._raw) - offset
         body_start = self._body_start(offset)
         if body_start is None:

@@ -57,8 +57,8 @@ def scrub(targets: Sequence[SealedTarget | SegmentTarget], fs: FileSystem) -> It
 def _scrub_sealed(target: SealedTarget, fs: FileSystem) -> Iterator[Damage | None]:
     """Verify a sealed file's checksum, reading it in pieces to save memory.
 
-    This check also fails if the file is replaced between two reads, so a failure is confirmed by reading the whole
-    file.
+    Replacing the file between two reads also causes a mismatch. A mismatch is therefore confirmed by rereading the
+    whole file in one piece.
     """
     checksum, offset, tail = 0, 0, b""
     while piece := fs.read_at(target.path, offset, PIECE):

@@ -125,7 +125,7 @@ class Store:
 
     @classmethod
     def create(cls, directory: Path, fs: FileSystem = POSIX) -> None:
-        """Create an empty store. From then on, a missing journal counts as damage."""
+        """Create an empty store. If its journal is later missing, the store is considered damaged."""
         store, _ = cls.open(directory, fs)
         store.close(None)
 
@@ -339,7 +339,8 @@ def _repaired(
     """Open the journal segment at `path` for appending, after removing its corrupt parts.
 
     An OPEN record is appended, along with any records in `doubt_mark`, which note a possible data loss. The whole
-    file is rewritten if it has corrupt parts, or if `volatile` is true, meaning that its content may not be durable.
+    file is rewritten if it has corrupt parts or if `volatile` is true. `volatile` means that the file's content may
+    not be durable yet.
     """
     marks = [*doubt_mark, Record(_Mark.OPEN, b"")]
     damaged = any(damage.path == str(path) for damage in found.damage)

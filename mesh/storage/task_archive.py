@@ -129,7 +129,7 @@ class SqliteArchive:
         return archive
 
     def close(self) -> None:
-        """Close the connections, which checkpoints the write-ahead log into the database file."""
+        """Close the database connections. SQLite then checkpoints the write-ahead log into the database file."""
         for name in ("_reader", "_writer"):
             if name in vars(self):
                 getattr(self, name).close()

@@ -43,7 +43,7 @@ class RunCost(Struct, frozen=True, array_like=True):
 
 
 class ReportedReview(Struct, frozen=True, array_like=True):
-    """A request's newest review, and the revisions of the task that it belongs to."""
+    """A change request's newest review, and details of any revisions to the reviewed change."""
 
     decision: ReviewDecision  # its state is `waiting` while the review is open or its change is being revised
     proposal: Proposal
@@ -76,7 +76,7 @@ class RequestAck(Struct, frozen=True, array_like=True):
 class RequestCancel(Struct, frozen=True, array_like=True):
     """Asks the project owner's node to stop the given tasks of a change request.
 
-    Their changes are withdrawn too, unless the owner has already made a decision on them.
+    Each task's change is also withdrawn, unless the owner has already decided on that change.
     """
 
     request: Run
@@ -99,7 +99,10 @@ OPEN_STATES = ("queued", "running", "waiting", "sent_back")
 
 
 def state_after(review: ReviewState) -> RequestState:
-    """Return the state of a request whose newest review is in the state `review`, while no turn is running."""
+    """Map the state of a change request's newest review to the state of the request.
+
+    The result applies only while none of the request's turns is running.
+    """
     return _OF_REVIEW[review]
 
 

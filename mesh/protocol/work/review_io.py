@@ -1,4 +1,7 @@
-"""A lender's runtime orders for reviews: notify the owner, inspect the project's base, and create a branch."""
+"""The I/O operations that a lender asks the runtime to perform for reviews.
+
+They notify the project's owner, check a base branch for new commits, and create a branch for an accepted change.
+"""
 
 from __future__ import annotations
 
@@ -33,7 +36,10 @@ NO_ANSWER = "?"  # used instead of a commit if git timed out
 
 
 class BasesCompared(msgspec.Struct, frozen=True, kw_only=True):
-    """The answer to `CompareBases`: the current commit of each base that has moved, or `NO_ANSWER` on a timeout."""
+    """The answer to `CompareBases`.
+
+    `moved` maps each base branch that has new commits to its current commit, or to `NO_ANSWER` on a timeout.
+    """
 
     request: int
     moved: dict[Based, str] = {}

@@ -14,7 +14,8 @@ LINES_AGENT = "lines:"  # the prefix of `Checkpoint.coding_agent`
 def lines_agent(version: str) -> str:
     """Return the agent name to store in the checkpoints of a `lines` agent with this version.
 
-    The name includes a hash of the version because, as in a move, only the same version can resume from a checkpoint.
+    The name includes a hash of `version`, because a checkpoint can be resumed only by the agent version that saved
+    it. The same rule applies when an agent moves to another node.
     """
     return LINES_AGENT + sha256(version.encode()).hex()[:32]
 

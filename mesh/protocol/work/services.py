@@ -1,4 +1,4 @@
-"""Builds the services of the lender, the borrower and moves, in the order in which they start."""
+"""Builds the services for lending, borrowing and moving agents, in startup order."""
 
 from __future__ import annotations
 
@@ -141,7 +141,7 @@ def borrower_services(
     memory: Mapping[type, OnCommand],
     archive: TaskArchive | None,
 ) -> tuple[Borrowing, *tuple[Service, ...]]:
-    """Build the borrower's services, and the status service that shows the leases of both sides.
+    """Build the borrower's services, and the status service that lists both borrowed and lent leases.
 
     The records of these services are copied to a queen's backups.
     """

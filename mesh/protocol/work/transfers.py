@@ -15,7 +15,7 @@ If the two nodes have exchanged directories before (`bases.py`), the sender repl
 CHUNK. A delta contains the root and the other new chunks, compressed against the chunks that they replace. If only a
 few files were edited, the delta completes the transfer.
 
-A sender serves a peer only what it offered to that peer, no faster than `PACE`.
+A peer can fetch only the directories that were offered to it. The sending rate is limited by `PACE`.
 """
 
 from __future__ import annotations
@@ -106,9 +106,10 @@ class _Source:
     interval: Instant | None = None  # between two large chunks, smoothed
 
     def window(self) -> int:
-        """Return how many chunks to keep requested so that the network path stays busy.
+        """Return the number of outstanding chunk requests needed to keep the network path busy.
 
-        This is the number that fit into one round trip, plus the chunk that is arriving and the next one.
+        This is the number of chunks that can arrive during one round trip, plus two: the chunk that is currently
+        arriving and the next one.
         """
         if not self.interval or self.shortest is None:
             return MIN_WINDOW
@@ -262,7 +263,7 @@ class Transfers(Service):
         self._cut_off(link.peer)
 
     def _on_departed(self, departed: Departed, now: Instant, out: Outbox) -> None:
-        """Fail the fetches whose only sources have left the federation."""
+        """Fail each fetch whose sources have all left the federation."""
         self._bases.forget(departed.peers)
         for fetch in list(self._fetches.values()):
             if all(peer in departed.peers for peer in fetch.sources) and self._fetches.get(fetch.root) is fetch:
@@ -501,14 +502,14 @@ class Transfers(Service):
                 out.send(peer, Channel.BULK, MessageType.CHUNK, Chunk(root, name, None).encoded())
 
     def _is_offered(self, root: bytes, peer: PeerId) -> bool:
-        """Return True if the directory is offered to `peer`, or to a queen that it has replaced."""
+        """Return True if the directory `root` is offered to `peer`, or to an earlier queen that `peer` replaced."""
         clients = map(self._clients.get, (peer, *self._context.speaks_for(peer)[1:]))
         return any(client is not None and root in client.offered for client in clients)
 
     def _drop_base(self, root: bytes) -> None:
-        """Stop using a directory as a delta base for peers that lost access to it in the middle of a fetch.
+        """Stop using the directory `root` as a delta base for peers that lost access while fetching it.
 
-        Such a peer may have only part of the directory, and a delta against it could leak the rest.
+        Such a peer may have only part of the directory. A delta based on that directory could reveal the other parts.
         """
         for peer, client in self._clients.items():
             if root in client.served and not self._is_offered(root, peer):

@@ -65,7 +65,10 @@ class Account(Struct, frozen=True, array_like=True, order=True):
 
 
 class Spent(Struct, frozen=True, array_like=True):
-    """The body of a USAGE record: one ledger row. The quota fields hold the pool's quotas at the time, or 0."""
+    """The body of a USAGE record: one ledger row.
+
+    The quota fields hold the pool's quotas when the row was written, or 0 if there were none.
+    """
 
     account: Account
     name: str
@@ -130,7 +133,7 @@ class Ledger(Service):
         self._book(self._account(False, lender, type_, now), lender, more, Limits(), out)
 
     def usage_today(self, borrower: PeerId, type_: str, now: Instant) -> Usage:
-        """Return today's spending on one pool by all nodes of the borrower's swarm."""
+        """Return today's usage of the pool `type_`, summed over all nodes in the borrower's swarm."""
         row = self._rows.get(self._account(True, borrower, type_, now))
         return NO_USAGE if row is None else row.usage
 
@@ -146,7 +149,7 @@ class Ledger(Service):
         return Account(self._context.wall_ms(now) // DAY_MS, lent, swarm or b"", type_)
 
     def _is_duplicate(self, account: Account) -> bool:
-        """Return True if `account` is the borrower's side of this swarm using its own agents.
+        """Return True if `account` is a borrower-side account for this swarm's use of its own agents.
 
         The same usage is also recorded in a lender-side account, so including both would count it twice.
         """

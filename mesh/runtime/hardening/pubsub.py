@@ -102,7 +102,8 @@ class MeshPubsub(Pubsub):
     async def _handle_rpc(self, forwarder: ID, rpc: RPC) -> None:
         """Handle one RPC, dropping messages over the rate limit before they are processed. Gossip may be lossy.
 
-        Messages are handled inline. The library would start a task per message, and each start scans all its tasks.
+        Messages are handled inline. The library would start a task per message, and it scans all existing tasks
+        whenever it starts a new one.
         """
         pace, now = self._pace(forwarder), trio.current_time()
         pace.take(0, now)
@@ -137,7 +138,7 @@ class MeshPubsub(Pubsub):
 
 
 def _control_cost(rpc: RPC) -> int:
-    """Return the rate limit cost of an RPC's subscriptions and control entries, as a number of messages."""
+    """Return how many messages an RPC's subscriptions and control entries count as for rate limiting."""
     control = rpc.control
     with_ids: tuple[Any, ...] = control.ihave, control.iwant, control.idontwant
     entries = sum(map(len, (rpc.subscriptions, control.graft, control.prune, *with_ids)))
@@ -174,8 +175,8 @@ class MeshGossipSub(GossipSub):
     async def _emit_control_msgs(self, peers_to_graft: Any, peers_to_prune: Any, peers_to_gossip: Any) -> None:
         """Send GRAFT messages one peer at a time.
 
-        This works around a bug in py-libp2p: when it is given several peers in one call, each peer also receives the
-        control messages meant for the peers before it.
+        This works around a bug in py-libp2p: when the library's method is called with several peers, each peer also
+        receives the control messages meant for the peers before it.
         """
         for peer, topics in peers_to_graft.items():
             await super()._emit_control_msgs({peer: topics}, {}, {})

@@ -62,7 +62,9 @@ class ShortPath:
     # reading
 
     async def read_small_frames(self) -> None:
-        """Pass small frames to their sinks, until a frame arrives that the library must read.
+        """Read small frames and pass each to the callback (sink) registered for its stream.
+
+        Return when a frame arrives that py-libp2p must handle itself.
 
         Call this only at a frame boundary.
         """

@@ -191,7 +191,8 @@ class MeshTCP(TCP):
 def _prepare(sock: Any) -> None:
     """Configure a listening socket to bind its port exclusively, and for one address family only.
 
-    The other family has its own socket on the same port. The maximum segment size is set low enough for any path.
+    IPv4 and IPv6 use separate sockets on the same port. The TCP maximum segment size is set low enough for any
+    network path.
     """
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
     if sock.family == socket.AF_INET6:

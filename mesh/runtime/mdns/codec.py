@@ -135,9 +135,9 @@ def build_query(own: str | None = None, known: Iterable[str] = ()) -> bytes:
 def build_response(label: str, advertisement: Advertisement, ttl_s: int = TTL_S, query: Query | None = None) -> bytes:
     """Build the mDNS response that describes this node.
 
-    If `ttl_s` is 0, the response is a goodbye (RFC 6762 §10.1). If `query` is given, it is a legacy unicast response
-    (§6.7): it repeats the ID and question, and has a short TTL and no cache-flush bit. Attribute values are truncated
-    to fit a TXT string, and addresses that do not fit the frame are omitted.
+    If `ttl_s` is 0, the response is a goodbye (RFC 6762 §10.1). If `query` is given, the response is a legacy unicast
+    response (§6.7), which repeats the query's ID and question, and has a short TTL and no cache-flush bit. Attribute
+    values are truncated to fit a TXT string, and addresses that do not fit the frame are omitted.
     """
     owner, host = instance_name(label), _host_name(label)
     writer = _response(query, SERVICE_NAME)
@@ -165,7 +165,7 @@ def build_types_response(query: Query | None = None) -> bytes:
 
 
 def _response(query: Query | None, answered: Name) -> Writer:
-    """Start an empty response. For a legacy query, it repeats the ID and the questions."""
+    """Start a response with no records. For a legacy query, copy the query's ID and questions into it."""
     if query is None:
         return Writer(flags=_RESPONSE | _AUTHORITATIVE)
     writer = Writer(id=query.id, flags=_RESPONSE | _AUTHORITATIVE)
@@ -292,7 +292,10 @@ def _response_of(records: Iterable[Record]) -> Packet:
 
 
 def _announcement(instance: str, strings: list[bytes], ttl_s: int) -> Announcement | None:
-    """Parse TXT strings into an announcement. Return None if they have no usable address or name several peers."""
+    """Parse TXT strings into an announcement.
+
+    Return None if the strings contain no usable address, or more than one peer ID.
+    """
     endpoints: dict[Endpoint, PeerId] = {}
     attributes: dict[str, str] = {}
     for string in strings:

@@ -14,8 +14,8 @@ a second later, so that both sides soon know each other, whichever started first
 
 Each interface gets its own answer. Loopback addresses are announced only on the loopback interface, where nodes on
 the same machine find each other. All other addresses are announced on every interface. An interface's own addresses
-come first, including link-local ones if it has no others, because a device on a laptop's Ethernet cable cannot reach
-the laptop's Wi-Fi address.
+come first because, for example, a device on a laptop's Ethernet cable cannot reach the laptop's Wi-Fi address.
+Link-local addresses are included if the interface has no others.
 
 Incoming packets are untrusted, and are limited in size, number and rate. An answer only suggests an address, and the
 handshake verifies the peer's identity.
@@ -216,7 +216,7 @@ class Mdns:
             self._queue(codec.build_types_response(), link)
 
     def _response(self, link: Link, query: Query | None = None, ttl_s: int = codec.TTL_S) -> bytes | None:
-        """Build this node's response for the interface `link`, or return None if it has no address there."""
+        """Build this node's response for the interface `link`. Return None if there is no address to announce."""
         advertisement = self._advertised
         if advertisement is None:
             return None

@@ -6,8 +6,8 @@ and reported together. Entries expire after their TTL, which is capped. A sender
 own share of the table. A full table does not lock new peers out, because the least recently heard entry is evicted to
 make room.
 
-A peer is reported again when its answer changes, and when it returns after a goodbye or an expiry. It is also
-reported once a minute, in case the listener ignored the earlier report.
+A peer is reported again when its answer changes, and when it returns after a goodbye or an expiry. Each peer is also
+reported once a minute, in case the node ignored the earlier report.
 """
 
 from __future__ import annotations
@@ -74,7 +74,10 @@ class PeerTable:
         return len(self._entries)
 
     def heard(self, announcement: Announcement, source: Source, now: float) -> PeerFound | None:
-        """Record an announcement. Return the event to report, or None if the peer was recently reported unchanged."""
+        """Record an announcement. Return the event to report, or None if there is nothing to report.
+
+        For example, a recently reported peer is not reported again unless its announcement has changed.
+        """
         endpoints = [from_here(endpoint, source.address, source.local) for endpoint in announcement.endpoints]
         addresses = tuple(dict.fromkeys(str(endpoint) for endpoint in endpoints if endpoint is not None))
         self._speak(source.address, now)
@@ -127,7 +130,8 @@ class PeerTable:
     def known(self, now: float) -> list[str]:
         """Return the instances to list as known answers in a query, newest first.
 
-        Instances that need refreshing are omitted so that they respond, and are marked as queried.
+        An instance whose entry needs refreshing is omitted, so that it responds to the query. Its entry is marked as
+        queried.
         """
         fresh = []
         for instance, entry in reversed(self._entries.items()):

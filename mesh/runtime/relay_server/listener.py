@@ -1,9 +1,9 @@
-"""A relay's TCP listener, which limits the cost of connections that have not been admitted.
+"""A relay's TCP listener. It limits the resources that a connection can use before it is admitted.
 
 A handshake costs the relay a few milliseconds of CPU. Each source network therefore has a handshake budget, and
 handshakes that lead to admission do not count against it. A source with no budget left is disconnected immediately.
-Only a few connections may wait for admission, for a short time and with a small byte limit. If too many are waiting,
-a connection from the source with the most failed handshakes is closed.
+Only a few connections may wait for admission at a time. Each has a short deadline and a small byte limit. If too many
+are waiting, a connection from the source with the most failed handshakes is closed.
 """
 
 from __future__ import annotations

@@ -212,8 +212,9 @@ async def _request(stream: Any, limit: int) -> AdmissionRequest:
 async def _answer(stream: Any, reply: AdmissionReply) -> None:
     """Send the reply to a node's admission request.
 
-    A node that uses the older admission protocol recognises only certain refusal texts, and retries immediately after
-    any other. For such a node, the reason for a refusal is replaced by a text that it recognises.
+    A node that uses the older admission protocol recognises only certain refusal messages, and retries immediately if
+    it receives an unknown one. Such a node is therefore sent a message that it recognises instead of the actual
+    reason.
     """
     if stream.get_protocol() == ADMISSION:
         is_full = recognise("relay", reply.refusal) == Code.RELAY_FULL

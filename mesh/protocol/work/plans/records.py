@@ -17,8 +17,8 @@ from zenmesh.common.coded_rows import warning_fields, warnings_in
 class Step(Struct, array_like=True, kw_only=True):
     """One step of a plan. The fields from `state` onward are set when the step's task ends.
 
-    A step can continue in a further turn, if a steering message arrived too late or the step's change was sent back
-    for revision. `task` then refers to the new turn.
+    A step continues in another turn if a steering message arrived too late, or if the step's change was sent back for
+    revision. `task` then refers to the new turn.
     """
 
     name: str
@@ -41,7 +41,7 @@ class Step(Struct, array_like=True, kw_only=True):
     warning_codes: tuple[str, ...] = ()
 
     def enter(self, state: TaskState, why: str) -> None:
-        """Set the step's state, and store `why` as its error message along with the corresponding error code."""
+        """Set the step's state, and set its error message and error code from `why`."""
         self.state = state
         self.error = str(why)
         self.error_code = code_in(why)
