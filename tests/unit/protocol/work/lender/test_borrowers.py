@@ -144,6 +144,8 @@ def test_no_lender_moves_a_task_to_a_swarm_that_its_borrower_has_blocked():
     tell(sim, "alpha", PoolsChanged(pools=(), blocked=("gamma",)))
     task = submit(sim)
     assert mentions(
-        ask(sim, "beta", MoveAgent(agent="indexer-1", swarm="gamma", wait=True))["cause"], "does not allow", "to move"
+        ask(sim, "beta", MoveAgent(agent="indexer-1", swarm="gamma", wait=True))["cause"],
+        "does not allow",
+        "to migrate",
     )
     assert ended(sim, task)["result"] == {"by": "beta"}
