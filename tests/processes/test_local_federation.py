@@ -163,7 +163,7 @@ def test_a_notebook_function_and_a_remote_node_are_refused(monkeypatch: pytest.M
         "defined in a notebook" in subprocess.run([sys.executable, "-c", cell], capture_output=True, text=True).stderr
     )
     monkeypatch.setenv("ZENMESH_SOCKET", str(tmp_path / "task.sock"))
-    with pytest.raises(zenmesh.UsageError, match="a home on this machine"):
+    with pytest.raises(zenmesh.UsageError, match="connected to a local node"):
         zenmesh.connect().lend("work", "workers:version")
 
 

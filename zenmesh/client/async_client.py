@@ -1,8 +1,8 @@
 """The client for asyncio and trio. Each method runs its synchronous counterpart in a worker thread.
 
 Both clients therefore share one implementation and the same signatures, and packing a repository never blocks the
-event loop. A cancelled call returns immediately. Its thread stops waiting soon afterwards, but completes any write in
-progress.
+event loop. A cancelled call returns immediately. The call's worker thread stops soon afterwards, once any write in
+progress has completed.
 """
 
 from __future__ import annotations
@@ -104,7 +104,7 @@ def _async_task(method: Callable[P, Task]) -> Callable[P, AsyncTask]:
 class AsyncTask(_Wrapper[Task]):
     """The asynchronous version of `Task`, with the same methods.
 
-    Await the methods, and use `async for` with those that yield. Cancelling a call does not cancel the task.
+    Use `async for` with generator methods, and `await` with the others. Cancelling a call does not cancel the task.
     """
 
     @property
@@ -178,7 +178,10 @@ def _async_plan(method: Callable[P, Plan]) -> Callable[P, AsyncPlan]:
 
 
 class AsyncMemory(_Wrapper[Memory]):
-    """The asynchronous version of `Memory`, with the same methods. Await them, and use `async for` with `watch`."""
+    """The asynchronous version of `Memory`.
+
+    It has the same methods. Use `async for` with `watch`, and `await` with the others.
+    """
 
     put = _call(Memory.put)
     get = _call(Memory.get)
@@ -237,8 +240,8 @@ def _async_subscription(method: Callable[P, Subscription]) -> Callable[P, AsyncS
 class AsyncClient(_Wrapper[Client]):
     """The asynchronous version of `Client`, for asyncio and trio. It has the same arguments and methods.
 
-    Await the methods, and use `async for` with those that yield. They return `AsyncTask` and `AsyncPlan` instead of
-    `Task` and `Plan`. Use `async with` to close the client automatically.
+    Use `async for` with generator methods, and `await` with the others. Methods return `AsyncTask` and `AsyncPlan`
+    instead of `Task` and `Plan`. Use `async with` to close the client automatically.
 
     Each call in progress occupies a worker thread, so prefer `map` for thousands of tasks. Callbacks run in worker
     threads.

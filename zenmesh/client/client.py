@@ -207,7 +207,7 @@ class Client:
         """Run a check on the results of one or more tasks in your local closed sandbox.
 
         `tasks` is a task ID or a list of IDs. The `check` and `setup` commands default to those that the tasks were
-        submitted with. Returns a new task that compares the results, like a task submitted with `best_of`.
+        submitted with. Returns a new task that compares the results in the same way as `best_of` does.
         """
         ids = [self.task(one).id if one == listing.LAST else one for one in as_list(tasks)]
         check_commands(fields := without_none(tasks=ids, check=check, setup=setup, key=new_key()))
@@ -294,8 +294,8 @@ class Client:
     def remove_conversation(self, id: str) -> results.Removed:
         """Delete a finished conversation, and ask its lenders to delete their copies.
 
-        `id` is interpreted as in `conversation`. Its prompts are also removed from your chat history, and changes
-        applied from it can no longer be undone.
+        `id` is interpreted as in `conversation`. The conversation's prompts are also removed from your chat history,
+        and its applied changes can no longer be undone.
         """
         from zenmesh.conversation import notes, prompts
         from zenmesh.files.borrower import journal
@@ -333,8 +333,8 @@ class Client:
         Strings and bytes are passed to the agent unchanged, unless `as_json` is set. Other values are encoded as
         JSON. `options` are the same as for `submit`, and apply to every task.
 
-        If you stop iterating early, the remaining tasks are cancelled, unless you specify a `key`. With a key they
-        keep running, and repeating the call reuses their results.
+        If you stop iterating early, the remaining tasks are cancelled, unless you specify a `key`. With a key, the
+        remaining tasks keep running, and repeating the call reuses their results.
 
         Raises `TaskFailed` at the first failed task, and `WaitTimeout` if the whole batch takes longer than `timeout`
         seconds.
@@ -381,9 +381,9 @@ class Client:
         is submitted.
 
         With `keep_base`, steps start from the same files as in the previous run, even if you have edited your files
-        since then. A plan that is still running always keeps its files. `keep_base` can also be a function: it is
-        called for each repository that has a completed step, with a description of your changes, and returns whether
-        to keep the old files.
+        since then. A plan that is still running always keeps its files. `keep_base` can also be a function that is
+        called for each repository with a completed step. The function receives a description of your changes, and
+        returns whether to keep the old files.
 
         Raises `UsageError`, with a line number for each error, if the file is invalid.
         """
@@ -459,7 +459,8 @@ class Client:
         `worker` is "module:function", a top-level function of a module, or a command as a list. A function receives a
         `zenmesh.agent.Task`, and runs in a separate process with this program's interpreter and `sys.path`. If the
         type already exists, only the arguments that you specify are changed. Workers whose code has changed are
-        restarted after their current task, and the result lists their types under "code_changed", if there are any.
+        restarted after their current task. If there are any such workers, the result lists their agent types under
+        "code_changed".
 
         - `count`: the number of agents that run concurrently.
         - `to`: the swarms that may borrow the agents. Defaults to all members.

@@ -1,7 +1,8 @@
 """Calls the helper process, which starts local nodes and edits their home directories for a Python program.
 
-That work needs zenmesh's internal packages, which a user's own modules could shadow, and which are slow to import.
-Requests and responses are JSON lines on a private socket. The helper exits when this process does.
+A separate process is used because this work needs zenmesh's internal packages. Those are slow to import, and a user's
+own modules could shadow them. Requests and responses are JSON lines on a private socket. The helper exits when this
+process does.
 """
 
 from __future__ import annotations
@@ -46,7 +47,7 @@ class Helper:
         self._stop = weakref.finalize(self, _stop, process, self._socket, os.getpid())
 
     def call(self, operation: str, **fields: object) -> dict[str, Any]:
-        """Send a request and return its result. Raises the helper's error."""
+        """Send a request and return its result. If the helper process reports an error, it is raised here."""
         with self._lock:
             self._number += 1
             try:

@@ -24,7 +24,7 @@ def change_pool(
     If `helper` is None, a helper process is started just for this request.
     """
     if home is None:
-        raise UsageError("lending edits the node's config.toml, so it requires a client for a home on this machine")
+        raise UsageError("lending edits the node's config.toml, so the client must be connected to a local node")
     if helper is None:
         with closing(Helper()) as helper:
             return change_pool(home, helper, type, settings)

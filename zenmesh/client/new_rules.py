@@ -29,7 +29,9 @@ Row = Mapping[str, Any]
 
 
 def warn_of_earlier_tasks(session: Session, sent: str) -> None:
-    """Warn if unfinished tasks from the same directory as the tree `sent` contain files that are now excluded.
+    """Warn if unfinished tasks contain files that are now excluded.
+
+    Only tasks from the same directory as the file tree `sent` are checked.
 
     Warns once each time the ignore rules change.
     """
@@ -60,8 +62,8 @@ def warn_of_open_steps(session: Session, plan: PlanInfo) -> None:
 def _note_exclusions(session: Session, place: Path, rules: Rules) -> bool:
     """Return True if the exclusion rules for the directory `place` have changed since the last call.
 
-    Only rules that apply to every task from that directory count. Their digest is saved on disk for the next
-    comparison. Returns False if there are no such rules.
+    Only rules that apply to every task from that directory count. A digest of these rules is saved on disk for the
+    next comparison. Returns False if there are no such rules.
     """
     patterns = own_excludes(ignored=session.restrictions is None)
     common = Rules(patterns, ignore_files=rules.ignore_files, other_ignore_files=rules.other_ignore_files)

@@ -157,7 +157,7 @@ def session_of(owner: _HasSession) -> Session:
 
 
 def without_none(**fields: object) -> dict[str, object]:
-    """Drop the fields that are None, because older nodes reject unknown fields even if they are null."""
+    """Drop the fields that are None, because older nodes reject an unknown field even if its value is null."""
     return {name: value for name, value in fields.items() if value is not None}
 
 

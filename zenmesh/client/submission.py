@@ -82,7 +82,7 @@ def blocked_swarms(session: Session) -> list[str]:
 def _blocked(session: Session) -> list[str] | None:
     """Fetch the list of blocked members.
 
-    Return None if connected to an older node or a task socket, which omit it.
+    Return None if the list is unavailable, as on an older node or a task socket.
     """
     with suppress(Rejected):
         blocked: list[str] | None = session.retry("status").get("blocked")
@@ -221,7 +221,11 @@ def data_fields(session: Session, data: str | bytes | BinaryIO) -> dict[str, obj
 
 
 def text_bytes(text: str) -> bytes:
-    """Encode `text` as UTF-8, restoring any bytes that Python surrogate-escaped in an argument or file name."""
+    """Encode `text` as UTF-8.
+
+    Surrogate escapes are converted back to the original bytes. They can occur in command-line arguments and file
+    names.
+    """
     try:
         return text.encode(errors="surrogateescape")
     except UnicodeEncodeError as error:
@@ -322,9 +326,8 @@ def _repository_fields(
 def apply_id_of(turn: TaskInfo) -> str:
     """Return the ID that `apply` uses to record that a turn's changes were applied.
 
-    Consecutive turns that started from the same uploaded files share one ID, which is the ID of the first of those
-    turns. They share it because their changes are cumulative: each turn's changes include those of the turns before
-    it.
+    If consecutive turns started from the same uploaded files, each turn's changes include the changes of the earlier
+    turns. All turns in such a sequence therefore use the ID of the first turn in the sequence.
     """
     return turn.get("first_turn") or turn["id"]
 

@@ -140,7 +140,7 @@ class Task:
     def _attached(self) -> Iterator[None]:
         """Keep this client attached to the task during the block, by sending heartbeats from a thread.
 
-        Without them, the node would assume that the client has left while the user is still typing an answer.
+        Without heartbeats, the node would assume that the client has left while the user is still typing an answer.
         """
         gone = threading.Event()
 
@@ -194,8 +194,8 @@ class Task:
         """Send a message to this conversation's agent, and return the turn that receives it.
 
         If a turn is running, the message steers it. Otherwise, a new turn continues with the previous turn's files.
-        If a turn finishes just before the message arrives, its `info["next_turn"]` is the ID of the new turn created
-        for the message.
+        If a turn finishes just before the message arrives, a new turn is created for the message. The new turn's ID
+        is in the finished turn's `info["next_turn"]`.
 
         `attach` lists images or documents to attach, and `key` is an idempotency key. The call returns once the node
         has persisted the message. Raises `Rejected` if a new turn would send a file that your ignore rules now
@@ -218,8 +218,8 @@ class Task:
         form with `text`. To respond to a proposed plan, set `approve` and optionally add a comment in `text`. If the
         last turn ended with a plan, the answer starts a new turn.
 
-        Questions from your own node, such as whether the agent may request a change, can be approved only by
-        specifying their `id`.
+        Your own node may also ask for permission, for example to let the agent request a change. To approve such a
+        request, you must specify its `id`.
         """
         if id is None and (question := self.refresh().get("question")) and not question["id"].startswith(CONSENT):
             id = question["id"]  # a retried request must not answer the next question
@@ -306,7 +306,7 @@ class Task:
         """Wait until the project's owner has reviewed this task's change, and return the reviewed turn.
 
         The turn's `info["review"]` contains the decision, or is None if the turn changed nothing. If the owner sends
-        the change back for revision, this keeps waiting until the final decision. With `follow=False`, it
+        the change back for revision, this keeps waiting until the final decision. With `follow=False`, this method
         also returns when the change is sent back. Raises `WaitTimeout` after `timeout` seconds.
         """
         deadline = Deadline(timeout, f"the change from task {self.id[:8]} was not reviewed")
@@ -337,13 +337,13 @@ class Task:
             yield base64.b64decode(found["output"] or "")
 
     def logs(self) -> str:
-        """Return the tail of the agent's log, which contains everything that it wrote other than its result."""
+        """Return the tail of the agent's log. The log contains all of the agent's output except the result."""
         return str(self._session.retry("task/logs", {"task": self.id})["log"])
 
     def cancel(self) -> bool:
         """Cancel the task and its subtasks. Return False if it had already finished.
 
-        A change to a lender's project can be cancelled until its owner has decided on it.
+        A change to a lender's project can be cancelled until the project's owner has accepted or rejected the change.
         """
         try:
             self._update(self._session.call("task/cancel", {"task": self.id}))
@@ -471,7 +471,7 @@ class Task:
         owner: str = "",
         inert: bool = False,
     ) -> Branch:
-        """Create the git branch `name` with the agent's commits on top of the files that were sent, and return it.
+        """Create and return the git branch `name`, with the agent's commits on top of the files that were sent.
 
         Your working tree and index are not modified. Later turns of the conversation can update the same branch.
         `directory` and `include` are the same as for `apply`.
@@ -569,7 +569,7 @@ class Task:
             )
 
     def _warn_of_check(self) -> None:
-        """Show the warnings from the task's check, such as that it might fail on a fresh checkout."""
+        """Show the warnings from the task's check, for example that the check might fail on a fresh checkout."""
         if check := self.info.get("check"):
             for warning in check.get("warnings", ()):
                 self._warn_once(Coded(Code.UNCHECKED, warning, self.id))
@@ -585,7 +585,7 @@ class Task:
         return self.info
 
     def _warn_of_withdrawn(self, lenders: list[str]) -> None:
-        """Warn if a task has moved to new `lenders` with files that the user's ignore rules now exclude.
+        """Warn if a task that has moved to new `lenders` contains files that the user's ignore rules now exclude.
 
         A retry or a migration resends the task's original files, even if the rules have changed since it was
         submitted.
@@ -676,7 +676,7 @@ def _follow_excludes(turn: Mapping[str, Any]) -> None:
 
 
 def left_out_in(log: str) -> list[Coded]:
-    """Return the notices in a task's log that list files which the lender did not return."""
+    """Search a task's log for notices about files that the lender did not send back, and return those notices."""
     from zenmesh.files.lender.left_behind import without_caches
 
     notes = (note for note in map(note_in, log.splitlines()) if note and note.code in OF_FILES)
@@ -705,5 +705,8 @@ def _lenders(info: TaskInfo) -> list[str]:
 
 
 def check_next_turn(task: Task) -> None:
-    """Raise Rejected in the same cases as `Task.say`, for frontends that forward messages themselves."""
+    """Raise Rejected if a new turn would send files that the user's ignore rules now exclude.
+
+    `Task.say` does this automatically. This function is for frontends that forward messages themselves.
+    """
     task._check_next_turn()

@@ -65,7 +65,7 @@ class _Idle(NamedTuple):
 
 
 class SocketTransport:
-    """HTTP over the Unix socket whose path `locate` returns.
+    """Sends HTTP requests over a Unix socket. The `locate` callback returns the socket's path.
 
     `locate` is called for each new connection, because a restart may move the socket. With `keep_alive`, one
     connection is kept open for the next request.

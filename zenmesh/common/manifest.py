@@ -244,7 +244,7 @@ def in_order(entries: Iterable[Entry]) -> Iterator[Entry]:
 def position(path: bytes) -> bytes:
     """Return the sort key for a path.
 
-    Each `/` is replaced by a zero byte, so that it sorts before all other bytes.
+    Each `/` is replaced by a zero byte, so that the separator sorts first.
     """
     return path.replace(b"/", b"\0")
 
@@ -283,8 +283,8 @@ def _check(entry: Entry) -> None:
 def stays_inside(path: bytes, target: bytes) -> bool:
     """Return True if a symlink at `path` that points to `target` cannot lead outside the manifest's directory.
 
-    To guarantee this whatever other symlinks exist, `..` components are allowed only at the start of the target.
-    Their number must not exceed the symlink's depth in the directory.
+    `..` components are allowed only at the start of the target, so that other symlinks cannot affect the result. The
+    number of `..` components must not exceed the symlink's depth in the directory.
     """
     if target in (b".", b"") or b"\0" in target:
         return target == b"."
@@ -294,7 +294,7 @@ def stays_inside(path: bytes, target: bytes) -> bool:
 
 
 def shown(path: bytes) -> str:
-    """Format a path for display: escape bytes that are not text, and shorten a very long one."""
+    """Format a path for display: escape bytes that are not text, and shorten the path if it is very long."""
     text = (path if len(path) <= 300 else path[:150] + b"..." + path[-150:]).decode("utf-8", "backslashreplace")
     return text if text.isprintable() else text.encode("unicode_escape").decode()
 

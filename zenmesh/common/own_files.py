@@ -1,7 +1,8 @@
 """Prevent a node from mixing versions when `git pull` or pip replaces zenmesh's files while it is running.
 
-A node imports some modules lazily and starts child processes from its own files. After `watch`, importing a changed
-module fails, and so does starting any new child. Other processes never call `watch` and are unaffected.
+A node imports some modules lazily and starts child processes from its own files. Once the node has called `watch()`,
+a change to the files makes it impossible to import a changed module or to start a new child process. Other processes
+never call `watch` and are unaffected.
 """
 
 from __future__ import annotations
@@ -82,7 +83,7 @@ def glance() -> None:
     """Check whether the source files have changed, skipping the full scan when possible.
 
     The full scan, `look()`, runs only if a package directory has been modified. This detects every upgrade, because
-    git, pip and uv replace a file by creating a new one, which modifies its directory.
+    git, pip and uv replace a file by creating a new one, and that modifies the parent directory.
     """
     if _watch is not None:
         _watch.glance()

@@ -296,7 +296,7 @@ _ROWS = (
         _PROJECT, "submit map plan", bounds=(0, 20), stored="project", of_directory=True,
     ),
     Setting(
-        "after", list, "--after ID", "Wait for this task and start from its result. Repeatable.",
+        "after", list, "--after ID", "Wait for the given task and start from its result. Repeatable.",
         _ONCE, "submit map hive plan", {"plan": "needs"}, stored="after",
     ),
     Setting(

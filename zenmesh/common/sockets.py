@@ -19,7 +19,7 @@ UCRED = struct.Struct("iIi")  # Linux: pid, uid, gid
 
 @contextlib.contextmanager
 def address_of(path: Path) -> Iterator[str]:
-    """Yield an address for `bind` or `connect` that refers to `path`. It is valid within the block."""
+    """Yield a socket address for `path`, to pass to `bind` or `connect`. The address is valid only in the block."""
     if len(os.fsencode(path)) <= MAX_ADDRESS or not hasattr(os, "O_PATH"):
         yield str(path)
         return
@@ -44,7 +44,10 @@ def connect(path: Path, timeout_s: float) -> socket.socket:
 
 
 def suspended_peer(sock: socket.socket) -> int | None:
-    """Return the peer's PID if it is suspended, for example by Ctrl-Z. Return None if it is not, or if unknown."""
+    """Return the PID of the process at the other end of the socket, if that process is suspended (e.g. by Ctrl-Z).
+
+    Return None if the process is not suspended, or if its state is unknown.
+    """
     if not hasattr(socket, "SO_PEERCRED"):
         return None
     pid: int = UCRED.unpack(sock.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, UCRED.size))[0]

@@ -71,15 +71,15 @@ def is_test(path: str) -> bool:
 
 
 def has_test_name(path: str) -> bool:
-    """Return True if the file's own name marks it as a test, as opposed to a helper in a test directory."""
+    """Return True if the file name identifies a test. Being in a test directory is not enough."""
     return _NAME.fullmatch(path.rpartition("/")[2]) is not None
 
 
 def is_test_setting(path: str, check: str = "") -> bool:
     """Return True for a file that influences whether a check passes.
 
-    This covers the configuration of test runners, linters, formatters, type checkers and CI, and any file that
-    `check` executes or uses as configuration.
+    This covers the configuration of test runners, linters, formatters, type checkers and CI, and any file that the
+    command `check` executes or uses as configuration.
     """
     name = path.rpartition("/")[2]
     if _SETTING.fullmatch(name) or _TOOL_SETTING.fullmatch(name) or _CI.fullmatch(path):

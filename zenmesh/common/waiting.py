@@ -53,7 +53,7 @@ def resolve(value: Any, async_variant: str = "AsyncClient") -> Any:
 
 
 def _now() -> float:
-    """Return monotonic time that keeps advancing in a test that freezes `time.monotonic`, as freezegun does."""
+    """Return the monotonic time. It keeps advancing even if a test library like freezegun freezes the clock."""
     return time.clock_gettime(time.CLOCK_MONOTONIC) if sys.platform == "linux" else time.monotonic()
 
 
@@ -74,7 +74,7 @@ class Deadline:
         return max(0.0, self._end - _now())
 
     def pause(self, seconds: float = 0) -> None:
-        """Sleep, but not past the deadline. Raises WaitTimeout if it has passed already."""
+        """Sleep, but not past the deadline. Raises WaitTimeout if the deadline has already passed."""
         if not self.left_s:
             raise WaitTimeout(f"{self._what} within {self._timeout:g} s")
         pause(min(seconds, self.left_s))

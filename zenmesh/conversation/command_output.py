@@ -25,7 +25,8 @@ class Attachment(NamedTuple):
 def attachment_of(command: str, output: bytes, ending: str, directory: Path) -> Attachment:
     """Format a command, its output and its exit status (`ending`), with secrets masked. Raises DirectoryError.
 
-    Secrets are masked before truncation, which could otherwise leave part of one exposed.
+    Secrets are masked before the output is truncated. Otherwise, truncation could cut a secret in two and leave part
+    of it unmasked.
     """
     text = _TERMINAL_CODE.sub("", output.decode(errors="replace"))
     lines = [line.rstrip("\r").rpartition("\r")[2] for line in text.split("\n")]  # a progress bar redraws its line

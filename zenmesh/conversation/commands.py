@@ -24,7 +24,11 @@ _CONFLICTS = "--conflicts"
 
 
 class Command(NamedTuple):
-    """A slash command. `run` receives the rest of the line, may return the next prompt, and raises ZenmeshError."""
+    """A slash command.
+
+    The `run` callback receives the text after the command name, and may return a prompt to send to the agent. It
+    raises ZenmeshError on failure.
+    """
 
     run: Callable[[User, Conversation, str], Awaitable[UserMessage | None]]
     argument: str
@@ -184,7 +188,7 @@ def _advising(command: str) -> Iterator[None]:
     try:
         yield
     except Conflict as error:
-        text = f"{error}. Run `{command.strip()} --conflicts` to write the other changes and mark the conflicts"
+        text = f"{error}. Run `{command.strip()} --conflicts` to apply the other changes and mark the conflicts"
         raise OperationFailed(Coded(error.error_code, text)) from error
 
 

@@ -77,7 +77,9 @@ class Committing:
         return commits, Hooks(top)
 
     async def _may_rewrite(self, pushed: int) -> bool:
-        question = f"The agent has rewritten {counted(pushed, 'commit')} that you have pushed. Use its history?"
+        question = (
+            f"The agent has rewritten {counted(pushed, 'commit')} that you have pushed. Use the rewritten history?"
+        )
         return (
             await self._user.choose(question, ["Yes, replace the pushed commits on the next push"], careful=True) == 0
         )

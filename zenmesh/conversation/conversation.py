@@ -33,8 +33,8 @@ _OF_A_TURN = ("max_usd", "max_tokens")
 def limits_after(last: TaskInfo) -> dict[str, Any]:
     """Return the spending limits for the turn that follows `last` in a chat.
 
-    Each limit is the lower of two values: the one that the user set in the chat, and the one on the turn `last`. The
-    two can differ if `last` was sent from another client.
+    Each limit is the lower of two values: the limit that the user set in the chat, and the limit of the turn `last`.
+    The two can differ if `last` was sent from another client.
     """
     limits: dict[str, Any] = dict(last.get("limits", {}))
     return limits | {name: min(own, limits.get(name, own)) for name, own in notes.recall(last).limits.items()}
@@ -182,7 +182,8 @@ class Conversation:
     def follow(self, first: Task | None = None) -> Generator[Task]:
         """Yield `first` (default: the latest turn), then each later turn.
 
-        Wait for each turn to finish before advancing, because iteration stops as soon as there is no later turn.
+        Iteration stops as soon as there is no later turn, so the caller should wait for each turn to finish before
+        requesting the next one.
         """
         turn = first or self.task
         while turn is not None:
@@ -271,8 +272,8 @@ class Conversation:
         changes that it left uncommitted. The commits are created by your local git, which signs them if it can. Your
         git hooks run only with `hooks=True`, because they may execute code that the agent wrote.
 
-        If the agent merged or rebased, your branch gets the same merge or rebase. If you have a merge in progress, it
-        is concluded. Rebasing commits that were already pushed requires `rewrite=True`.
+        If the agent merged or rebased, your branch gets the same merge or rebase. If you have a merge in progress,
+        this method completes that merge. Rebasing commits that were already pushed requires `rewrite=True`.
 
         Raises `UsageError` if a turn is running or the agent has saved no changes, and the same errors as `apply`.
         """
@@ -405,8 +406,8 @@ class Conversation:
     def _begin_again(self, *, dismiss: bool = True) -> None:
         """Forget the current conversation, so that the next `send` starts a new one with the same settings.
 
-        The node copies most settings from the old conversation's last turn. The settings that select which files to
-        send are only known to the client, so this method copies them into `options`.
+        The node copies most settings from the old conversation's last turn. Only the client knows the file selection
+        settings, so this method copies those settings into `options`.
         """
         from zenmesh.files import has_history
         from zenmesh.files.borrower import origins
@@ -499,7 +500,7 @@ class Conversation:
             sent = SentTree(work._roots()[0], work._session.chunks())
             for task, paths in reversed(list(reverted_applies(sent, place, applies))):
                 if task != apply_id_of(work.info):
-                    advice = f"run `zenmesh task apply {task[:8]}` to restore them"
+                    advice = f"run `zenmesh task apply {task[:8]}` to restore those changes"
                     work._warn_once(
                         f"an earlier turn's changes to {some(list(map(shown, paths)))} are missing from your files:"
                         f" {advice}"
@@ -521,7 +522,7 @@ class Conversation:
 
 
 def check_ended(conversation: Conversation, why: str) -> None:
-    """Raise UsageError if a turn is running, like `Conversation.commit`. For use by frontends."""
+    """Raise UsageError if a turn is running. This lets frontends make the same check as `Conversation.commit`."""
     conversation._check_ended(why)
 
 

@@ -1,8 +1,9 @@
 """Ask a conversation's agent to draft a commit message, or a pull request's title and description.
 
 Each draft is written by a small separate task, with the same lender and limits as the conversation. That task changes
-no files, runs no check and does not count as a turn, but its cost is added to the turn that it describes. The agent
-is given the diff that the user is actually committing or pushing, so the draft does not mention rejected changes.
+no files, runs no check and does not count as a turn, but its cost is added to the cost of the turn being described.
+The agent is given the diff that the user is actually committing or pushing, so the draft does not mention rejected
+changes.
 """
 
 from __future__ import annotations

@@ -211,7 +211,8 @@ def postponed(feedback: Feedback, fix: Fix) -> str:
     """
     if fix.merges and (rest := feedback.select(merge=False).summary):
         return (
-            f"The conflict is resolved first, in a commit of its own. Afterwards, run the fix again to address {rest}"
+            "The merge conflict will be resolved first, in a separate commit."
+            f" Afterwards, run the fix again to address {rest}"
         )
     return f"Run the fix again to address {counted(fix.postponed, 'more comment')}" if fix.postponed else ""
 

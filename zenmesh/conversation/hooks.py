@@ -1,7 +1,7 @@
 """Remember, per repository, whether the user allows its git hooks to run. Hooks run outside any sandbox.
 
-Consent covers the hook files as they were at the time. Any later change requires new consent, whoever made it,
-because an agent's work can also arrive through a merge or from another conversation.
+Consent applies only to the version of the hook files that the user approved. Any later change requires new consent,
+regardless of its author, because an agent's changes can also arrive through a merge or from another conversation.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ def _files_of_hooks(top: Path) -> dict[str, str]:
     """Return hashes of the repository's commit hooks, so that later changes to them can be detected.
 
     This covers the hook commands in git's configuration, the hook scripts and hook configuration files in the working
-    tree, and any files that those mention.
+    tree, and any files that these commands, scripts or configuration files mention.
     """
     commands = configured_hooks(top, OF_A_COMMIT)
     known = git.known_in(top)

@@ -92,9 +92,8 @@ def last_of_branch(session: Session, directory: StrPath | None) -> ConversationI
 def turn_to_continue(session: Session, name: str, directory: StrPath | None, key: str | None = None) -> Task:
     """Return the turn that a task submitted with `continues=name` should follow.
 
-    If `name` is a conversation ID, the result is the conversation's last turn. The exception is a conversation in
-    which every turn after the first failed or was cancelled: the result is then the first turn, whose ID is the same
-    as the conversation's.
+    If `name` is a conversation ID, the result is the conversation's last turn. However, a conversation's ID is also
+    the ID of its first turn. If all later turns failed or were cancelled, the first turn is returned.
 
     Retrying with the same idempotency `key` returns the same turn. The returned `Task` may not have its result
     loaded.

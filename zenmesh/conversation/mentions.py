@@ -1,4 +1,7 @@
-"""Find files that a local agent would read but that a turn would not send, and ask the user whether to send them."""
+"""Ask the user whether to send files that the agent needs but would not normally receive.
+
+These are files that a prompt mentions, and git-ignored instruction files.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Store the user's choices for a conversation that cannot be derived from its last turn."""
+"""Store per-conversation user choices. Only choices that cannot be derived from the last turn are stored."""
 
 from __future__ import annotations
 

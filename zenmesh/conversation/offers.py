@@ -97,7 +97,7 @@ def _withdrawn(
 
 
 def offline_members(status: Mapping[str, Any], among: Sequence[str] = ()) -> list[str]:
-    """List the members that are unreachable, so that the node cannot see their offers.
+    """List the unreachable members. The node cannot see their offers.
 
     If `among` is given, only those members are considered.
     """
@@ -107,9 +107,9 @@ def offline_members(status: Mapping[str, Any], among: Sequence[str] = ()) -> lis
 
 
 def accepts_no_files(client: Client, type_: str, to: Sequence[str] = ()) -> bool:
-    """Return True if all agents of this type work on their lender's project, and so do not accept the user's files.
+    """Return True if all agents of this type work on their lender's project.
 
-    Raises Rejected if no agent of this type is offered.
+    Such agents do not accept the user's files. Raises Rejected if no agent of this type is offered.
     """
     return all(offer.works_on for offer in coding_offers(client, type_, to))
 
@@ -136,7 +136,7 @@ def _nothing(others: list[Offer], type_: str | None, to: Sequence[str], status: 
     advice = "; ".join(filter(None, (ask, types and f"use --type to choose one of: {types}"))) or _ask_anybody(status)
     if offline := offline_members(status, to):
         names = ", ".join(offline[:_NAMED]) + f" and {len(offline) - _NAMED} more" * (len(offline) > _NAMED)
-        away = f"{names} {'is' if len(offline) == 1 else 'are'} offline and may offer one after reconnecting"
+        away = f"{names} {'is' if len(offline) == 1 else 'are'} offline and may offer an agent after reconnecting"
         advice = f"{away}; {advice}"
     return f"{what} is available{' from ' * bool(to)}{', '.join(to)}; {advice}"
 
@@ -151,6 +151,6 @@ def _ask_anybody(status: Mapping[str, Any]) -> str:
     online = sorted(row["swarm"] for row in status["members"] if row["connected"] and row["swarm"] != me)
     who = f"ask {' or '.join(online[:_NAMED])}: " if online else ""
     return (
-        f"{who}a teammate can lend one with `zenmesh lend --preset`, or grant you access with `zenmesh lend TYPE"
-        f" --add {me}`"
+        f"{who}a teammate can lend an agent with `zenmesh lend --preset`, or grant you access with"
+        f" `zenmesh lend TYPE --add {me}`"
     )

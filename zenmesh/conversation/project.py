@@ -91,7 +91,7 @@ class Project:
         return str(check["command"]) if self._parent and (check := self._parent.get("check")) else ""
 
     def _read(self, directory: Path) -> dict[str, object]:
-        """Return the project file's settings in the form in which a `Note` stores them."""
+        """Read the project file, and return its settings in the format that `Note` uses."""
         fields = project_fields(directory, self._session.warn, "check" in self._named or self._parent is not None)
         return dict(json.loads(json.dumps(fields)))
 
@@ -102,7 +102,7 @@ class Project:
         self._session.warn(
             Serious(
                 Code.SETTINGS_NOTE,
-                f"{FILE} has changed, but this turn uses the previous commands: specify --repo DIR to reload it",
+                f"{FILE} has changed, but this turn uses the previous commands: use --repo DIR to reload the file",
             )
         )
 

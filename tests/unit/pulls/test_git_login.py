@@ -91,7 +91,7 @@ def test_missing_or_wrong_credentials_point_to_the_token_page(server, tmp_path, 
 
 def test_another_kind_of_server_gets_no_login(server, tmp_path):
     server.version = 404, {"message": "Not Found"}
-    with pytest.raises(UsageError, match="whose forge is not known"):
+    with pytest.raises(UsageError, match="cannot determine the forge type"):
         find(server, tmp_path, user="bob:made-up@")
     assert server.logins == [""]
 

@@ -349,11 +349,11 @@ def test_no_file_of_the_repository_chooses_a_program(repo, settings, monkeypatch
 @pytest.mark.parametrize(
     ("text", "words"),
     [
-        ("", "whose forge is not known"),
+        ("", "cannot determine the forge type"),
         ('forges."host:22" = "gh"', "without a port"),
         ('[forges]\ngit.example.org = "gh"', "must be a quoted host name"),
         ('forges.localhost = "a \'b"', "must be a quoted host name"),
-        ('forges.localhost = "echo done"', "did not print the JSON"),
+        ('forges.localhost = "echo done"', "did not print valid pull request JSON"),
         ('forges.localhost = "false"', "false failed"),
         ('forges.localhost = "/no/such/forge"', "is not a file"),
     ],

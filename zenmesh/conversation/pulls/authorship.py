@@ -51,7 +51,7 @@ class Change(NamedTuple):
 
 
 class Authorship:
-    """Tracks the agent's changes in `turns`, and the user's uncommitted changes when each turn was sent.
+    """Tracks which changes the agent made in `turns`, and which uncommitted changes the user sent with each turn.
 
     Paths are relative to `top`. All methods raise DirectoryError.
     """
@@ -120,7 +120,7 @@ class Authorship:
     def _user_edits(self, path: bytes) -> Iterator[Change]:
         """For each turn, yield the uncommitted change that the user had in `path` when the turn was sent.
 
-        A version of the file that is identical to one that the agent wrote does not count as the user's change.
+        If the file's contents match a version that the agent wrote, the change is not attributed to the user.
         """
         agents = [change.after for change in self._agents.get(path, ())]
         for sent in self._sent:

@@ -1,7 +1,7 @@
 """Checks out a pull request's head commit from the forge, with the user's unpushed commits on top.
 
 This is equivalent to `git switch` followed by `git pull --rebase`. Local commits that were once part of the pull
-request do not count as unpushed, so they are dropped if somebody has force-pushed over them.
+request do not count as unpushed, so they are dropped if a force-push has removed them from the pull request.
 """
 
 from __future__ import annotations
@@ -176,8 +176,8 @@ class Checkout:
             )
         if missing and not self._count(self._published, to.base_commit):
             raise UsageError(
-                f"your branch {to.local_branch} is unrelated to {self._url}: it has none of its commits. "
-                f"Rename the branch, or reset it to {self._head[:12]}"
+                f"your branch {to.local_branch} is unrelated to {self._url}: the branch contains none of the pull "
+                f"request's commits. Rename the branch, or reset it to {self._head[:12]}"
             )
 
     def _rebase(self) -> None:
@@ -216,8 +216,8 @@ class Checkout:
         """Yield commits that used to be the pull request's head, according to the local branch's reflog.
 
         The commits come from reflog entries that `git pull` and `git fetch` wrote. A fetched commit whose committer
-        is the user might be unpushed work from another clone. It is therefore skipped, unless it was fetched from the
-        forge's pull request ref, such as `refs/pull/12/head`.
+        is the user might be unpushed work from another clone. Such a commit is skipped, unless it was fetched from
+        the forge's pull request ref, such as `refs/pull/12/head`.
         """
         assert self._to.open is not None
         forge_ref = re.compile(rf" \+?refs/(pull|merge-requests)/{self._to.open.number}/head:")

@@ -73,7 +73,7 @@ def concerns_of(push: Push, base: str, work: Work) -> Iterator[Concern]:
     if work.is_user_branch and push.replaced:
         yield Concern("removed", f"it replaces {counted(len(push.replaced), 'commit')} on the remote branch")
     if ci := [clean(path) for path in paths if _CI.fullmatch(path)]:
-        yield Concern("ci", f"it changes CI files, which a push may run with the project's secrets: {some(ci)}")
+        yield Concern("ci", f"it changes CI files, which may run with access to the project's secrets: {some(ci)}")
     if own := [clean(path) for path in paths if path in uncommitted]:
         yield Concern(
             "uncommitted", f"it contains your own changes, which were uncommitted when you sent them: {some(own)}"
@@ -106,7 +106,7 @@ def concerns_of(push: Push, base: str, work: Work) -> Iterator[Concern]:
 def _new_secrets(push: Push, work: Work, named: Collection[str]) -> Iterator[bytes]:
     """Yield the files in the push that appear to contain secrets.
 
-    A file is reported if a commit creates it, or adds lines to it that the agent did not write. Every commit is
+    A file is reported if a commit creates the file, or adds lines that the agent did not write. Every commit is
     inspected, because a push publishes a file even if a later commit deletes or empties it.
 
     `named` lists files that another warning already covers. These are reported only if a commit creates them.

@@ -46,7 +46,7 @@ _MARKUP = re.compile(r"`(?=``)|<(?=!--\s+zenmesh)")  # these could end the code 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Facts:
-    """The agents, check result and cost, for the part of a pull request description that zenmesh maintains."""
+    """The data for zenmesh's section of a pull request description: the agents, the check result and the cost."""
 
     agents: Sequence[str]
     check: ProjectCheck | None
@@ -97,7 +97,8 @@ def review_description(review: Review, secrets: Secrets) -> str:
 def title_of(request: str) -> str:
     """Turn the first sentence of a request into a title. A greeting is skipped.
 
-    A sentence that is too long is cut before a clause that gives details or a reason, or else between two words.
+    If the sentence is too long, it is cut before a clause that gives details or a reason. If there is no such clause,
+    the sentence is cut at a word boundary.
     """
     sentences = (one for line in request.splitlines() for one in _SENTENCE_END.split(line.lstrip("# ").strip()))
     sentence = next((one for one in sentences if re.search(r"\w", one) and not _GREETING.fullmatch(one)), _UNTITLED)
@@ -211,7 +212,7 @@ def _plain(text: str) -> str:
 
 
 def _total(rows: Sequence[Mapping[str, Any] | None]) -> dict[str, Any] | None:
-    """Sum token counts or costs. A field is None if it is unknown in every row."""
+    """Sum token counts or costs. A field's total is None if no row has a value for that field."""
     known = [row for row in rows if row]
     columns = {name: [row[name] for row in known if row[name] is not None] for name in (known[0] if known else ())}
     return {name: sum(values) if values else None for name, values in columns.items()} or None

@@ -135,7 +135,7 @@ class Destination:
         self._fetch(self.source, self.branch, self.remote_commit)
 
     def remember(self) -> None:
-        """Save the push record, so that later commands can find the same pull request without being given options."""
+        """Save a record of the push, so that later commands need no options to find the same pull request."""
         # Before the first push, the remotes and the base are not stored, so that each command infers them again.
         if self.pushed.tips or self._options.base is not None:
             self.pushed.source, self.pushed.target, self.pushed.base = self.source.name, self.target.name, self.base
@@ -147,7 +147,7 @@ class Destination:
             PushRecords(self.top, USER_BRANCHES).save(self.branch, self.pushed)
 
     def adopt(self, conversation: str) -> None:
-        """Record that a conversation works on the open pull request, so that its next push updates it."""
+        """Link a conversation to the open pull request, so that the next push updates that pull request."""
         assert self.open is not None
         records = PushRecords(self.top, conversation)
         pushed = records.read().get(self.branch, PushRecord())
@@ -166,8 +166,8 @@ class Destination:
     def _read_notes(self) -> dict[str, PushRecord]:
         """Return the push records of this conversation, plan or review, keyed by branch.
 
-        If the work started on a branch that `/pr` pushed from another conversation, that branch's record is included
-        too.
+        The work may have started on a branch that another conversation pushed with `/pr`. In that case, the record
+        for that branch is included too.
         """
         noted = self._notes.read()
         if self._start in noted:  # keep its position, since the newest comes last

@@ -45,8 +45,8 @@ def log_text(log: str, secrets: Secrets) -> str:
 def tail_of(log: str, limit: int = LOG_TAIL) -> str:
     """Return the last lines of a CI log.
 
-    In a GitHub Actions log, everything after the last error message is dropped first, because it is only output from
-    cleanup steps.
+    In a GitHub Actions log, the lines after the last error message come from cleanup steps, so they are removed
+    first.
     """
     text = found[0] if (found := _LAST_ERROR.match(log)) else log
     return text if len(text) <= limit else text[-limit:].partition("\n")[2] or text[-limit:]

@@ -52,8 +52,8 @@ def place_of(comment: Comment) -> str:
 class Feedback:
     """A pull request's status, together with the comments that have not been sent to an agent yet.
 
-    A comment that was already sent is included again if the `is_lost` callback returns True for the turn that
-    received it. If `again` is true, all comments are included.
+    A comment that was already sent is included again if its turn was lost, according to the `is_lost` callback. If
+    `again` is true, all comments are included.
     """
 
     def __init__(

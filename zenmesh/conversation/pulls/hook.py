@@ -1,4 +1,4 @@
-"""Finds the user's `pre-push` hook, and the files changed by the agent that the hook could execute."""
+"""Finds the user's `pre-push` hook, and determines which of the agent's changed files the hook could execute."""
 
 from __future__ import annotations
 

@@ -60,7 +60,7 @@ def setting_for(programs: Programs, remote: Remote) -> str:
     """
     from zenmesh.conversation.pulls.forges.gitea import gitea_of
 
-    text = f"the remote {remote.name} is on {remote.host}, whose forge is not known"
+    text = f"cannot determine the forge type of {remote.host}, the host of the remote {remote.name}"
     try:
         if server := gitea_of(programs, remote):
             return server
@@ -68,5 +68,5 @@ def setting_for(programs: Programs, remote: Remote) -> str:
         if remote.url.startswith(("https://", "http://")):  # for an SSH remote, the server's URL was only a guess
             raise
         text += f" ({error})"
-    values = '"gh", "glab", the URL of its Gitea or Forgejo, or a custom command'
+    values = '"gh", "glab", the URL of a Gitea or Forgejo server, or a custom command'
     raise UsageError(f'{text}: add [{FORGES}] to {settings_file()}, with "{remote.host}" = {values}')

@@ -162,7 +162,8 @@ class Forge(ABC):
     def _api(self, method: str, path: str, fields: Mapping[str, object] | None = None, remote: str = "") -> Any:
         """Call the forge's API through its CLI, and return the parsed JSON.
 
-        The request goes to the target's host. If `remote` is given, the CLI derives the host from that URL.
+        The request is sent to the target repository's host. If `remote` is given, the CLI derives the host from that
+        URL.
         """
         command = self._api_command(method, path, remote)
         if fields is None:
@@ -176,7 +177,7 @@ class Forge(ABC):
 
     @contextmanager
     def _optional(self, what: str) -> Iterator[None]:
-        """Turn an error in the block into a warning, because a token may be allowed to read only some endpoints."""
+        """Turn an error in the block into a warning, because the API token may lack access to some endpoints."""
         try:
             with self._parsing():
                 yield
@@ -189,7 +190,7 @@ class Forge(ABC):
             yield
         except (ValueError, LookupError, TypeError, AttributeError, RecursionError) as error:
             why = f"the field {error} is missing" if isinstance(error, KeyError) else error
-            raise OperationFailed(f"{self._name} did not print the JSON of a pull request: {why}") from error
+            raise OperationFailed(f"{self._name} did not print valid pull request JSON: {why}") from error
 
 
 def unexplained(parent: Check, jobs: Iterable[Check]) -> list[Check]:
@@ -217,7 +218,7 @@ def all_pages(page: Callable[[int], Iterable[Any] | None]) -> Iterator[Any]:
 
 
 def last_approvals(reviews: Iterable[tuple[int, str, str]]) -> dict[str, int]:
-    """Return the ID of each reviewer's last approval, given the ID, author and state of every review.
+    """Return the ID of each reviewer's last approval. The input contains each review's ID, author and state.
 
     An approval requests no changes, so it supersedes the summaries of that reviewer's earlier reviews.
     """

@@ -39,7 +39,7 @@ class GitLogin:
         """Send an authenticated request and return the response. Raises OperationFailed unless it succeeds.
 
         Credentials are looked up in the same order as in git: an `Authorization` header in `http.extraHeader`, then
-        `~/.netrc`, then the credential helpers. They are not forwarded in a redirect to another server.
+        `~/.netrc`, then the credential helpers. Credentials are not forwarded in a redirect to another server.
         """
         answer = None
         if "Authorization" in self._headers:
@@ -111,14 +111,14 @@ class GitLogin:
         try:
             return self._programs.git("credential", "fill", stdin=os.fsencode(f"url={self._url}\n"))
         except OperationFailed:
-            how = "In a terminal, `zenmesh pr show` prompts for it"
+            how = "To be prompted for the token, run `zenmesh pr show` in a terminal"
             raise OperationFailed(f"git has no credentials for {self._server}. {self._advice}. {how}") from None
 
     @cached_property
     def _netrc_login(self) -> tuple[str, str] | None:
         """The login from `~/.netrc` that git would use, or None.
 
-        It is ignored if the URL contains a password or a different user name.
+        The `~/.netrc` entry is ignored if the repository URL contains a password or a different user name.
         """
         url = urlsplit(self._url)
         with suppress(OSError, ValueError, netrc.NetrcParseError):
@@ -164,7 +164,7 @@ class GitLogin:
     def _proxy(self) -> str | None:
         """The proxy that git uses for the server, or None if the setting is empty or NO_PROXY matches.
 
-        The proxy may be able to see the credentials, so it must be the same one that git would use.
+        The proxy may be able to see the credentials, so zenmesh must use the same proxy as git.
         """
         server = urlsplit(self._server)
         if proxy_bypass_environment(server.netloc):

@@ -235,7 +235,10 @@ class Gitea(Forge):
 
 
 def _matches(name: str, pattern: str) -> bool:
-    """Match a check's name against one of Gitea's globs, which add `{a,b}` and backslash escapes to `fnmatch`."""
+    """Match a check's name against a Gitea glob pattern.
+
+    The syntax is that of `fnmatch`, plus `{a,b}` alternatives and backslash escapes.
+    """
     if found := _ALTERNATIVES.search(pattern):
         before, after = pattern[: found.start()], pattern[found.end() :]
         return any(_matches(name, before + choice + after) for choice in found[1].split(","))

@@ -55,8 +55,8 @@ class GitLab(Forge):
     def _projects(self) -> tuple[int, int, str]:
         """The IDs of the source and target projects, and the remote URL from which glab identifies their server.
 
-        The URL is used in place of `--hostname`, which cannot express the port, subfolder or SSH host that a glab
-        login may have.
+        A glab login may include a port, a subfolder or an SSH host. `--hostname` cannot specify these, so the URL is
+        used instead.
         """
         remotes = {one.path: one for one in (self._source, self._target)}
         try:
