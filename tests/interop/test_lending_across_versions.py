@@ -108,6 +108,7 @@ def test_task_with_a_limit_is_not_moved_to_a_node_that_would_ignore_it(homes: Ho
     wait_for(borrower, task, note="new")
     moved = homes["new"].call("migrate", {"agent": "stepper-1", "wait": True})
     assert (
-        moved["cause"] == "old: this task requires zenmesh 0.5 or newer there (missing features: tokens, allowances)"
+        moved["cause"]
+        == "old: this task requires zenmesh 0.5 or newer on that node (missing features: tokens, allowances)"
     )
     borrower.call("task/cancel", {"task": task})

@@ -229,7 +229,7 @@ class TaskItem(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
 class TaskSubmitMany(TaskOptions):
     """Submit a batch of tasks atomically, with a single disk write. The returned tasks do not include results.
 
-    The archive's size limit never evicts these tasks' results before they have been fetched.
+    If the task archive reaches its size limit, results from this batch are not evicted until they have been fetched.
     """
 
     items: Annotated[tuple[TaskItem, ...], Meta(min_length=1, max_length=MAX_BATCH)]
@@ -241,7 +241,7 @@ class TaskSubmitMany(TaskOptions):
 @operation("task/wait-many")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TaskWaitMany(ServiceOperation):
-    """Return those of the given tasks that have ended, with up to 4 MiB of results."""
+    """Wait for any of the given tasks to end, and return the ended tasks with up to 4 MiB of results."""
 
     tasks: Ids
     """The IDs of the tasks to wait for."""
@@ -300,7 +300,7 @@ class TaskRemove(ServiceOperation):
 @operation("task/output")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TaskGetOutput(ServiceOperation):
-    """Return the exact bytes that an ended task wrote or, for large output, the directory that contains them."""
+    """Return the raw output of an ended task. If the output is large, return the directory that contains it."""
 
     task: Id
     """The task ID, or a prefix of it."""
@@ -335,7 +335,8 @@ class TaskEvents(ServiceOperation):
 class TaskSay(ServiceOperation):
     """Send a message to a conversation's agent.
 
-    Returns the task that receives it: the last turn if that is still running, otherwise a new turn with its files.
+    Returns the task that receives the message. If the last turn is still running, that turn receives it. Otherwise, a
+    new turn starts from the last turn's files.
     """
 
     task: Id
@@ -447,7 +448,7 @@ def _check_context(context: str) -> None:
 @operation("lease/request")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RequestAgents(ServiceOperation):
-    """Lease agents for a period of time. Returns the leases that were granted, which may be fewer than requested."""
+    """Lease agents for a period of time. Returns the granted leases. There may be fewer than requested."""
 
     type: Type
     """The agent type to lease."""

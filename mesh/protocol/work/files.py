@@ -31,8 +31,8 @@ class Files(Protocol):
     def withdraw(self, root: bytes, peer: PeerId, *, arrived: bool = True) -> None:
         """Undo one `offer`.
 
-        Pass `arrived=False` if the peer may not have received the directory, so that it is not used as the base of a
-        later delta.
+        Pass `arrived=False` if the peer may not have received the directory, to prevent later transfers from using
+        the directory as the base of a delta.
         """
         ...
 

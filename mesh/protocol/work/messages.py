@@ -141,7 +141,7 @@ class Offer(Struct, frozen=True, array_like=True):
 
 
 class AgentOffers(Struct, frozen=True, array_like=True):
-    """The pools that the sender lends to the receiver. Replaces its earlier offers."""
+    """The pools that the sender lends to the receiver. This message replaces the sender's earlier offers."""
 
     offers: Annotated[tuple[Offer, ...], Meta(max_length=64)]
 
@@ -200,9 +200,10 @@ class Lease(Struct, frozen=True, array_like=True):
 
 
 class LeaseGrant(Struct, frozen=True, array_like=True):
-    """Grants leases, which may be fewer or shorter than requested.
+    """Grants leases to a borrower.
 
-    Each lease states its own terms. The borrower releases any lease that it does not want.
+    The lender may grant fewer or shorter leases than requested. Each lease states its own terms. The borrower
+    releases any lease that it does not want.
     """
 
     EARLIER_FIELDS = 2
@@ -599,7 +600,10 @@ class TaskCancel(Struct, frozen=True, array_like=True):
 
 
 class TaskSteer(Struct, frozen=True, array_like=True):
-    """Sends all of a task's steering messages so far, in order, or raises its allowance. Resending it is harmless."""
+    """Carries all of a task's steering messages so far, in order, or raises the task's spending allowance.
+
+    This message is idempotent, so it is safe to resend.
+    """
 
     run: Run
     remarks: Annotated[tuple[Remark, ...], Meta(max_length=MAX_REMARKS)] = ()
@@ -749,7 +753,9 @@ class CallAnswer(Struct, frozen=True, array_like=True):
 
 
 class TaskMoved(Struct, frozen=True, array_like=True):
-    """Tells the borrower that a run, or the conversation whose last turn it was, has moved to the sender.
+    """Tells the borrower that a run or an idle conversation has moved to the sender.
+
+    An idle conversation is identified by the run of its last turn.
 
     If several such messages arrive for a run, the highest `epoch` wins. The message comes from the new lender,
     because the old lender may be offline when the borrower reconnects.
@@ -762,5 +768,5 @@ class TaskMoved(Struct, frozen=True, array_like=True):
 
 
 def news_tag(task: str) -> str:
-    """Return the tag that marks change request outcomes when a borrower appends them to a task's input."""
+    """Return the tag that a borrower uses when it appends the outcomes of change requests to a task's input."""
     return f"data-{task[:12]}"

@@ -3,9 +3,9 @@
 A permit is passed along with its run from lender to lender. The source and the destination of a move both check it,
 so the borrower does not need to be online.
 
-A node that is asked to accept a run sees the permit even if it refuses, so holding a permit proves nothing. The
-permit therefore contains the hash of a secret token, which is sent only in TASK and MOVE_HANDOFF. Presenting the
-token proves that a node was actually given the run.
+Holding a permit does not prove that a node was given the run, because a node that refuses a move also sees the
+permit. The permit therefore contains the hash of a secret token, which is sent only in TASK and MOVE_HANDOFF.
+Presenting the token proves that a node was actually given the run.
 """
 
 from __future__ import annotations
@@ -63,7 +63,7 @@ class Permit(Struct, frozen=True, array_like=True, kw_only=True):
     def objection(self, swarm: bytes | None, cost_milli: int, at_ms: int, *, idle: bool) -> str:
         """Return why the permit forbids moving the work to `swarm`, or "" if the move is allowed.
 
-        Set `idle` for a conversation with no running turn, whose permit stays valid for longer.
+        Set `idle` if the work is a conversation with no running turn. The permit then stays valid for longer.
         """
         if not self.admits(swarm):
             return "the borrower did not specify this swarm with --to"
@@ -94,7 +94,7 @@ def permit_for(
 def with_permit(
     context: Context, order: TaskOrder, type_: str, swarms: Sequence[str], budget_milli: int | None, now: Instant
 ) -> TaskOrder:
-    """Return a complete order with a signed permit and a run token added.
+    """Return a copy of the order with a signed permit and a run token. The order must otherwise be complete.
 
     `swarms` lists the names or IDs from `--to`. If it is empty, any member may run the task.
     """

@@ -36,8 +36,8 @@ class PlanStep(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
 class RunPlan(ServiceOperation):
     """Submit one task for each step of a plan, atomically.
 
-    A step reuses its task from an earlier run if that task has not failed, and the step, its `files` and its
-    dependencies are unchanged. Earlier tasks that no step reuses are cancelled.
+    When a plan is run again, a step reuses its earlier task unless that task failed. A task is not reused if the
+    step, its `files` or its dependencies have changed. Earlier tasks that no step reuses are cancelled.
     """
 
     name: Name

@@ -1,4 +1,4 @@
-"""Tracks the clients that are waiting for tasks, and whether they can answer an agent's questions.
+"""Tracks the clients that are waiting for tasks, and which of those clients can answer an agent's questions.
 
 The control API limits the number of waiting clients.
 """

@@ -1,4 +1,4 @@
-"""Enforces a borrower's disk quota in a pool (`Pool.keep_mib`), excluding the share for its workspaces.
+"""Enforces a borrower's disk quota in a pool (`Pool.keep_mib`), except for the part reserved for workspaces.
 
 Each kind of data is handled differently when the quota is full:
 

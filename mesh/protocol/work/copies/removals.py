@@ -123,7 +123,7 @@ class Removals(Service):
         """Remove turns that arrived from the previous queen after their conversation had been removed from this node.
 
         Such turns are stored on arrival and then removed like any other task, so that their lenders receive deletion
-        requests. Return True if any were found, which means that their removal is not complete yet.
+        requests. Return True if any such turns are still waiting to be removed.
         """
         found: list[Task] = []
         for request in (one for one in self._requests.open() if one.lender == queen and one.whole):
@@ -287,7 +287,7 @@ class Removals(Service):
     def _ask_lenders(self, tasks: list[Task], removed: set[str], now: Instant) -> Iterator[Request]:
         """Yield a deletion request for each lender of these tasks.
 
-        The request covers a whole conversation only if the lender ran none of the turns that are being kept.
+        A lender is asked to delete a whole conversation only if every turn that it ran is being removed.
         """
         talks = dict.fromkeys(_conversation(task) for task in tasks if not task.batch)
         others = (turn for id_ in talks for turn in self._turns(id_) if turn.id not in removed)
@@ -412,10 +412,9 @@ def _nothing(now: Instant, out: Outbox) -> None:
 
 
 def _is_handed_over(task: Task, removal: _Removal) -> bool:
-    """Return True if removing `task` from this former queen should also delete the new queen's copy.
+    """Return True if removing `task` should also delete the new queen's copy. Used when this node is a former queen.
 
-    The new queen's copy must be kept if the new queen ran the task itself, or if the task had a different outcome
-    there.
+    The copy must be kept if the new queen ran the task itself, or recorded a different outcome for the task.
     """
     if removal.withdraws:  # the user specified its conversation
         return task.code != Code.QUEEN_REPLACED

@@ -113,7 +113,7 @@ class DeletionRequests(Service):
         self.add(replace(request, asked=DeleteCopies(request.asked.request, (), ()), over=True, whole=()), out)
 
     def status_of(self, lender: PeerId) -> DeletionStatus:
-        """Return "deleted" if a lender has confirmed all requests, or the reason why it has not."""
+        """Return "deleted" if a lender has confirmed all deletion requests, or else why they are pending."""
         if not any(peer == lender for peer, _ in self._open):
             return "deleted"
         if self._direct.reaches(lender):

@@ -3,11 +3,12 @@
     project/ask ──permission, or user approval──► a read-only task at the project ──► its answer, with the commit
 
 A question is a text-only subtask. It has no permissions, so its agent cannot ask further questions. All questions
-from one conversation to one project are turns of a single conversation at that project. Its ID is derived from the
-asking conversation and the project.
+from one conversation to one project are turns of a single conversation at that project. The ID of that conversation
+is derived from the asking conversation and the project.
 
-A question's ID is the ID of its task. `project/wait` and `project/cancel` refer to a question by that ID. A retried
-caller does not know the ID, so `project/ask` uses `Repeats` to recognize a question that has already been paid for.
+A question's ID is the ID of its task. `project/wait` and `project/cancel` refer to a question by that ID. A caller
+that was restarted does not know the ID, so `project/ask` uses `Repeats` to recognize a question that has already been
+paid for.
 """
 
 from __future__ import annotations
@@ -73,8 +74,8 @@ class AskProject(ProjectCall):
     """Ask a project's agent a question, and wait up to `wait_s` for the answer. The project is not modified.
 
     Use `project/wait` to continue waiting. Repeating the call is also safe: a retry returns the same question, unless
-    its context has changed. A task asks in its own conversation, with its own permissions and limits, so it needs
-    only the first three fields.
+    its context has changed. If the caller is a task, its own conversation, permissions and limits apply, so only
+    `project`, `text` and `wait_s` are needed.
     """
 
     only: ProjectNames | None = None
@@ -275,7 +276,7 @@ class Asking(Service):
         if (
             why := project.unavailable
             if project.answers
-            else f"its owner must upgrade to {needed_for(Feature.PROJECTS)}"
+            else f"the project's owner must upgrade to {needed_for(Feature.PROJECTS)}"
         ):
             raise Refused(
                 FailureKind.REJECTED, f"{project.name} cannot answer now: {why}. Continue without its answer"
@@ -381,7 +382,7 @@ def _state(question: Task) -> Literal["answered", "failed"]:
 def _text(question: Task) -> tuple[str, bool]:
     """Return an ended question's answer or error, and whether the answer is truncated.
 
-    A truncated answer also says so in its last line, for callers that only read the text.
+    A truncated answer ends with a note about the truncation, because some callers read only the text.
     """
     if question.state is not TaskState.DONE:
         return str(question.error) or "the user cancelled the question", False

@@ -1,7 +1,8 @@
 """A swarm's catalog: the pools that it lends to every member, published as one entry in its own log.
 
 The catalog reaches members that have never connected to the swarm, and remains available while the swarm is offline.
-It depends only on the configuration, so tasks never cause a write. Only its owner can sign it.
+The catalog depends only on the configuration, so running a task never changes it. Only the swarm itself can sign its
+catalog.
 """
 
 from __future__ import annotations
@@ -58,7 +59,7 @@ def listed(offer: Offer) -> ListedPool:
 
 
 def listing(pools: Collection[Pool]) -> tuple[ListedPool, ...]:
-    """Convert configured pools to catalog entries, truncating their descriptions to fit."""
+    """Convert configured pools to catalog entries, truncating their descriptions to the catalog's size limit."""
     room = ABOUT_BYTES // max(1, len(pools))
     return tuple(
         ListedPool(

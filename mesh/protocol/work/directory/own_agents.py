@@ -48,7 +48,7 @@ class OwnAgents(Service):
         out.notify(AgentsChanged(tuple(roster.pools), private, len(roster.present()), self._busy))
 
     def chain_grew(self, now: Instant, out: Outbox) -> None:
-        """Send new offers after a change of policy, which may allow or forbid types."""
+        """Send new offers if the federation's policies have changed, since they determine the allowed agent types."""
         if (policies := self._context.chain.standing.policies) != self._policies:
             self._policies = policies
             self._lender.offers.publish(now, out)

@@ -1,4 +1,4 @@
-"""Finds the projects that this swarm can ask, including those whose owners are offline.
+"""Finds the projects that this swarm can send questions to, including those whose owners are offline.
 
 A project is available if one of the known pools answers questions about it or works on it.
 """

@@ -5,10 +5,10 @@
 A request outlives the turn that created it, so it is not a subtask. The turn lists the request in `Task.requests`,
 pays for it, and reserves the request's budget while the request is open.
 
-All requests from one conversation to one project have the same key. Further calls return the newest request instead
-of creating another, as long as it is open or the turn that created it is still running. A retry therefore never
-creates a second request, even if it is worded differently. Both the agent and the user are told that the new text was
-not sent.
+All requests from one conversation to one project have the same key. While the newest request is open, or the turn
+that created it is still running, further calls return that request instead of creating another. A retry therefore
+never creates a second request, even if it is worded differently. Both the agent and the user are told that the new
+text was not sent.
 """
 
 from __future__ import annotations
@@ -46,11 +46,13 @@ MAX_SHOWN = MAX_EVENT - 512  # characters of JSON: the user must see the whole t
 @operation("project/request")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RequestChange(ProjectCall):
-    """Request a change to a project, as a task that its owner reviews.
+    """Submit a task that requests a change to a project. The project's owner reviews the change.
 
-    If the conversation already has an open request there, or one with the same text, that request's state is
-    returned. A task needs its user's approval, and waits up to `wait_s` for it. It uses its own permissions and
-    limits, so it needs only the first three fields.
+    If the conversation already has a request to this project that is open or has the same text, that request's state
+    is returned instead.
+
+    If the caller is a task, the call waits up to `wait_s` for the user's approval. The task's own permissions and
+    limits apply, so only `project`, `text` and `wait_s` are needed.
     """
 
     approved: bool = False
@@ -125,7 +127,9 @@ class Requesting(Service):
         resolved.check(self._offers)
         requester, project = resolved.requester, resolved.project
         rules = {
-            "it is too long to show to the user": len(msgspec.json.encode(_question(resolved)).decode()) > MAX_SHOWN,
+            "the text is too long to show to the user": (
+                len(msgspec.json.encode(_question(resolved)).decode()) > MAX_SHOWN
+            ),
             f"{project.name} accepts only questions": not project.takes_changes,
             "subtasks and best-of attempts cannot request changes": requester and requester.parent,
             "the plan has not been approved yet": requester and requester.plan,
@@ -200,7 +204,7 @@ def _question(resolved: ResolvedProjectCall) -> str:
 
 def _not_sent(resolved: ResolvedProjectCall, earlier: Task) -> str:
     return (
-        f"The agent's additional request to {resolved.project.name} was not sent, because it has already made one."
-        f" Use `zenmesh task say {earlier.id[:8]} TEXT` to add to the existing request. The unsent text"
-        f" was:{resolved.quoted}"
+        f"The agent's additional request to {resolved.project.name} was not sent, because a request to that"
+        f" project already exists. Use `zenmesh task say {earlier.id[:8]} TEXT` to add to the existing request. The"
+        f" unsent text was:{resolved.quoted}"
     )

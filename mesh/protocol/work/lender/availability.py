@@ -105,14 +105,14 @@ class Availability:
         return Quota((self._context.swarm_behind(peer) or b"").hex(), day, limits, spent)
 
     def tokens_left(self, peer: PeerId, pool: Pool, now: Instant) -> int | None:
-        """Return the rest of today's token quota, or None if there is no such quota."""
+        """Return the number of tokens left in today's quota, or None if there is no token quota."""
         quota = self.quota(peer, pool, now)
         return (
             None if quota is None or quota.limits.tokens is None else max(0, quota.limits.tokens - quota.spent.total)
         )
 
     def pause_after_error(self, peer: PeerId, pool: Pool, why: str, wait_s: int, now: Instant) -> Pause:
-        """Pause this borrower's use of the pool after an upstream error, which is not the task's fault."""
+        """Pause this borrower's use of the pool after an upstream API error that the task did not cause."""
         pause = self._pauses[peer, pool.type] = Pause(clipped(why, 512), self._context.wall_ms(now) + wait_s * 1000)
         return pause
 

@@ -1,7 +1,7 @@
 """Queues tasks at the lender, so that a fast agent does not wait a network round trip between tasks.
 
 Each result states how many tasks the borrower may send ahead on that lease: enough for about `WORK_AHEAD` of running
-time, and at most one more than the previous result allowed. An agent that needs longer than `WORK_AHEAD` per task
+time. This number grows by at most one with each result. An agent that needs longer than `WORK_AHEAD` per task
 therefore never has a backlog.
 
 A backlog is returned to its borrower unstarted when the current run stalls, when the agent is needed for other work,
@@ -37,7 +37,7 @@ class Backlogs:
         return name in self._lease_of
 
     def room_after(self, run: Run, now: Instant) -> int:
-        """Return how many tasks may wait on the lease of a run that has just ended."""
+        """Return how many tasks the borrower may queue on a lease, based on how long its last run took."""
         quick = WORK_AHEAD // max(1, now - run.admitted)
         return min(run.lent.room + 1, quick, MAX_AHEAD, IN_ALL // len(self._roster.leases))
 

@@ -1,4 +1,4 @@
-"""Tracks the swarms that this node's owner has blocked, and any swarms that a blocked swarm later invites.
+"""Tracks the swarms that this node's owner has blocked, and any swarms that they invite after being blocked.
 
 A blocked swarm could evade the block by inviting a new swarm that it controls. The chain records who invited a
 member, but not when. Each block therefore stores the list of members at the time of blocking. Those members remain

@@ -3,8 +3,9 @@
 A conversation belongs to one borrower node, and passes to that node's successor after a takeover. It is durable
 before the turn's result is sent, and expires seven days after its last turn.
 
-When a conversation moves to another lender, it leaves a forwarding address until it would have expired. If it later
-moves back, this node remembers the lenders that it visited, because a deletion must reach them too.
+When a conversation moves to another lender, this node keeps a forwarding address until the conversation's original
+expiry time. If the conversation later moves back, this node remembers those other lenders, because deletion requests
+must reach them too.
 """
 
 from __future__ import annotations

@@ -160,10 +160,10 @@ class Destinations(Service):
         self._follow(peer, now, out)
 
     def _tell(self, peer: PeerId, now: Instant, out: Outbox) -> None:
-        """Send `peer` this node's MOVE_OFFERS message, which includes the list of swarms that this node trusts.
+        """Send `peer` this node's MOVE_OFFERS message, with the list of swarms that this node trusts.
 
-        The recipient's own swarm is always added to the list, even if it is blocked. If the resulting list contains
-        all other members, the message is sent without a list.
+        The recipient's own swarm is always added to the list, even if that swarm is blocked. If the resulting list
+        contains all other members, the message is sent without a list.
         """
         trusted, swarm = self._own.trusted, self._context.swarm_of(peer)
         if trusted is not None:

@@ -29,7 +29,7 @@ from zenmesh.common.old_sentences import frozen
 
 
 class Allocation(NamedTuple):
-    """What remains of an agent allocation that the queens approved."""
+    """The unused part of an agent allocation. Allocations are approved by a vote of the queens."""
 
     agents: int
     left_s: int

@@ -1,8 +1,8 @@
 """Tracks the once-only effects that this node's agents are performing, and enforces their timeouts.
 
-Once this node reports that an agent has stopped, the borrower lets a retry perform the effect (`borrower/grants.py`).
-A grant is therefore kept until the agent has ended the action or the run, even if the lease ends earlier. Nothing is
-stored on disk, because agents do not outlive their node.
+Once this node reports that an agent has stopped, the borrower allows another attempt to perform the effect
+(`borrower/grants.py`). A grant is therefore kept until the agent has ended the action or the run, even if the lease
+ends earlier. Nothing is stored on disk, because agents do not outlive their node.
 """
 
 from __future__ import annotations

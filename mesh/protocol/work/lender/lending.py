@@ -6,8 +6,8 @@ No consensus or lock is needed: the owner's table records who has an agent, and 
 owner. For the same reason, leases are not persisted. A restarted node has no leases and refuses any message on an old
 one, so two borrowers never share an agent. The borrower then requests a new lease.
 
-A refusal offers the earliest time at which an agent is free. During a booking's window (`negotiation`), its swarm has
-priority on the booked agents, even over a lease whose promised time has ended.
+When the lender refuses a lease, it reports the earliest time at which an agent will be free. During a booking's
+window (`negotiation`), its swarm has priority on the booked agents, even over a lease whose promised time has ended.
 
 A borrower renews its lease every 10 s. Each side times the lease on its own clock. The borrower counts from when it
 sent the last answered renewal, and stops 2 s early. The owner counts from its answer, and waits 2 s longer.
@@ -281,7 +281,7 @@ class Lending(Service):
         return self._grant_all(agents[: min(request.count, MAX_GRANTED)], peer, request, longest_s, now, out)
 
     def _without_conversation(self, peer: PeerId, request: LeaseRequest) -> LeaseRefusal | None:
-        """Return a refusal if the lease request is for a conversation that cannot currently continue on this node."""
+        """Return a refusal if the lease request names a conversation whose next turn cannot start on this node."""
         if not request.conversation:
             return None
         if not (absent := self._lender.conversations.absent(peer, request.conversation, request.type)):
@@ -290,7 +290,7 @@ class Lending(Service):
         return LeaseRefusal(request.correlation, busy, absent.reason, moved_to=absent.moved_to, gone=absent.gone)
 
     def _booked(self, peer: PeerId, type_: str) -> list[Agent]:
-        """Return the agents that are set aside for `peer`'s bookings, but no more than `peer` may still lease."""
+        """Return the agents set aside for `peer`'s bookings, up to the number that `peer` may still lease."""
         if not (agents := self._calendar.claimable(peer, type_)):
             return []
         return agents[: max(0, self._entitlement.room(peer, booked=True))]
@@ -406,7 +406,10 @@ class Lending(Service):
         self.end(self._roster.leases[release.lease], "", now, out)
 
     def end(self, lent: LentLease, why: str, now: Instant, out: Outbox) -> None:
-        """End a lease, and tell the borrower `why` unless that is empty. The agent is free once it has stopped."""
+        """End a lease. Its agent becomes free after stopping.
+
+        If `why` is not empty, it is sent to the borrower as the reason.
+        """
         self._close(lent, why, now, out)
         self._lease_changed(lent.borrower, now, out)
 

@@ -75,7 +75,7 @@ class OwnOffers:
         self._waiting.pop(peer, None)
 
     def waits(self, peer: PeerId, request: LeaseRequest) -> None:
-        """Record that `peer` is waiting for an agent, because all agents were busy when its lease request arrived."""
+        """Record that `peer` is waiting for an agent. Called when its lease request finds all agents busy."""
         waiting = self._waiting.setdefault(peer, {})
         waiting[request.type] = max(waiting.get(request.type, 0), min(request.priority, len(PRIORITIES) - 1))
 
@@ -236,8 +236,8 @@ def _terms(offers: AgentOffers) -> list[Offer]:
 def _is_near(offer: Offer, last_sent: Offer) -> bool:
     """Return True if `offer` is so similar to `last_sent` that the update can be delayed.
 
-    Offers are similar if their numbers of free agents are equal or differ by less than a factor of two. However, an
-    update is never delayed if the pool has just become completely idle, or has just stopped being so.
+    The update is delayed if the number of free agents has changed by less than a factor of two. As an exception, a
+    change to or from having all agents free is never delayed.
     """
     fewer, more = sorted((offer.free, last_sent.free))
     return fewer == more or more < min(2 * fewer, offer.total)

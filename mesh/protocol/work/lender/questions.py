@@ -32,8 +32,8 @@ AGAIN = seconds(2)  # the delay before a request is resent, plus the same again 
 MAX_OPEN_CALLS = 64  # per run
 RECONNECT = seconds(3)  # how long a call about a project waits for an unreachable borrower
 _OFFLINE = (
-    "the user's node is offline or unreachable, and other projects can only be reached through it. Continue without"
-    " this call and tell the user, or repeat it later"
+    "the user's node is offline or unreachable, and other projects can only be reached through that node. Continue"
+    " without this call and tell the user, or retry the call later"
 )
 
 

@@ -97,8 +97,7 @@ MAX_STOPPED = 1000  # tasks that the lender stopped, and whose next attempts are
 OFFERED_CHECKPOINTS = 3  # per run: the borrower may still be fetching an older one
 LEASE_ENDED = "the lease for this task has ended"
 NOT_ALLOWED = (
-    "the task has spent the budget granted so far, and the lender could not reach your node to request the next"
-    " increment"
+    "the task has spent the budget granted so far, and the lender could not reach your node to request more budget"
 )
 
 _TASK_ID = re.compile(r"\w[\w.-]*", re.ASCII)  # the lender must be able to type it, to stop the task
@@ -420,8 +419,7 @@ class Runs(Service):
     def cancel(self, covers: Covers, now: Instant, out: Outbox) -> bool:
         """Stop the runs that match the predicate `covers`.
 
-        Return True once they are all gone: none is running or stopping, and none of their files are still being
-        fetched.
+        Return True once all of those runs have fully stopped and their files are no longer being fetched.
         """
         runs = (*self._roster.runs.values(), *self._fetching)
         found = [run for run in runs if covers(run.borrower, run.order.task, run.order.conversation)]
@@ -690,10 +688,10 @@ class Runs(Service):
         self._lender.metering.close(notice.run, now, out)
 
     def _agent_is_idle(self, notice: AgentReady | AgentGone, now: Instant, out: Outbox) -> None:
-        """Handle a notice that an agent is idle or has exited, and report its runs that are still stopping as lost.
+        """Handle a notice that an agent is idle or has exited.
 
-        Those runs have no saved work to wait for, because the runtime always reports saved work before it sends this
-        notice.
+        If any of the agent's runs are still stopping, report them as lost. The runtime always reports saved work
+        before it sends this notice, so there is nothing more to wait for.
         """
         self._grants.release_agent(notice.agent, now, out)
         for turn in self._unfinished.stopping():
@@ -909,7 +907,7 @@ def _directories(order: TaskOrder) -> list[bytes]:
 
 
 def _is_private(run: Run) -> bool:
-    """Return True if the run's state may be sent only to swarms that this node has listed in `move_to`."""
+    """Return True if the run's state is private, meaning that only the swarms listed in `move_to` may receive it."""
     return run.confined or (run.pool.move_to is not None and "*" not in run.pool.move_to)
 
 
@@ -939,7 +937,7 @@ def _heard(ended: RunEnded) -> tuple[str, ...]:
 
 
 def _with_checkpoint(result: TaskResult, turn: Turn, ended: RunEnded) -> TaskResult:
-    """Return the result with a checkpoint of the run's saved work added, if it saved any."""
+    """Return the result. If the run saved any work, add a checkpoint of that work to the result."""
     if ended.files is None and ended.state is None:
         return result
     return replace(

@@ -1,4 +1,4 @@
-"""Delivers the borrower's steering messages and answers to a coding agent, and limits its wait for answers.
+"""Delivers the borrower's steering messages and answers to a coding agent, and limits how long the agent waits.
 
 Nothing here is persisted. The borrower resends all of a task's steering messages, and the agent deduplicates them by
 ID.
@@ -177,5 +177,5 @@ class Steering:
 
 
 def _patience(run: Run) -> int:
-    """Return how much longer the agent of this lease may wait for answers."""
+    """Return how much longer the run's agent may wait for the user's answers. The limit applies per lease."""
     return MAX_WAITING_S * SECOND - run.lent.waited

@@ -78,7 +78,10 @@ class Unfinished:
         out.persist(RecordKind.TURN, cbor.encode_struct(turn))
 
     def count(self, name: str, usage: Usage) -> None:
-        """Record a run's usage, even after its lease has ended, because its last model request may finish later."""
+        """Record a run's usage.
+
+        Usage is recorded even after the lease has ended, because a model request may still be in progress.
+        """
         if name in self._turns:
             self._turns[name] = replace(self._turns[name], usage=usage)
 

@@ -76,9 +76,7 @@ class Departures:
         if not isinstance(work, Run):
             return ""
         if work.pool.mode is Mode.ONCE:
-            return (
-                "a plain program cannot be resumed on another node; only agents that use the JSON lines protocol can"
-            )
+            return "a plain program cannot be resumed on another node: migration requires the JSON lines protocol"
         return "" if work.started else "its task has not started yet"
 
     def is_current(self, work: Work) -> bool:
@@ -150,7 +148,7 @@ class Departures:
             return "it costs more than the borrower's budget"
         missing = [feature for feature in _needs(request, permit) if not self._direct.knows(peer, feature)]
         return (
-            f"this task requires {needed_for(*missing)} there (missing features: {', '.join(missing)})"
+            f"this task requires {needed_for(*missing)} on that node (missing features: {', '.join(missing)})"
             if missing
             else ""
         )

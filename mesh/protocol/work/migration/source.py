@@ -263,9 +263,7 @@ class Moves(Service):
                 self._give_up(move, f"the connection to {move.to} was lost", now, out)
 
     def _on_departed(self, departed: Departed, now: Instant, out: Outbox) -> None:
-        """End the moves whose borrower or destination has left the federation, and stop forwarding requests for
-        them.
-        """
+        """End each move whose borrower or destination has left the federation, and stop forwarding its requests."""
         why = "the borrower or the destination is no longer a member of the federation"
         for move in list(self._moves.values()):
             if borrower_of(move.run) in departed.peers or move.destination in departed.peers:
@@ -596,15 +594,15 @@ class Moves(Service):
     def handoffs(self, request: MoveRequest) -> list[Handoff]:
         """Return the records of this node's earlier handoffs of the lease in `request`.
 
-        There are such records if the lease moved away from this node before, and `request` would move it back.
+        The list is empty unless the lease previously moved away from this node and is now moving back.
         """
         given = [move.handoff for move in self._moves.values() if move.handoff is not None]
         return [one for one in given if (one.lease, borrower_of(one.run)) == (request.lease.id, request.borrower)]
 
     def taken(self, peer: PeerId, request: MoveRequest, now: Instant, out: Outbox) -> None:
-        """Mark this node's handoff of a lease as confirmed, because `peer` is now asking to move the same lease back.
+        """Treat `peer`'s request to move a lease back to this node as confirmation of the earlier handoff.
 
-        The peer could not make that request unless it had received the handoff.
+        The peer can only make this request if it has received the handoff.
         """
         for handoff in self.handoffs(request):
             if handoff.destination == peer and not handoff.over:

@@ -432,8 +432,8 @@ class Arrivals(Service):
     def _late(self, arrival: Arrival, now: Instant, out: Outbox) -> None:
         """Drop an incoming move whose handoff is overdue.
 
-        A conversation whose files have all arrived is kept longer, because the source may already have sent the
-        handoff and deleted its own copy.
+        If the move is for a conversation and all of its files have arrived, it is kept longer. The source may already
+        have sent the handoff and deleted its own copy of the conversation.
         """
         if arrival.ours:
             return
@@ -486,7 +486,7 @@ class Arrivals(Service):
     def _take_conversation(self, arrival: Arrival, staged: Staged, now: Instant, out: Outbox) -> None:
         """Store the state that an incoming conversation had after its last completed turn.
 
-        If the move also includes a running turn, that turn can restart from this state should its run be lost.
+        If the move also includes a running turn, this state allows the turn to be restarted after a lost run.
         """
         request, conversations = arrival.request, self._lender.conversations
         if request.state is None or conversations.held(arrival.borrower, request.order.conversation):

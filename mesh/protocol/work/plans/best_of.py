@@ -58,10 +58,10 @@ _RESULT = (
 @operation("task/check")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TaskCheck(ServiceOperation):
-    """Check tasks' results in this node's closed sandbox, once they have ended.
+    """Check the results of tasks in this node's closed sandbox. Checking starts after the tasks have ended.
 
-    Returns a new task, which ends with the smallest result that passes. If `tasks` is a single best-of task, its
-    candidates are checked again.
+    Returns a new task. Its result will be the smallest change that passes the check. If `tasks` is a single best-of
+    task, its candidates are checked again.
     """
 
     tasks: Annotated[tuple[Id, ...], Meta(min_length=1, max_length=MAX_BEST_OF)]
@@ -363,7 +363,10 @@ def _why_none(task: Task, comparison: Comparison) -> str:
         if comparison.no_sandbox:
             return f"{why}, and the check cannot run locally: {comparison.no_sandbox}"
         again = "the plan again" if task.in_plan else check_again
-        return f"the check cannot run in your sandbox: {why}. Add what is missing with {EQUIP}, then run {again}"
+        return (
+            f"the check cannot run in your sandbox: {why}. Add the missing tool or host with {EQUIP}, then run"
+            f" {again}"
+        )
     if all(one.verdict is Verdict.NO_RESULT for one in comparison.candidates):
         return f"there is no result to check: {first.why}"
     why = (

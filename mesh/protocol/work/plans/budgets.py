@@ -55,7 +55,7 @@ class Budgets:
         return step.earlier_micro_usd + (step.micro_usd if task is None else task.budget.micro_usd_spent)
 
     def reserved_by(self, step: Step) -> int:
-        """Return the amount reserved for a step's attempts, which they may have spent but not yet reported."""
+        """Return the budget reserved for a step's attempts. It covers spending that has not been reported yet."""
         task = self._still_counting(step)
         own = step.reserved_micro_usd if task is None else task.budget.micro_usd_reserved
         return step.earlier_reserved_micro_usd + own

@@ -1,4 +1,6 @@
-"""Finds the git branches that a plan will produce without running the checks of all the steps that they contain.
+"""Warns about a plan's git branches that will not be fully checked.
+
+A branch is fully checked if the checks of all of its steps run on its final files.
 
 A branch contains the files as of its last step, and a check only verifies the files that it ran on. If the last step
 is a merge, it runs the checks of all earlier steps. Any other step runs only its own check, because it may

@@ -3,8 +3,8 @@
     blocked ──all earlier tasks are DONE──► ready ──CombineResults, if they changed files──► in the queue
        └──one has failed or was cancelled──► ends the same way, with the reason
 
-An earlier task that changed its lender's project counts as done once the owner has accepted its change, or the change
-of a later turn. If the owner does not accept the change, the task counts as failed.
+An earlier task that changed its lender's project counts as done once the owner has accepted its change, or a revised
+change from a later turn of the same conversation. If the owner does not accept the change, the task counts as failed.
 
 A client sees all these states as QUEUED. Only `Task.blocked` is stored: the rest is recomputed after a restart.
 """

@@ -167,10 +167,7 @@ class Plans(Service):
         return False
 
     def _draft(self, operation: RunPlan, now: Instant) -> tuple[Plan, list[Task], list[Task]]:
-        """Build a plan without queueing anything.
-
-        Return the plan, the task of each step, and the tasks that are new.
-        """
+        """Build a plan without queueing its tasks. Return the plan, each step's task, and the newly created tasks."""
         most = None if operation.max_usd is None else micro_usd(operation.max_usd)
         if most is not None and len(operation.steps) > MAX_SHARING:
             raise Refused(
@@ -305,7 +302,7 @@ class Plans(Service):
             self._file(name, task, now, out)
 
     def _file(self, name: str, task: str, now: Instant, out: Outbox) -> None:
-        """Update the index of the plan's open steps after the step indexed under `task` has changed.
+        """Update the index of a plan's open steps after a step has changed. `task` is the step's key in the index.
 
         An open step is re-indexed under its current task ID, and an ended step is removed. When the last open step is
         removed, the plan ends.

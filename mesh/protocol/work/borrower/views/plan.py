@@ -42,8 +42,8 @@ class Step:
     def wait_for(self, ids: Sequence[str], *, merges: bool) -> None:
         """Block the task until the tasks `ids` are done.
 
-        If `merges` is true, the task's only job is to merge their changes, so it needs an agent only if the changes
-        conflict.
+        If `merges` is true, the task's only job is to merge the changes of those tasks. It then needs an agent only
+        if the changes conflict.
         """
         self._task.after = tuple(ids)
         self._task.blocked = bool(ids)

@@ -161,8 +161,8 @@ class Change:
 def judged_turn(turns: Sequence[RecordT]) -> RecordT:
     """Return the turn that determines the overall outcome of a sequence of turns.
 
-    If the last turn succeeded and has no next turn, this is the most recent turn that has a review. In all other
-    cases, or if no turn has a review, it is the last turn.
+    By default, return the last turn. If that turn succeeded and has no successor, prefer the most recent turn that
+    has a review.
     """
     last = turns[-1]
     if last.state is not TaskState.DONE or last.next_turn:

@@ -85,7 +85,7 @@ def _size(texts: Sequence[str]) -> int:
 def _fitted(text: str) -> str:
     """Shorten a long text by removing its middle.
 
-    Both ends are kept because a script often writes a file at its start and runs that file at its end.
+    Both ends are kept because a long command often begins by writing a file and ends by running that file.
     """
     text, half = escaped(text), MAX_TEXT // 2
     return text if len(text) <= MAX_TEXT else f"{text[:half]}‹{len(text) - MAX_TEXT:,} more characters›{text[-half:]}"

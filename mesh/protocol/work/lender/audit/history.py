@@ -84,7 +84,7 @@ class LentStop(ServiceOperation):
 
 
 class Counts(Struct, frozen=True, array_like=True):
-    """Counts of a run's activity, which remain when the texts are truncated or deleted."""
+    """A run's activity counters. They are kept even if the recorded commands and paths are truncated or deleted."""
 
     commands: Natural = 0
     files: Natural = 0
@@ -310,8 +310,8 @@ class History(Service):
 def _summary(order: TaskOrder) -> str:
     """Return the beginning of a task's input, for display.
 
-    An input that is a JSON string is decoded first. Any change request outcomes that the borrower appended are left
-    out.
+    An input that is a JSON string is decoded first. If the borrower appended the outcomes of change requests to the
+    input, they are omitted.
     """
     has_news = order.input.endswith(f"</{news_tag(order.task)}>".encode())
     words = order.input.rsplit(b"\n\n", 1)[0] if has_news else order.input

@@ -218,9 +218,10 @@ class LentBookings(Service):
             self._look(now, out)
 
     def _answer(self, peer: PeerId, request: BookingRequest, now: Instant) -> BookingAnswer:
-        """Offer as many of the requested agents as are free by the requested start time.
+        """Answer a booking request by offering as many agents as possible, up to the requested number.
 
-        If none is free in time, offer the earliest later window for as many of them as possible.
+        Prefer a time window that begins by the requested start time. If no agent is free by then, offer the earliest
+        later window instead.
         """
         if why := self._refusal(peer, request):
             return BookingAnswer(request.id, None, reason=why)
@@ -294,8 +295,8 @@ class LentBookings(Service):
     def _look_at(self, booking: Booking, now: Instant, out: Outbox) -> None:
         """Update a booking whose time window is open.
 
-        Mark it as used if its swarm has leased one of the agents. End it if it has been unused for too long.
-        Otherwise, tell the borrower if the window has just opened.
+        If the borrower has leased one of the booked agents, mark the booking as used. If the booking has been unused
+        for too long, end it. Otherwise, notify the borrower when the window first opens.
         """
         if not booking.used and self._is_in_use(booking):
             self._save(replace(booking, used=True), out)

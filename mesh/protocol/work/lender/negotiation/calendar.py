@@ -105,8 +105,8 @@ class Calendar:
     def promise(self, agent: Agent, duration_s: int, now: Instant) -> int:
         """Return the number of seconds for which a lease on this agent can be guaranteed.
 
-        This is normally `duration_s`. If a booking needs the agent sooner, it is the time until then, with a minimum
-        of one second.
+        This is normally `duration_s`. If a booking needs the agent sooner, the guarantee ends at that time, but
+        always lasts at least one second.
         """
         if not self.bookings:
             return duration_s

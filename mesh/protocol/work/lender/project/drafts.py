@@ -228,7 +228,9 @@ class Drafts(Service):
         if (run := self._roster.runs.get(packed.run)) is not None and (draft := self.of_run(run)) is not None:
             lacks = draft.lacks
             if branches := ", ".join(packed.start.conflicting[:3]):
-                lacks = f"the agent started without the accepted change {branches}, which conflicts with the base"
+                lacks = (
+                    f"the agent started without the accepted change {branches}, which conflicts with the base branch"
+                )
             self._save(replace(draft, base=packed.root, start=packed.start, lacks=lacks), out)
 
     def get(self, borrower: PeerId, conversation: str) -> Draft | None:

@@ -129,7 +129,7 @@ class ReceivedRequests(Service):
         self.save(replace(request, task=order.task, outcome="queued", terms=terms, runs=runs), now, out)
 
     def count(self, run: Run, now: Instant, out: Outbox) -> None:
-        """Add a run's new usage to its request, if it has one."""
+        """If the run belongs to a change request, add the run's new usage to the request's total."""
         request, name = self.get(run.borrower, run.order.conversation), run.order.run
         if request is None:
             return
@@ -189,7 +189,7 @@ def limits_for_revision(request: ReceivedRequest, task: str, terms: Terms) -> Li
     """Return the spending limits for revising the change made by `task`.
 
     `terms` holds the limits that remained when the task's run ended. If the requester has since sent another turn,
-    that turn's limits apply too, and the lower value wins.
+    that turn's limits apply too, and the lower of the two limits is used.
     """
     own = limits_after(terms.limits, request.revised.usage if request.revised.task == task else NO_USAGE)
     pairs = (own.tokens, request.terms.limits.tokens), (own.micro_usd, request.terms.limits.micro_usd)

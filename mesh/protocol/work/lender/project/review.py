@@ -153,8 +153,8 @@ class Review(Struct, frozen=True, array_like=True, kw_only=True):
     def proposal(self, beside: TaskResult) -> Proposal:
         """Build the `Proposal` that describes this review to the borrower.
 
-        `beside` is the task result that is sent in the same message. The diff is truncated to fit in the space that
-        the result leaves.
+        `beside` is the task result that is sent in the same message. The diff is truncated so that both the proposal
+        and the result fit in that message.
         """
         change, room = self.change, MAX_VALUE - len(beside.value or b"") - len(beside.output or b"")
         diff = clipped(change.diff, room)

@@ -144,7 +144,8 @@ class Reviews(Service):
         me, later = self._context.me.name, partial(TaskResult, order.run, None, lost=True, trouble=True)
         if order.works_on != bool(pool.works_on):
             return later(
-                f"the lender's {pool.type} agents {'now' if pool.works_on else 'no longer'} work on its own project"
+                f"the lender's {pool.type} agents {'now' if pool.works_on else 'no longer'} work on the"
+                " lender's project"
             )
         if not pool.works_on:
             return None
@@ -365,8 +366,8 @@ class Reviews(Service):
     def close_all(self, covers: Covers, now: Instant, out: Outbox) -> list[bytes]:
         """Close the reviews of changes requested by a former member, and return the root hashes of those changes.
 
-        Each review's content is deleted, and only its outcome is kept. As an exception, open reviews stay open if it
-        is this node's swarm that left the federation, because the project's owner can still decide on them.
+        Each review's content is deleted, and only its outcome is kept. However, if this node's own swarm has left the
+        federation, open reviews stay open. The project's owner can still accept or reject those changes.
         """
         for review in [one for one in self._covered(covers) if one.revising]:
             self._step(review, ReviewState.WAITING, now, out, revising=False, comment="", decided_ms=0)
@@ -434,8 +435,8 @@ class Reviews(Service):
         ):
             short = review.id.hex()[:8]
             why = (
-                f"{review.swarm} has amended this request: specify the ID of the review that you read. The newest is"
-                f" {short}"
+                f"{review.swarm} has amended this request: specify the ID of the review that you read. The newest"
+                f" review is {short}"
             )
             out.reply(request_id, Failure(kind=FailureKind.USAGE, message=why))
         elif review.is_open:
@@ -449,10 +450,10 @@ class Reviews(Service):
             out.reply(request_id, _too_late(review))
 
     def _was_amended(self, review: Review, prefix: str) -> bool:
-        """Return True if the change with request ID `prefix` may no longer be the one that the owner read.
+        """Return True if a request's change may have been replaced since the project's owner read it.
 
-        This is possible because a borrower can replace, withdraw or delete a change, and then submit a different
-        change under the same request ID.
+        `prefix` is a prefix of the request ID. A borrower can replace, withdraw or delete a change, and then submit a
+        different change under the same request ID.
         """
         others = (one for one in self._of(review.draft.borrower) if one.draft.key == review.draft.key)
         is_amended = any(one.id != review.id and one.state is not ReviewState.SENT_BACK for one in others)
@@ -533,14 +534,14 @@ class Reviews(Service):
         return Success(result=row)
 
     def why_no_agent(self, review: Review) -> str:
-        """Return why no agent of this node can continue a review's change, or "" if one can."""
+        """Return why this node's agents cannot revise the change under review, or "" if they can."""
         draft, pool = review.draft, self._roster.pools.get(review.draft.type)
         if draft.borrower != self._context.me.peer and self._context.is_out():
             return f"this swarm is no longer in a federation with {review.swarm}"
         if draft.borrower != self._context.me.peer and not self._context.swarm_behind(draft.borrower):
             return f"the node of {review.swarm} that requested the change is no longer a member"
         if pool is None or pool.works_on != draft.repo:
-            return f"no {draft.type} agent works on {draft.repo} any more"
+            return f"this node no longer has an agent of type {draft.type} that works on {draft.repo}"
         if not self._entitlement.may_borrow(draft.borrower, pool):
             return f"{review.swarm} is no longer allowed to borrow {pool.type}, so no new turn can start"
         return ""
@@ -554,7 +555,7 @@ class Reviews(Service):
         return ""
 
     def _find(self, beginning: str) -> Review | Failure:
-        """Return the review with this ID prefix, or else the newest review of the request with this ID prefix."""
+        """Find a review by ID prefix. If the prefix matches a request instead, return the request's newest review."""
         found = [review for id_, review in self._reviews.items() if id_.hex().startswith(beginning)]
         if not found:
             named = (one for one in self._reviews.values() if one.draft.conversation.startswith(beginning))
@@ -682,6 +683,7 @@ def _too_late(review: Review) -> Failure:
 def waiting_for_requester(swarm: str) -> str:
     """Return the message that explains that a revision cannot start until the requester's node is online."""
     return (
-        f"the revision will start when {swarm}'s node is online. The request reserves no budget for your node to run"
-        f" revisions by itself, usually because {swarm} is running a version older than {Feature.REQUESTS.since}"
+        f"the revision will start when {swarm}'s node is online. Your node cannot start the revision by itself,"
+        f" because the request has no budget for revisions. This usually means that {swarm} is running a version"
+        f" older than {Feature.REQUESTS.since}"
     )
