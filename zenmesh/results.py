@@ -401,7 +401,8 @@ class TaskInfo(TypedDict):
     after: NotRequired[list[str]]
     """The IDs of the tasks that must succeed before this one starts."""
     first_turn: NotRequired[str | None]
-    """The ID of an earlier turn whose changes are included in this task's changes; otherwise null."""
+    """The ID of an earlier turn whose changes are included in this task's changes; otherwise null. In a change
+    request other than its conversation's first, this is the request ID."""
     comparison: NotRequired[Comparison | None]
     """The candidates of a best-of or `task/check` task, which ends with the winner's result; otherwise null."""
     works_on: NotRequired[bool]

@@ -55,7 +55,7 @@ def disagreements(world: World, core: Sequence[Host]) -> list[str]:
             if received.borrower not in services:
                 continue
             sent = services[received.borrower].find(SentRequests)
-            if not (turns := sent._turns(received.id)):
+            if not (turns := sent.turns(received.id)):
                 continue
             ours, theirs = sent.row(sent._record(turns[0]), turns), owner.find(RequestReporting).row(received)
             short = received.id[:8]

@@ -160,7 +160,8 @@ class Reviewed(Checker):
             yield f"started before task {id_[:8]} was done"
         elif turn.works_on and _is_honest(world, turn):
             turns = store.search(Search(conversation=turn.conversation), _TURNS)
-            changed = any(one.review for one in turns if one.number <= turn.number)
+            own = (one for one in turns if one.change.request_id == turn.change.request_id)
+            changed = any(one.review for one in own if one.number <= turn.number)
             if changed and (turn.review is None or self._is_unasked(turn.review.id, ReviewState.ACCEPTED)):
                 yield f"started before the change from task {id_[:8]} was accepted"
 

@@ -98,7 +98,7 @@ def commit_text(commit: str) -> str:
 
 def request_lines(turn: Mapping[str, Any]) -> list[str]:
     """Describe one turn of a change request that the user's agent sent to another project."""
-    short, request = turn["id"][:8], (turn.get("conversation") or turn["id"])[:8]
+    short, request = turn["id"][:8], (turn.get("first_turn") or turn.get("conversation") or turn["id"])[:8]
     head = f"Request {request} to {turn['requested_from']}"
     if lines := review_lines(turn):
         return [f"{head}: {lines[0]}", *lines[1:]]

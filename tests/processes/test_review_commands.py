@@ -239,7 +239,14 @@ def test_a_chat_sends_no_files_and_its_turn_keeps_its_base_through_a_crash(nodes
         assert "is binary, so its contents are not shown" in shown
         typed(alice, "review", "accept", review["id"], "--branch", "chatted")
         chat.shows("alice accepted the change as branch chatted")
-    assert git(repo, "rev-parse", "chatted^") == git(repo, "rev-parse", "main^")
+        assert git(repo, "rev-parse", "chatted^") == git(repo, "rev-parse", "main^")
+        git(repo, "reset", "-q", "--hard", "main^")
+        chat.enter("$ echo '# three' >> orders.py")
+        (later,) = next(rows for _ in patiently(60) if (rows := alice.call("review/list")["reviews"]))
+        later = alice.call("review/accept", {"review": later["conversation"], "branch": "later"})
+        chat.shows("alice accepted the change as branch later")
+    assert (later["added"], later["removed"], "touch begun" in later["answer"]) == (1, 0, True)  # it has its history
+    assert git(repo, "rev-parse", "later^") == git(repo, "rev-parse", "chatted")
 
 
 def test_a_turn_in_plan_mode_leaves_the_review_as_it_is(nodes, tmp_path):

@@ -442,6 +442,7 @@ class TaskOrder(Struct, frozen=True, array_like=True):
     revisions: Annotated[int, Meta(ge=0, le=255)] = 0
     # Like `builds_on`, but a change that is not accepted or cannot be used is skipped.
     follows: Annotated[tuple[Conversation, ...], Meta(max_length=MAX_FOLLOWS)] = ()
+    continues: Conversation = ""  # the previous change request, whose agent history this request takes over
 
     EARLIER_FIELDS = 18
 

@@ -8,8 +8,8 @@
       │ ◄────────────────────  REVIEW_DECISION │
 
 A change request is a conversation with an agent that works on its lender's project. The request ID is the
-conversation ID. The owner's node decides the request's state. A report contains the whole state and total costs, so a
-requester that has missed any number of reports needs only the latest one.
+conversation ID in TASK. The owner's node decides the request's state. A report contains the whole state and total
+costs, so a requester that has missed any number of reports needs only the latest one.
 """
 
 from __future__ import annotations

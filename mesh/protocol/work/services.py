@@ -156,7 +156,7 @@ def borrower_services(
     answers = Answers(store, tasks)
     submission = Submission(context, store, offers, tasks, answers, lending.entitlement.would_expose)
     sent = SentRequests(context, direct, store, tasks, answers)
-    submission.followed_by = sent.followed_by
+    submission.followed_by, submission.assign_request = sent.followed_by, sent.assign
     consents = Consents(context, store, tasks)
     steering = Steering(context, direct, files, store, offers, tasks, answers, submission, consents)
     operations = TaskOperations(context, store, tasks, answers, sent.cancel)

@@ -44,7 +44,7 @@ _OUTCOME = (  # the fields of a task that come with its result
     *("value", "value_only", "exit_status", "output", "output_files", "exact", "result_files", "log", "warning"),
     *("at", "agent", "conversation", "keeper", "checkpoint", "check", "plan", "heard", "commit", "noted"),
     *("blocked", "awaits", "comparison", "combination", "works_on", "swarms", "batch", "review", "diff", "builds_on"),
-    "awaits_code",
+    *("awaits_code", "first_turn"),
 )
 
 

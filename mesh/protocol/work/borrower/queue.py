@@ -95,5 +95,5 @@ def requirements_of(task: Task, *, picky: bool = False) -> Requirements:
         pinned_lender=task.keeper,
         coding_agent="" if task.keeper or task.checkpoint is None else task.checkpoint.coding_agent,
         works_on=task.works_on or (False if order.brings_files else None),
-        builds_at=tuple(sorted({one.swarm for one in task.builds_on})),
+        builds_at=() if task.change.is_later_request else tuple(sorted({one.swarm for one in task.builds_on})),
     )

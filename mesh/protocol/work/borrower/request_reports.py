@@ -12,7 +12,6 @@ from contextlib import suppress
 
 from msgspec.structs import replace
 
-from mesh.protocol.archive_io import Search
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct, Heard
 from mesh.protocol.core.service import Inbound, Service
@@ -67,8 +66,7 @@ class RequestReports(Service):
 
     def _is_owner(self, peer: PeerId, report: RequestReport) -> bool:
         with suppress(StoreError):
-            turns = self._store.search(Search(conversation=report.request), 100)
-            return any(_belongs(turn, peer, report) for turn in turns)
+            return any(_belongs(turn, peer, report) for turn in self._requests.turns(report.request))
         return False
 
     def _turn_away(self, peer: PeerId, report: RequestReport, now: Instant, out: Outbox) -> None:
@@ -160,4 +158,4 @@ class RequestReports(Service):
 
 def _belongs(task: Task, peer: PeerId, report: RequestReport) -> bool:
     """Return True if `task` is a turn of the change request in `report`, and `peer` is the task's lender."""
-    return task.change.is_request and (task.conversation, task.lender) == (report.request, peer)
+    return task.change.is_request and (task.change.request_id, task.lender) == (report.request, peer)

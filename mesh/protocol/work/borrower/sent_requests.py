@@ -5,12 +5,13 @@ cancelled. The request's text, review and cost are stored in its task instead, s
 saved in one write.
 
 A request normally has one task. It has several tasks if the user amends it, or if the project's owner sends the
-change back from a node that runs an older version.
+change back from a node that runs an older version. A conversation can have several requests, one after another
+(`SentRequests.assign`).
 """
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterable, Iterator, Mapping
+from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Any
@@ -73,7 +74,7 @@ class SentRequest(Struct, frozen=True, array_like=True, kw_only=True):
     """The body of a SENT_REQUEST record."""
 
     id: str  # the ID of its first task
-    key: str  # that task's key; it is the same for all requests from one conversation to one project
+    key: str  # the same for all requests from one conversation to one project
     used: bool = False  # its outcome has left the inbox
     owner: str = ""  # the owner's node, once a task was sent to it
     cancel: RequestCancel | None = None
@@ -132,10 +133,30 @@ class SentRequests(Service):
         node may not know yet.
         """
         self._adopt(out)
-        turns = (turn for one in self._requests.values() if one.key == key for turn in self._turns(one.id))
+        turns = (turn for one in self._requests.values() if one.key == key for turn in self.turns(one.id))
         states = ReviewState.ACCEPTED, ReviewState.WAITING
         usable = (turn for turn in turns if turn.review and turn.review.state in states)
-        return tuple(dict.fromkeys(Proposed(turn.swarms[0], turn.conversation) for turn in usable))[-MAX_FOLLOWS:]
+        proposed = dict.fromkeys(Proposed(turn.swarms[0], turn.change.request_id) for turn in usable)
+        return tuple(proposed)[-MAX_FOLLOWS:]
+
+    def assign(self, task: Task, earlier: Sequence[Task]) -> None:
+        """Decide whether a new turn amends its conversation's newest change request, or starts another one.
+
+        `earlier` contains the conversation's previous turns, oldest first. A request is final once its change was
+        accepted, rejected or withdrawn. The next request builds on that change only if the owner has accepted it.
+        """
+        last = earlier[-1]
+        task.first_turn, task.builds_on = last.first_turn, last.builds_on
+        reviewed = _reviewed([turn for turn in earlier if turn.change.request_id == last.change.request_id])
+        if reviewed is None or reviewed.review is None:
+            return
+        state = reviewed.review.state
+        # Interrupting a turn also withdraws the review, but the user expects the next message to continue that work.
+        is_withdrawn = self.is_withdrawn(reviewed) and last.state is not TaskState.CANCELLED
+        if is_withdrawn or state in (ReviewState.ACCEPTED, ReviewState.REJECTED):
+            task.first_turn = task.id
+            if state in (ReviewState.ACCEPTED, ReviewState.WAITING):  # an acceptance may cross the withdrawal
+                task.change.build_on([reviewed])
 
     # cancellation
 
@@ -146,7 +167,7 @@ class SentRequests(Service):
         """
         if not task.change.is_request:
             return False
-        all_turns = self._turns(task.conversation) or [task]
+        all_turns = self.turns(task.change.request_id) or [task]
         if not (turns := [turn for turn in all_turns if turn.is_open]):
             row = self.row(self._record(task), all_turns)
             raise Refused(FailureKind.REJECTED, f"request {row['id'][:8]} {_why_closed(row)}")
@@ -184,7 +205,7 @@ class SentRequests(Service):
         self._send_cancellations(PeerId(request.owner), CANCEL_AGAIN, now, out)
 
     def is_withdrawn(self, turn: Task) -> bool:
-        request = self._requests.get(turn.conversation)
+        request = self._requests.get(turn.change.request_id)
         return request is not None and request.cancel is not None and turn.id in request.cancel.tasks
 
     def confirm(self, peer: PeerId, report: RequestReport, out: Outbox) -> None:
@@ -216,11 +237,18 @@ class SentRequests(Service):
         self._renew(task, out)
         key = self._record(task).key
         with suppress(StoreError):
+            if task.first_turn == task.id:
+                self._use_answered(task, out)
             for other in [one for one in self._requests.values() if key and one.key == key and not one.used]:
-                turns = self._turns(other.id) if other.id != task.conversation else []
+                turns = self.turns(other.id) if other.id != task.change.request_id else []
                 is_same = turns and turns[0].turn.whole_prompt == task.turn.whole_prompt
                 if is_same and self._state(turns)[0] in ("failed", "expired"):
                     self._save(replace(other, used=True), out)
+
+    def _use_answered(self, task: Task, out: Outbox) -> None:
+        """Remove from the inbox the decisions that had arrived when the user sent the later request `task`."""
+        turns = turns_of(self._store, task.conversation)
+        self._use([one.id for one in turns if one.review and one.review.updated_ms <= task.submitted_ms], out)
 
     def _on_ended(self, notice: TaskEnded, now: Instant, out: Outbox) -> None:
         task = notice.task
@@ -233,6 +261,17 @@ class SentRequests(Service):
     def _on_reviewed(self, notice: TaskReviewed, now: Instant, out: Outbox) -> None:
         with suppress(StoreError):
             if notice.is_new and (task := self._store.get(notice.task)) is not None:
+                self._renew(task, out)
+                self._reassign_queued(task.conversation, now, out)
+
+    def _reassign_queued(self, conversation: str, now: Instant, out: Outbox) -> None:
+        """Assign a turn again if it was queued before this node learned of the owner's decision, and is unsent."""
+        turns = turns_of(self._store, conversation)
+        if len(turns) > 1 and not ((task := turns[-1]).ended or task.attempts or task.first_turn == task.id):
+            self.assign(task, turns[:-1])
+            if task.first_turn == task.id:
+                self._store.save(task, now)
+                self._store.commit(now, out)
                 self._renew(task, out)
 
     def _renew(self, turn: Task, out: Outbox) -> None:
@@ -260,8 +299,8 @@ class SentRequests(Service):
             return
         with suppress(StoreError):
             for task in filter(None, map(self._store.get, tasks)):
-                request = self._requests.get(task.conversation)
-                if request and not request.used and not any(map(is_needed, self._turns(request.id))):
+                request = self._requests.get(task.change.request_id)
+                if request and not request.used and not any(map(is_needed, self.turns(request.id))):
                     self._save(replace(request, used=True), out)
 
     def _on_removed(self, notice: TasksRemoved, now: Instant, out: Outbox) -> None:
@@ -276,14 +315,14 @@ class SentRequests(Service):
         if asked.request is None:
             rows = list(self._rows(asked.all, out))
         elif (task := self._answers.find(asked.request)).change.is_request:
-            rows = [self.row(self._record(task), self._turns(task.conversation) or [task])]
+            rows = [self.row(self._record(task), self.turns(task.change.request_id) or [task])]
         else:
             raise Refused(FailureKind.USAGE, f"task {asked.request} is not a change request: see `zenmesh task show`")
         self._answers.reply(request_id, results.ChangeRequests(requests=rows), now, out)
 
     def _rows(self, with_used: bool, out: Outbox) -> Iterator[results.ChangeRequest]:
         for request in [one for one in self._requests.values() if with_used or not one.used]:
-            row = self.row(request, turns) if (turns := self._turns(request.id)) else None
+            row = self.row(request, turns) if (turns := self.turns(request.id)) else None
             is_current = row is not None and (row["state"] in OPEN_STATES or row["in_inbox"])
             if not (is_current or request.used):  # so that later listings do not read its tasks
                 self._save(replace(request, used=True), out)
@@ -343,17 +382,18 @@ class SentRequests(Service):
 
     # records
 
-    def _turns(self, id_: str) -> list[Task]:
-        return turns_of(self._store, id_)
+    def turns(self, id_: str) -> list[Task]:
+        """Return a change request's tasks, oldest first. Raises StoreError."""
+        return [turn for turn in turns_of(self._store, id_) if turn.change.request_id == id_]
 
     def _adopt(self, out: Outbox) -> None:
         """Create records for the requests that an earlier version stored only as tasks. Raises StoreError."""
         if not self._has_adopted:
             turns = [task for task in self._store.search(Search(), ADOPTED) if task.change.is_request]
-            still_open = {turn.conversation for turn in turns if turn.is_open}
+            still_open = {turn.change.request_id for turn in turns if turn.is_open}
             for turn in reversed(turns):
-                if turn.conversation not in self._requests and len(self._requests) < MAX_REQUESTS:
-                    self._save(replace(self._record(turn), used=turn.conversation not in still_open), out)
+                if turn.change.request_id not in self._requests and len(self._requests) < MAX_REQUESTS:
+                    self._save(replace(self._record(turn), used=turn.change.request_id not in still_open), out)
             self._has_adopted = True
 
     def _record(self, turn: Task) -> SentRequest:
@@ -361,11 +401,12 @@ class SentRequests(Service):
 
         If there is none, return a new, unsaved record.
         """
-        if (known := self._requests.get(turn.conversation)) is not None:
+        if (known := self._requests.get(turn.change.request_id)) is not None:
             return known
+        first = turn
         with suppress(StoreError):
-            turn = self._store.get(turn.conversation) or turn
-        return SentRequest(id=turn.conversation, key=turn.key if turn.requested else "")
+            first = self._store.get(turn.conversation) or turn
+        return SentRequest(id=turn.change.request_id, key=first.key if first.requested else "")
 
     def _save(self, request: SentRequest, out: Outbox) -> None:
         self._put(request)

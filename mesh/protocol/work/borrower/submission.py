@@ -85,6 +85,8 @@ class Submission(Service):
         self._would_expose = would_expose
         # Returns the earlier change requests with a key, whose accepted changes a follow-up starts from.
         self.followed_by: Callable[[str, Outbox], tuple[Proposed, ...]] = lambda key, out: ()
+        # Assigns a new turn to a change request, given its conversation's earlier turns, oldest first.
+        self.assign_request: Callable[[Task, Sequence[Task]], None] = lambda task, earlier: None
 
     def commands(self) -> Mapping[type, OnCommand]:
         return {TaskSubmit: refusable(self.submit), TaskSubmitMany: refusable(self.submit_many)}
@@ -538,6 +540,8 @@ class Submission(Service):
             task.turn.start_from(origin)
         if self._tasks.awaits_checkpoint(origin, now):
             task.not_before_ms = origin.ended_ms + CHECKPOINT_WITHIN // MILLISECOND
+        if task.change.is_request:
+            self.assign_request(task, turns[::-1] or [last])
         _warn_of_lost_work(task, last, later)
 
     def _check_room(self, tasks: Sequence[Task]) -> None:

@@ -22,6 +22,7 @@ from mesh.protocol.work.borrower.views.review import Change, Proposed, Review
 from mesh.protocol.work.commands import TaskState
 from mesh.protocol.work.comparison import Comparison
 from mesh.protocol.work.messages import (
+    MAX_FOLLOWS,
     MAX_REVISIONS,
     MAX_WAITING_S,
     Checkpoint,
@@ -167,7 +168,9 @@ class Task(Struct, array_like=True, kw_only=True):
     remarks: tuple[Remark, ...] = ()
     heard: tuple[str, ...] = ()  # the IDs of the steering messages that reached the model; known when the task ends
     next_turn: str = ""  # the turn that received the undelivered steering messages
-    first_turn: str = ""  # an earlier turn with the same `files`, whose changes are included in this turn's changes
+    # The turn at which this turn's changes begin: an earlier turn with the same `files`, or the first turn of its
+    # change request. Empty in a conversation's first change request.
+    first_turn: str = ""
     asked_ms: Natural = 0  # when its agent began to wait for an answer
     waited_ms: Natural = 0  # the total of earlier waits
 
@@ -495,7 +498,7 @@ class Task(Struct, array_like=True, kw_only=True):
             project = replace(project, check_rounds=0)
         elif project and self.checks == "never":
             project = replace(project, check="")
-        is_follow_up = bool(self.requested or self.asked)
+        is_follow_up = bool(self.requested or self.asked) or self.change.is_later_request
         return TaskOrder(
             lease=self.on or b"",
             run=self.run,
@@ -508,7 +511,7 @@ class Task(Struct, array_like=True, kw_only=True):
             raw=self.raw,
             input_files=self.input_files,
             repo=self.repo,
-            conversation="" if self.batch else self.conversation or self.id,
+            conversation="" if self.batch else self.change.request_id,
             resumes=bool(self.keeper),
             max_tokens=free.tokens,
             max_micro_usd=free.micro_usd,
@@ -528,7 +531,7 @@ class Task(Struct, array_like=True, kw_only=True):
             chat=self.chat,
             read_only=self.read_only,
             revisions=self._revisions,
-            follows=self.change.bases if is_follow_up else (),
+            follows=self.change.bases[-MAX_FOLLOWS:] if is_follow_up else (),
         )
 
 

@@ -101,6 +101,10 @@ NOT_FOLLOWED = (
     "the agent will not see changes requested earlier in this conversation until the owner merges them. To make"
     f" changes visible as soon as they are accepted, the owner needs {needed_for(Feature.REQUESTS)}"
 )
+NOT_REMEMBERED = (
+    "this message starts a new change request, and the agent will not remember the earlier turns. To keep the agent's"
+    f" history, the owner needs {needed_for(Feature.REQUESTS)}"
+)
 RESTORED = Coded(
     Code.RESTORED,
     "this task was restored from an archive of the home and may have already run: resubmit it if you still need it",
@@ -724,6 +728,8 @@ class Tasks(Service):
         if (tools := self._gets_project_tools(task, borrowed.lender, now)) != task.options.project_tools:
             task.options = dataclasses.replace(task.options, project_tools=tools)
         order = task.order(context.wall_ms(now), ahead=bool(borrowed.run))
+        if task.change.is_later_request:
+            order = self._for_later_request(task, order, borrowed.lender)
         if order.follows and not self._direct.knows(borrowed.lender, Feature.REQUESTS):
             task.warn(Code.LENDER_WARNING, NOT_FOLLOWED)
         # A lender without this feature starts the task from scratch.
@@ -736,6 +742,20 @@ class Tasks(Service):
         self._send_order(task, order, borrowed, now, out)
         self.changed(task, now, out)
         return True
+
+    def _for_later_request(self, task: Task, order: TaskOrder, owner: PeerId) -> TaskOrder:
+        """Link the order of a conversation's later change request to the previous request, as far as `owner` can."""
+        if self._direct.knows(owner, Feature.REQUESTS):
+            with suppress(StoreError):
+                first = self._store.get(task.change.request_id) or task
+                if (previous := self._store.get(first.continues)) is not None:
+                    return replace(order, continues=previous.change.request_id)
+            return order
+        if task.id == task.change.request_id and self._offers.coding_agent(owner, task.type):
+            task.warn(Code.NO_HISTORY, NOT_REMEMBERED)
+        if self._direct.knows(owner, Feature.BUILDS_ON):
+            return replace(order, builds_on=order.follows, follows=())
+        return order
 
     def _begin_attempt(self, task: Task, borrowed: BorrowedLease, now: Instant, out: Outbox) -> None:
         context, lease = self._context, borrowed.lease

@@ -291,7 +291,7 @@ class Removals(Service):
         """
         talks = dict.fromkeys(_conversation(task) for task in tasks if not task.batch)
         others = (turn for id_ in talks for turn in self._turns(id_) if turn.id not in removed)
-        staying = {(lender, _conversation(turn)) for turn in others for lender in self._lenders(turn)}
+        staying = {(lender, turn.change.request_id) for turn in others for lender in self._lenders(turn)}
         by_lender: dict[PeerId, list[Task]] = {}
         names: dict[PeerId, str] = {}
         for task in tasks:
@@ -299,7 +299,7 @@ class Removals(Service):
                 names[lender] = name
                 by_lender.setdefault(lender, []).append(task)
         for lender, own in by_lender.items():
-            whole = (id_ for id_ in map(_conversation, own) if (lender, id_) not in staying)
+            whole = (task.change.request_id for task in own if (lender, task.change.request_id) not in staying)
             yield self._request(lender, names[lender], (task.id for task in own), whole, now)
 
     def _request(
@@ -436,5 +436,5 @@ def _ended(task: Task) -> Task:
 
 
 def _conversation(task: Task) -> str:
-    """Return the name under which a lender stores a task's workspace."""
+    """Return a task's conversation ID, or its own ID if it has none."""
     return task.conversation or task.id

@@ -118,6 +118,12 @@ class Conversations(Service):
         one = self._get(borrower, id_)
         return None if one is None or one.state is None else one
 
+    def rename(self, borrower: PeerId, old: str, new: str, type_: str, out: Outbox) -> None:
+        """Store the history of the idle conversation `old` under the ID `new`, unless `new` already has a history."""
+        if (one := self.held(borrower, old)) and not (self.absent(borrower, old, type_) or self.held(borrower, new)):
+            self._save(replace(one, id=new), out)
+            self.end([one], out)
+
     def between_turns(self) -> list[Conversation]:
         """Return the conversations that are stored here and have no running turn."""
         here = [one for one in self._kept.values() if one.state is not None]

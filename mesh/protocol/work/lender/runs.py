@@ -512,12 +512,14 @@ class Runs(Service):
 
     def _open_run(self, lent: LentLease, order: TaskOrder, now: Instant, out: Outbox) -> None:
         peer, pool, roots = lent.borrower, lent.agent.pool, _directories(order)
+        input_size = len(order.input)
         if order.works_on:
             if not self._requests.is_revision(peer, order.conversation, order.run):
                 self._lender.reviews.ordered(lent, order, now, out)
             needed = self._lender.reviews.needed_by(peer, order, pool)
             order = self._lender.drafts.prepare(peer, order, pool, now, out, needed)
         run = Run(order, lent, pool, self._lender.keys.for_agent(peer, pool.type, order.key, now), awaited=len(roots))
+        run.preface = len(order.input) - input_size
         # Inherit `confined` now: a run can end or move before it starts, and that rewrites its conversation.
         before = self._lender.conversations.held(peer, order.conversation) if order.resumes else None
         run.confined = before is not None and before.confined

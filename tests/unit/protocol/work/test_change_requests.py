@@ -11,9 +11,12 @@ from mesh.protocol.features import Feature
 from mesh.protocol.outbox import pack
 from mesh.protocol.spending import Usage
 from mesh.protocol.work.borrower.conversations.listing import DismissConversation
-from mesh.protocol.work.commands import TaskSay, TaskStop
+from mesh.protocol.work.borrower.sent_requests import SentRequests
+from mesh.protocol.work.commands import TaskSay, TaskStop, TaskSubmit
+from mesh.protocol.work.copies.removals import RemoveConversation
 from mesh.protocol.work.directory.asking import AskProject
 from mesh.protocol.work.directory.requesting import RequestChange
+from mesh.protocol.work.lender.audit.history import LentList
 from mesh.protocol.work.lender.project import drafts
 from mesh.protocol.work.messages import Proposal, ReviewDecision, ReviewState
 from mesh.protocol.work.request_messages import ReportedReview, RequestCancel, RequestReport
@@ -268,12 +271,83 @@ def test_other_members_can_neither_cancel_nor_bill_a_request():
     assert scene.agreed("state", "usd") == ("waiting", 0.1)
 
 
-@pytest.mark.long
-def test_accepted_branch_is_still_shown_after_an_amendment_is_rejected():
+@pytest.mark.matrix
+@pytest.mark.parametrize(
+    ("state", "how"),
+    [
+        *(("accepted", how) for how in ("say", "continue", "unaware", "old owner")),
+        *(("rejected", "say"), ("rejected", "unaware"), ("cancelled", "say"), ("cancelled", "unaware")),
+    ],
+)
+def test_message_after_a_final_state_starts_a_new_request(state, how):
     scene = Scene()
-    scene.decide(AcceptReview, branch="currency")
-    ask(scene.sim, "alpha", TaskSay(task=scene.id, text="And tax."))
+    sim, first, (review,) = scene.sim, scene.id, scene.agreed("review")
+    if how == "unaware":
+        sim.world.crash(sim["beta" if state == "cancelled" else "alpha"])
+    if state == "cancelled":
+        ask(sim, "alpha", TaskStop(task=first))
+    else:
+        scene.decide(AcceptReview if state == "accepted" else RejectReview, comment="Noted.")
+    if how == "unaware" and state != "cancelled":
+        sim.world.crash(sim["beta"])
+        scene.reconnect()
+    if how == "old owner":
+        scene.make_old("beta", seen_by="alpha")
+    message = (
+        TaskSubmit(continues=first, data=b"And tax.") if how == "continue" else TaskSay(task=first, text="And tax.")
+    )
+    task = ask(sim, "alpha", message)
+    scene.reconnect("beta") if how == "unaware" else scene.wait(10)
+    before, order = (run.order for run in scene.agents.runs)
+    assert [one.review for one in order.builds_on] == [review] * (state == "accepted")
+    assert (order.files, order.changes, order.conversation != before.conversation) == (None, None, True)
+    assert (order.state is not None, f"was {state}" in str(order.input)) == (
+        how != "old owner",
+        how != "old owner" and state != "cancelled",
+    )
+    assert scene.agreed("state", "usd", "in_inbox") == (state, 0.1, how == "unaware" and state != "cancelled")
+    ask(sim, "alpha", DismissConversation(conversation=first))
+    scene.id = task["id"]
+    assert (task["conversation"], scene.agreed("text", "state", "usd")) == (first, ("And tax.", "waiting", 0.1))
+    assert [row["id"] for row in ask(sim, "alpha", ListSentRequests())["requests"]] == [scene.id]
+
+
+@pytest.mark.long
+def test_later_request_is_amended_revised_and_deleted_like_the_first():
+    scene = Scene(conversation_usd=1)
+    sim, first, accepted = scene.sim, scene.id, [scene.decide(AcceptReview)["id"]]
+    scene.id = ask(sim, "alpha", TaskSay(task=first, text="And tax."))["id"]
+    scene.agents.takes = 5 * SECOND
+    scene.wait(2)
+    ask(sim, "alpha", TaskStop(task=scene.id))  # an interruption does not end the request
     scene.wait(10)
+    ask(sim, "alpha", TaskSay(task=first, text="No, VAT."))
+    scene.wait(10)
+    scene.decide(SendReviewBack, comment="Add a test.")
+    scene.wait(10)
+    review, *rest = scene.agreed("review", "text", "state")
+    assert rest == ["And tax.", "waiting"]
+    accepted.append(ask(sim, "beta", AcceptReview(review=review))["id"])
+    scene.wait()
+    ask(sim, "alpha", TaskSay(task=first, text="And a total."))
+    scene.wait(10)
+    assert [one.review for one in scene.agents.runs[-1].order.builds_on] == accepted
+    assert [run.order.max_micro_usd for run in scene.agents.runs][-1] <= 700_000
+    summaries = [row["summary"] for row in ask(sim, "beta", LentList())["runs"]]
+    assert summaries == [TEXT, "And tax.", "No, VAT.", "Add a test.", "And a total."]
+    ask(sim, "alpha", RemoveConversation(conversation=first))
+    assert ask(sim, "beta", ListReceivedRequests(all=True))["requests"] == []
+
+
+@pytest.mark.long
+def test_amendment_of_an_accepted_request_builds_on_its_branch(monkeypatch):
+    monkeypatch.setattr(SentRequests, "assign", lambda *_: None)  # as a requester that runs 0.7
+    scene = Scene()
+    review = scene.decide(AcceptReview, branch="currency")["id"]
+    ask(scene.sim, "alpha", TaskSay(task=scene.id, text=TEXT))
+    scene.wait(10)
+    order = scene.agents.runs[-1].order
+    assert ([one.review for one in order.builds_on], order.changes, order.state is None) == ([review], None, False)
     scene.decide(RejectReview)
     assert scene.agreed("state", "branch") == ("rejected", "currency")
     assert all("currency" in row["reason"] for row in (scene.sent(), scene.received()))

@@ -127,12 +127,14 @@ class ConversationList(Service):
 
     def _dismiss(self, request_id: int, operation: DismissConversation, now: Instant, out: Outbox) -> None:
         *earlier, last = turns = self._turns_with(operation.conversation)
-        if not last.ended:
+        closed = {turn.change.request_id for turn in earlier if turn.change.is_request} - {last.change.request_id}
+        if not (last.ended or any(id_.startswith(operation.conversation) for id_ in closed)):
             raise Refused(FailureKind.REJECTED, f"cannot dismiss task {last.id[:8]}: it has not ended")
-        last = self._answers.whole(last)
-        last.dismissed = True
-        out.notify(OutcomesUsed((last.id, *(id_ for turn in turns for id_ in turn.requests))))
-        self._store.save(last, now)
+        out.notify(OutcomesUsed((*sorted(closed), last.id, *(id_ for turn in turns for id_ in turn.requests))))
+        if last.ended:
+            last = self._answers.whole(last)
+            last.dismissed = True
+            self._store.save(last, now)
         self._answers.reply(request_id, self._row([*earlier, last], now), now, out)
 
     def _turns_with(self, beginning: str) -> list[Task]:

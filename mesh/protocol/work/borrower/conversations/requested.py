@@ -33,8 +33,14 @@ def requests_of(store: TaskStore, turns: Iterable[Task]) -> list[Task]:
 
 
 def turns_of(store: TaskStore, request_id: str) -> list[Task]:
-    """Return a change request's tasks, oldest first. Raises StoreError."""
-    return store.search(Search(conversation=request_id), MAX_TURNS)[::-1]
+    """Return the turns of a change request's conversation, oldest first. Raises StoreError.
+
+    These include the turns of the conversation's other requests.
+    """
+    turns = store.search(Search(conversation=request_id), MAX_TURNS)
+    if not turns and (first := store.get(request_id)) and first.change.is_later_request:
+        turns = store.search(Search(conversation=first.conversation), MAX_TURNS)
+    return turns[::-1]
 
 
 def last_turn(store: TaskStore, request: Task) -> Task:
@@ -79,7 +85,7 @@ def add_request_outcomes(task: Task, earlier: Sequence[Task], store: TaskStore) 
         for turn in turns_of(store, request.id):
             if is_untold(turn, task.told) and (whole := store.whole(turn)):
                 id_ = _outcome_id(turn)
-                outcomes[id_] = outcome_of(request, whole)
+                outcomes[id_] = outcome_of(store.get(turn.change.request_id) or request, whole)
                 if turn.next_turn:  # the next turn has the whole change
                     outcomes[id_].pop("diff", None)
     if told := list(outcomes)[:MAX_TOLD]:

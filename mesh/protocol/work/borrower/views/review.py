@@ -48,17 +48,19 @@ class Review(Struct, frozen=True, array_like=True, kw_only=True):
 
 
 class Proposed(Struct, frozen=True, array_like=True):
-    """A conversation that has proposed a change to a project of `swarm`."""
+    """A change request to a project of `swarm`."""
 
     swarm: Bytes16
-    conversation: str
+    conversation: str  # the request ID
 
 
 class Record(Protocol):
     """The task fields that `Change` uses."""
 
+    id: str
     state: TaskState
     conversation: str
+    first_turn: str
     next_turn: str
     swarms: tuple[bytes, ...]
     works_on: bool
@@ -66,6 +68,9 @@ class Record(Protocol):
     review: Review | None
     diff: str
     builds_on: tuple[Proposed, ...]
+
+    @property
+    def change(self) -> Change: ...
 
     def admits(self, swarm: bytes | None) -> bool: ...
 
@@ -85,6 +90,20 @@ class Change:
         return self._task.works_on and not self._task.read_only
 
     @property
+    def is_later_request(self) -> bool:
+        """True if the task is a turn of a change request other than its conversation's first."""
+        return self.is_request and bool(self._task.first_turn)
+
+    @property
+    def request_id(self) -> str:
+        """The ID of the task's change request. For any other task, its conversation ID or else its own ID.
+
+        A lender stores the task's work under this ID, so it sees each change request as a separate conversation.
+        """
+        task = self._task
+        return task.first_turn if self.is_later_request else task.conversation or task.id
+
+    @property
     def waits(self) -> bool:
         """True while the change is waiting for the project owner's review, or is being revised after a review."""
         review = self._task.review
@@ -98,9 +117,9 @@ class Change:
 
     @property
     def bases(self) -> tuple[str, ...]:
-        """The IDs of the earlier conversations that this task builds on.
+        """The IDs of the earlier change requests that this task builds on.
 
-        The task's agent starts with the accepted changes of these conversations already applied.
+        The task's agent starts with the accepted changes of these requests already applied.
         """
         task = self._task
         if not task.works_on:
@@ -113,13 +132,13 @@ class Change:
         self._task.swarms = (owner,)
 
     def build_on(self, turns: Sequence[Record]) -> None:
-        """Record which earlier conversations this task builds on, given the `turns` that precede it.
+        """Record which earlier change requests this task builds on, given the `turns` that precede it.
 
-        For each turn that proposed a change to a lender's project, the task builds on that turn's conversation. The
-        task also inherits the conversations that each of `turns` builds on.
+        For each turn that proposed a change to a lender's project, the task builds on that turn's request. The
+        task also inherits the requests that each of `turns` builds on.
         """
         proposed = [one for turn in turns for one in turn.builds_on]
-        proposed += [Proposed(turn.swarms[0], turn.conversation) for turn in turns if turn.review is not None]
+        proposed += [Proposed(turn.swarms[0], turn.change.request_id) for turn in turns if turn.review is not None]
         self._task.builds_on = tuple(dict.fromkeys(proposed))[-MAX_BUILDS_ON:]
 
     def propose(self, lender: str, proposal: Proposal) -> None:

@@ -241,7 +241,7 @@ class History(Service):
             task=run.order.task,
             type=run.pool.type,
             agent=run.lent.agent.name,
-            summary=_summary(run.order),
+            summary=_summary(replace(run.order, input=run.order.input[run.preface :])),
             started_ms=self._context.wall_ms(run.admitted),
             changed_ms=self._context.wall_ms(now),
             read_only=run.order.read_only,

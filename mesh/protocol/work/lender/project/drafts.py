@@ -54,6 +54,8 @@ class Needed(NamedTuple):
 
     accepted: tuple[Accepted, ...] = ()
     warning: str = ""
+    last_accepted: Draft | None = None  # the task's own draft as it was accepted, if that is its newest review
+    outcome: str = ""  # for the agent: how the request that the task continues has ended
 
 
 NOTHING = Needed()
@@ -150,7 +152,12 @@ class Drafts(Service):
             draft = Draft(borrower=borrower, conversation=order.conversation, type=pool.type, repo=pool.works_on)
             draft = replace(draft, read_only=order.read_only)
             self._make_room(borrower, out)
-        has_begun = draft.base is not None
+        has_begun = draft.base is not None or bool(order.continues or needed.last_accepted)
+        if order.continues:
+            self._conversations.rename(borrower, order.continues, order.conversation, pool.type, out)
+        # A borrower that runs an older version, or has not learned of the acceptance, amends the accepted request.
+        if (done := needed.last_accepted) and (done.base, done.changes) == (draft.base, draft.changes):
+            draft = replace(draft, base=None, changes=None, size=0, requests=(), usage=NO_USAGE, comment="")
         if draft.read_only:
             draft = replace(draft, base=None)
         if draft.base is None:
@@ -165,6 +172,8 @@ class Drafts(Service):
         if pool.coding_agent and draft.comment and prompt == draft.comment.encode():
             asked = "".join(f"{one.text}\n\n" for one in draft.requests[:-1])  # the history may have expired
             prompt = (b"" if has_history else ASKED_BEFORE + asked.encode()) + SENT_BACK + prompt
+        elif pool.coding_agent and has_history and draft.changes is None and not prompt.startswith(b"/"):
+            prompt = needed.outcome.encode() + prompt
         return replace(
             order,
             input=prompt,

@@ -174,7 +174,7 @@ class Reviews(Service):
         needed = {one.task for one in order.after.earlier} if order.after else set()
         direct = (one.draft.conversation for one in reviews if one.draft.task in needed)
         required = dict.fromkeys((*order.builds_on, *direct))
-        for conversation in required | dict.fromkeys(order.follows):
+        for conversation in required | dict.fromkeys((*order.follows, order.conversation)):
             own = [one for one in reviews if one.draft.conversation == conversation]
             here = [one for one in own if self._has_project(one.draft, pool)]
             if accepted := [one for one in here if one.state is ReviewState.ACCEPTED]:
@@ -192,7 +192,10 @@ class Reviews(Service):
         warning = f"the agent started without {', and '.join(lacking[:3])}"
         if len(lacking) > 3:
             warning += ", and others"
-        return Needed(tuple(changes.values()), warning if lacking else "")
+        last = self.newest((borrower, order.conversation))
+        done = last.draft if last is not None and last.state is ReviewState.ACCEPTED else None
+        previous = last or self.newest((borrower, order.continues))
+        return Needed(tuple(changes.values()), warning if lacking else "", done, _outcome_for_agent(previous))
 
     def _has_project(self, draft: Draft, pool: Pool) -> bool:
         """Return True if a draft belongs to this pool, or to a pool with the same repository and base branch."""
@@ -664,6 +667,19 @@ class Reviews(Service):
     def _needed(self, now: Instant) -> list[bytes]:
         drafts = [review.draft for review in self._reviews.values() if review.is_pending]
         return [root for draft in drafts for root in (draft.base, draft.changes) if root is not None]
+
+
+def _outcome_for_agent(review: Review | None) -> str:
+    """Return the text that tells an agent what became of its previous change, before the next request's prompt."""
+    if review is None or review.state not in (ReviewState.ACCEPTED, ReviewState.REJECTED, ReviewState.WITHDRAWN):
+        return ""
+    is_accepted = review.state is ReviewState.ACCEPTED
+    kept = "with that change unless the owner has since removed it" if is_accepted else "without that change"
+    comment = f" The owner's comment:\n\n{review.comment}" if review.comment else ""
+    return (
+        f"Your previous change was {review.state.value}. The working tree now has the current project, {kept}."
+        f"{comment}\n\nThe next request:\n\n"
+    )
 
 
 def _too_late(review: Review) -> Failure:
