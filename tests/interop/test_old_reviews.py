@@ -77,3 +77,19 @@ def test_an_old_review_is_accepted_as_one_commit_and_built_on(release, tmp_path)
         typed(bob, "task", "wait", first["id"], "--review")
         assert ask("touch new .gitmodules")["review"]["state"] == "waiting"
         assert ask("cat fields", "--after", first["id"])["result"] == "id\ncurrency"
+
+
+@pytest.mark.parametrize("upgraded", ["alice", "bob"])
+def test_a_message_after_an_acceptance_builds_on_it_with_one_old_node(release, tmp_path, upgraded):
+    repo = repository(tmp_path / "api", {"fields": "id\n"})
+    with Federation(tmp_path) as federation:
+        alice, bob = lend_project(federation, release(BEFORE_MESSAGES), repo)
+        upgrade(alice if upgraded == "alice" else bob)
+        bob.wait_until(lambda _: bob.call("agents")["offers"], "the offer", TURN_S)
+        target = "--type", "api"
+        for name in "currency", "tax":
+            task = submit(bob, f"echo {name} >> fields", *target, "--wait")
+            assert alice.call("review/accept", {"review": task["review"]["id"], "branch": name})["added"] == 1
+            typed(bob, "task", "wait", task["id"], "--review")
+            target = "--continue", task["id"]
+    assert git(repo, "rev-parse", "tax^") == git(repo, "rev-parse", "currency")
