@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import sys
-import time
+import threading
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import redirect_stdout
+from contextlib import ExitStack, redirect_stdout
 from typing import TYPE_CHECKING, Self
 
 from frontends.cli.asking import Result, warn
@@ -103,7 +103,8 @@ def follow(task: Task, quiet: bool, silent_s: float, attached: bool = False) -> 
     Without a terminal there is no progress bar. In that case, if the task is still queued after `silent_s` seconds,
     the reason is printed, and is printed again whenever it changes.
     """
-    began, last_reason, terminal = time.monotonic(), None, sys.stderr.isatty()
+    last_reason: str | None = ""
+    is_late, terminal = silent_s <= 0, sys.stderr.isatty()
     last_words = LatestResponse()
     view = EventView(styled=terminal, live=terminal)
 
@@ -111,17 +112,26 @@ def follow(task: Task, quiet: bool, silent_s: float, attached: bool = False) -> 
         nonlocal last_reason
         runs = row["state"] == "RUNNING"
         bar.show(" · ".join([_where(row), *view.status() * runs]), row["progress"], 1.0 if row["progress"] else None)
-        late = not terminal and time.monotonic() >= began + silent_s
-        if late and row["state"] == "QUEUED" and row["reason"] != last_reason:
+        if is_late and not terminal and row["state"] == "QUEUED" and row["reason"] != last_reason:
             last_reason = row["reason"]
             warn(_where(row))
+
+    def overdue() -> None:
+        nonlocal is_late
+        is_late = True
+        changed(task.info)
 
     def show(rows: list[Row]) -> None:
         bar.above = [*view.running(), ()] if bar.above or rows or view.running() else []
         bar.print(rows)
 
-    with Bar() as bar:
+    with Bar() as bar, ExitStack() as stack:
         changed(task.info)
+        if not (terminal or is_late or task.info["ended_ms"]):  # a long poll can last longer than `silent_s`
+            timer = threading.Timer(silent_s, overdue)
+            timer.daemon = True
+            stack.callback(timer.cancel)
+            timer.start()
         live = has_live_output(task) and not quiet and not task.info["ended_ms"]
         for event in task.typed_events(on_change=changed, attached=attached) if live else ():
             if terminal or is_note(event) or event["kind"] not in _QUIET:

@@ -5,10 +5,12 @@ from __future__ import annotations
 import io
 from collections.abc import Iterator
 from pathlib import Path
+from queue import SimpleQueue
+from unittest.mock import Mock
 
 import pytest
 
-from frontends.cli.work import tasks
+from frontends.cli.work import task_progress, tasks
 from mesh.protocol.agent_io import AgentGone, AgentReady, Mode, Pool
 from mesh.protocol.events import Notice
 from mesh.protocol.work.commands import PRIORITIES
@@ -86,6 +88,15 @@ def test_wait_reason_is_printed_without_a_terminal(
     ran = alpha("task", "submit", "--type", "indexer", "--deadline", "50s", "--wait")
     assert ran.err.count("indexer: waiting (all swarms with indexer agents are draining") == 1
     beta.json("drain", "--undo")
+
+
+@pytest.mark.parametrize(("reason", "shown"), [("beta is offline", "beta is offline"), (None, "for an agent")])
+def test_wait_reason_is_printed_during_a_long_poll(monkeypatch: pytest.MonkeyPatch, reason: str, shown: str) -> None:
+    printed, lines = SimpleQueue[str](), []
+    monkeypatch.setattr(task_progress, "warn", printed.put)
+    info = {"state": "QUEUED", "type": "indexer", "reason": reason, "progress": 0, "ended_ms": None}
+    task_progress.follow(Mock(info=info, wait=lambda on_change: lines.append(printed.get(timeout=30))), False, 0.001)
+    assert lines == [f"indexer: waiting ({shown})"]
 
 
 def test_piped_text_must_be_quoted(
