@@ -17,6 +17,7 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from bootstrap.home.home import Home
+from frontends.cli.console import say
 from tests.support.cases import in_soak
 from tests.support.commands import Machine
 from tests.support.processes import Federation
@@ -199,6 +200,34 @@ def test_applied_work_of_an_earlier_turn_is_not_pushed_with_a_fix(world):
     assert ran.code == 0, ran.err
     assert world.lines("topic") == {"cart:cart", "cart:work", "cart:fix2", "notes:notes"}
     assert world.git("git status -s") == "?? experiment\n"
+
+
+@pytest.mark.parametrize("seed", [0])
+def test_an_interrupted_fix_is_finished_on_its_branch(world, monkeypatch):
+    world.open("agent")
+    with monkeypatch.context() as patch:
+        patch.setattr("frontends.cli.work.tasks.deliver", lambda turn, **_: say(turn.id) or 0)
+        turn = world.run([]).out.strip()
+    for _ in range(2):
+        assert world.cli.json("task", "wait", turn, "--pr")["pull_request"]["number"] == 1
+    assert world.lines("topic") == {"cart:cart", "cart:work", "cart:fix2", "notes:notes"}
+    assert world.git("git branch; git status -s").split() == ["main", "*", "topic"]
+    assert world.git("git rev-parse HEAD") == sh(world.origin, "git rev-parse topic")
+
+
+@pytest.mark.parametrize("seed", [0])
+def test_a_number_selects_a_pull_request_before_a_task(world, monkeypatch):
+    def shown(name):
+        result = json.loads(world.cli("pr", "show", name, "--json").out)
+        return result.get("branch") or result["error"]["message"]
+
+    world.open("agent")
+    other, real = world.submit("echo more >> notes", "--pr", "--branch", "other"), Client.conversation
+    prefixes = dict.fromkeys(("1", "7"), other)  # as if its random ID began with these
+    monkeypatch.setattr(Client, "conversation", lambda self, id, **more: real(self, prefixes.get(id, id), **more))
+    assert [shown(name) for name in ("1", "#2", "7")] == ["topic", "other", "other"]
+    sh(world.origin, "git update-ref refs/pull/7/head topic")
+    assert all("check out its branch" in shown(name) for name in ("7", "#8"))
 
 
 @pytest.mark.parametrize("seed", [0])

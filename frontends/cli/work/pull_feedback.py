@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import re
 import sys
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
+from itertools import islice
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Literal, TypedDict
 
@@ -18,21 +21,23 @@ from frontends.cli.work import task_options as shared
 from frontends.cli.work.task_branches import branch_row
 from frontends.cli.work.user_settings import NoSettingsOption
 from frontends.text.controls import replace_control_chars
-from zenmesh import Client, OperationFailed, Task, TaskOptions, UsageError
+from zenmesh import Client, OperationFailed, Task, TaskOptions, UsageError, ZenmeshError
 from zenmesh.client.target import StrPath
 from zenmesh.codes import Coded
 
 if TYPE_CHECKING:
     from zenmesh import Conversation
     from zenmesh.conversation.opening import ConversationOptions
+    from zenmesh.conversation.pulls.destination import Destination
     from zenmesh.conversation.pulls.fixing import Feedback
     from zenmesh.conversation.pulls.status import PullRequestStatus
 
+_NUMBER = re.compile(r"#?([1-9][0-9]{0,6})")  # eight digits are a task ID, as other commands print it
+_SEARCHED = 50  # the newest conversations that are searched for a pull request number
+
 IdArgument = Annotated[
     str | None,
-    typer.Argument(
-        metavar="ID", help="A conversation or one of its turns. Default: the current branch's pull request."
-    ),
+    typer.Argument(metavar="ID", help="A pull request number, conversation or turn. Default: the current branch's."),
 ]
 
 
@@ -117,11 +122,8 @@ def show(
     as_json: JsonOption = False,
 ) -> None:
     """Show the checks, open comments and conflicts of a pull request."""
-    from zenmesh.conversation.feedback import read_feedback
-
     node = node_of(home, credentials)
-    conversation = _conversation(node, _options(None, TaskOptions(), no_settings=True), id_)
-    feedback = read_feedback(conversation, is_named=id_ is not None, prompts=_has_terminal())
+    _, _, feedback = _find(node, _options(None, TaskOptions(), no_settings=True), id_)
     if as_json:
         print_json(_as_json(feedback))
     else:
@@ -162,8 +164,7 @@ def fix(
     publisher = pulls.Publisher.of(pr, None, None, pr_allow)
     node = node_of(home, credentials, restricted=not no_settings)
     settings = TaskOptions(max_usd=max_usd, checks="changes")
-    conversation = _conversation(node, _options(None, settings, no_settings), id_)
-    feedback = fixes.read_feedback(conversation, is_named=id_ is not None, again=again, prompts=_has_terminal())
+    id_, conversation, feedback = _find(node, _options(None, settings, no_settings), id_, again)
     status = feedback.status
     _show(feedback, warn)
 
@@ -219,6 +220,23 @@ class _CommittingPublisher(pulls.Publisher):
         return {"branch": branch_row(replace(branch, commits=commits)), "pull_request": saved}
 
 
+def publisher_for(node: Client, turn: Task, to: Destination, publisher: pulls.Publisher) -> pulls.Publisher:
+    """Return the publisher with which `task wait --pr` pushes `turn` to the destination `to`.
+
+    A fix is committed on the pull request's branch while that is checked out, as `pr fix --pr` would have done.
+    """
+    from zenmesh import Conversation
+    from zenmesh.conversation.pulls.notes import PullRequestRecord
+    from zenmesh.files.git import git
+
+    is_fix = to.open is not None and PullRequestRecord.read(to.open.url).fix_turn == turn.id
+    if is_fix and git.branch_of(to.top) == to.local_branch:
+        conversation = Conversation(node, turn.id)
+        if conversation.task is not None and conversation.task.id == turn.id:  # later turns would be committed too
+            return _CommittingPublisher(publisher.options, publisher.allowed, conversation)
+    return publisher
+
+
 def _check_push(status: PullRequestStatus, publisher: pulls.Publisher | None) -> None:
     """Check that the agent's fix can be pushed, before the agent starts working on it.
 
@@ -256,6 +274,53 @@ def _options(type_: str | None, options: TaskOptions, no_settings: bool) -> Conv
     )
 
 
+def _find(
+    node: Client, options: ConversationOptions, id_: str | None, again: bool = False
+) -> tuple[str | None, Conversation, Feedback]:
+    """Read the pull request that the ID argument selects. A short number is first tried as a pull request number.
+
+    Return the selected conversation's ID, if any, the conversation used for the lookup, and the feedback.
+    """
+    from zenmesh.conversation.feedback import read_feedback
+
+    def read(name: str | None) -> tuple[Conversation, Feedback]:
+        found = _conversation(node, options, name)
+        return found, read_feedback(found, is_named=name is not None, again=again, prompts=_has_terminal())
+
+    if id_ is None or not (match := _NUMBER.fullmatch(id_)):
+        return id_, *read(id_)
+    number, is_prefix = int(match[1]), False
+    with suppress(UsageError):
+        is_prefix = id_.isdigit() and bool(node.conversation(id_))
+    for name in (None, *_conversations_of(node, options, number)):
+        with suppress(ZenmeshError if is_prefix else UsageError):
+            conversation, feedback = read(name)
+            if feedback.status.found.number == number:
+                return name, conversation, feedback
+    missing = f"neither this branch nor a conversation here has the open pull request {number}: check out its branch"
+    if not is_prefix:
+        raise UsageError(missing)
+    conversation, feedback = read(id_)
+    if feedback.status.found.number != number and feedback.status.to.has_open_pull_request(number):
+        raise UsageError(f"{missing}. To select the conversation, use its full ID, {conversation.id}")
+    return id_, conversation, feedback
+
+
+def _conversations_of(node: Client, options: ConversationOptions, number: int) -> list[str]:
+    """Return the IDs of the conversations in this directory that worked on a pull request with this number."""
+    from zenmesh.conversation.pulls.notes import PushRecords
+    from zenmesh.files.git import git
+
+    found: list[str] = []
+    with suppress(ZenmeshError):  # the directory may not be a repository
+        top = git.top_of(Path.cwd())
+        for place in dict.fromkeys((Path.cwd(), options.directory)):
+            for row in islice(node.conversations(directory=place), _SEARCHED):
+                if any(one.url.endswith(f"/{number}") for one in PushRecords(top, row["id"]).read().values()):
+                    found.append(row["id"])
+    return found
+
+
 def _conversation(node: Client, options: ConversationOptions, id_: str | None) -> Conversation:
     """Return the conversation to use when looking up the pull request.
 
@@ -266,10 +331,7 @@ def _conversation(node: Client, options: ConversationOptions, id_: str | None) -
         try:
             node.conversation(id_)
         except UsageError as error:
-            hint = (
-                "The ID argument must be a conversation ID. To select a pull request, check out its branch and omit"
-                " the ID"
-            )
+            hint = "The ID argument must be a pull request number or a conversation ID"
             raise type(error)(Coded(error.error_code, f"{error}. {hint}")) from error
         return options.resumed(node, id_)
     if any(next(iter(node.conversations(directory=place)), None) for place in {Path.cwd(), options.directory}):

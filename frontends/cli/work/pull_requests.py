@@ -24,7 +24,7 @@ from zenmesh.client.task import optional_path
 
 if TYPE_CHECKING:
     from zenmesh import Plan
-    from zenmesh.conversation.pulls.destination import PullRequestOptions
+    from zenmesh.conversation.pulls.destination import Destination, PullRequestOptions
     from zenmesh.conversation.pulls.pull import Pull, PullRequest
     from zenmesh.files import Branch
     from zenmesh.plans.plan_file import PlanFile
@@ -74,8 +74,8 @@ class Publisher:
             raise UsageError(f"unknown value for --pr-allow: {unknown[0]}. Choose from {', '.join(KINDS)}")
         return cls(PullRequestOptions(branch, base, prompts=_has_user(), draft=draft), allowed)
 
-    def check_task(self, turn: Task | None, repo: StrPath | None, *, may_exist: bool = False) -> None:
-        """Check that a pull request can be opened for a task's result.
+    def check_task(self, turn: Task | None, repo: StrPath | None, *, may_exist: bool = False) -> Destination:
+        """Check that a pull request can be opened for a task's result, and return its destination.
 
         Pass `may_exist=True` if the task may have been submitted before. This skips the validation of the requested
         branch name, because the earlier submission may already have created the branch.
@@ -91,6 +91,7 @@ class Publisher:
             sources.local_name(to)
         if not may_exist:
             warn(f"the pull request will go {to}")
+        return to
 
     def task(
         self, task: Task, repo: StrPath | None, source: str | None = None, include: Sequence[str] = ()

@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 import time
 from contextlib import ExitStack, redirect_stdout
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, BinaryIO
 
@@ -222,7 +222,10 @@ def wait(
         if (apply or out is not None) and not found.info.get("want_files", True):
             raise UsageError("this task was not set up to return files: submit it with --files or --repo")
         if publisher:
-            publisher.check_task(found, None)
+            from frontends.cli.work.pull_feedback import publisher_for
+
+            to = publisher.check_task(found, None)
+            delivery = replace(delivery, publisher=publisher_for(node, found, to, publisher))
         elif branch is not None:
             check_branch(branch, None, found)
         if review:

@@ -134,6 +134,15 @@ class Destination:
         self._fetch(self.target, self.base, self.base_commit)
         self._fetch(self.source, self.branch, self.remote_commit)
 
+    def has_open_pull_request(self, number: int) -> bool:
+        """Return True if the target's refs suggest that the pull request with this number is open.
+
+        That is the case if the forge has a trial merge for it, or if its head is the tip of a branch.
+        """
+        refs = (f"refs/{kind}/{number}/*" for kind in ("pull", "merge-requests"))
+        lines = self.programs.git("ls-remote", "--", self.target.location, *refs).splitlines()
+        return any(line.endswith("/merge") or line.partition("\t")[0] in self._heads.values() for line in lines)
+
     def remember(self) -> None:
         """Save a record of the push, so that later commands need no options to find the same pull request."""
         # Before the first push, the remotes and the base are not stored, so that each command infers them again.

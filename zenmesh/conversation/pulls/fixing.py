@@ -127,7 +127,7 @@ class Fix:
         sent = _sent_comments(status) | {comment.id: turn for comment in self.comments}
         origins.write_note(_comments_file(status), msgspec.json.encode(sent))
         record = PullRequestRecord.read(status.found.url)
-        record.conversation = conversation
+        record.conversation, record.fix_turn = conversation, turn
         record.save()
         status.to.adopt(conversation)
 

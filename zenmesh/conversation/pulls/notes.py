@@ -49,6 +49,7 @@ class PullRequestRecord:
     heads: list[str] = field(default_factory=list)  # the commits that were checked out or published as its head
     spent: dict[str, dict[str, Any]] = field(default_factory=dict)  # the usage, cost and agents of each owner
     conversation: str = ""  # the owner that last pushed to it or was asked to fix it
+    fix_turn: str = ""  # the last turn that was asked to fix it
 
     @classmethod
     def read(cls, url: str) -> PullRequestRecord:
