@@ -9,7 +9,7 @@ a certificate. A certificate is valid only in its epoch, so old accusations do n
 returned. A certificate also has a time limit, because the accused may have recovered.
 
 `incarnation` is the number of times that the accused has refuted accusations in this term. A new incarnation voids
-all earlier accusations (SWIM, Das et al. 2002, §4.2). `seq` and `head` identify the last entry of the accused's log
+all earlier accusations (SWIM, Das et al. 2002, §4.2). `seq` and `head` identify the last batch of the accused's log
 that the accuser has received. A backup that takes over continues the log from that point.
 """
 

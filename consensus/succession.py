@@ -87,7 +87,7 @@ def renew(view: View, tx: RenewTx) -> Membership:
 def expire(view: View, tx: ExpireTx) -> Membership:
     """Mark a member as EXPIRED.
 
-    The block's time proves the expiry, so the transaction needs no signature.
+    The block's time proves the expiry, so anyone may submit the transaction, and it needs no signature.
     """
     view.governed()
     member = view.membership.member(SwarmId(tx.swarm))

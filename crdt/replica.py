@@ -202,7 +202,7 @@ class Replica(Namespace):
     def _compare(self, log: OwnerLog | None, signed: batches.SignedHeader) -> Receipt:
         """Compare a verified header with the local header that has the same sequence number.
 
-        The batch is reported as a duplicate if the headers match, and as a fork if they differ.
+        Report a fork if the headers differ. Report a duplicate if they match, or if the local header was dropped.
         """
         assert log is not None, "the log must exist if one of its sequence numbers is already stored"
         author, seq = signed.author, signed.header.seq

@@ -89,9 +89,9 @@ class Pools:
         return self._config.blocked
 
     async def serve(self) -> None:
-        """Start the built-in pool that runs project checks locally.
+        """Handle `StartChecker` requests by starting the built-in pool that runs project checks locally.
 
-        This is called the first time that the node needs to check a task's result.
+        The node requests the pool when it first needs to check a task's result.
         """
         async for _ in self._asked:
             async with self._reloading:

@@ -31,7 +31,7 @@ from wire.errors import ConfigError, RemoteError
 from wire.ids import FederationId, peer_id_of
 from wire.keys import SigningKey
 
-_ONCE = "this operation requires the root key: copy it to the home temporarily, or specify it with --root-key FILE"
+_ONCE = "this operation requires the root key: restore this file temporarily, or specify it with --root-key FILE"
 JOINING = (
     "joining requires the root key to sign this swarm's certificate: put the key back in the home until the join is"
     " complete"

@@ -235,7 +235,7 @@ def _make(place: Path, fill: Callable[[Path, Path], object]) -> None:
 
 
 def _pip_install(scratch: Path, failure: str, *arguments: str) -> Path:
-    """Install wheels into a subdirectory of `scratch`, and return `scratch`."""
+    """Install wheels into a subdirectory of `scratch`, and return that subdirectory."""
     uv = shutil.which("uv", path=os.pathsep.join([str(data_directory() / "uv" / "bin"), *os.get_exec_path()]))
     pip = [uv, "pip", "install", "--python", sys.executable] if uv else [sys.executable, "-I", "-m", "pip", "install"]
     options = ["--quiet", "--no-cache-dir", "--only-binary", ":all:", "--target", str(scratch / "python")]

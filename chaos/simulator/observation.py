@@ -99,7 +99,7 @@ def obstacle(world: World, action: AnyAction) -> str:
 
 
 def refusals(world: World) -> Iterator[tuple[AnyAction, str]]:
-    """Yield (action, reason) for each action that had no effect.
+    """Yield (action, reason) for each action that was refused or never ran.
 
     This covers actions whose requests were all refused, and tasks that were never assigned an agent.
     """

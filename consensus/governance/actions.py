@@ -350,7 +350,7 @@ ACTIONS: Mapping[str, Action] = {
 
 
 def take_effect(context: ActionContext, action: str, details: Details) -> Changed:
-    """Apply an approved action, and return the new state. Raises RemoteError if the action cannot be applied."""
+    """Apply an approved action, and return the new state. Raises RemoteError with the reason if it is impossible."""
     if isinstance(details, Custom):
         return context.membership, context.standing
     return ACTIONS[action].effect(context, details)
