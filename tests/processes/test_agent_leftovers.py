@@ -63,7 +63,7 @@ def assert_untouched(decoy: Path, before: os.stat_result, driver: AgentDriver, *
 
 @pytest.mark.parametrize("rounds", COUNTS)
 @pytest.mark.parametrize("kind", POOLS)
-async def test_any_tree_that_a_task_leaves_is_harmless(tmp_path: Path, kind: str, rounds: int) -> None:
+async def test_files_left_by_a_task_are_harmless(tmp_path: Path, kind: str, rounds: int) -> None:
     rng, decoy = random.Random(kind), decoy_in(tmp_path)
     before = decoy.stat()
     places = ("$TASK", "$OUT", "$STATE")
