@@ -1,4 +1,4 @@
-"""The timing rules and rate limits of RFC 6762. Times are seconds."""
+"""The timing rules and rate limits of RFC 6762. All times are in seconds."""
 
 from __future__ import annotations
 
