@@ -32,7 +32,7 @@ _OF_PROJECT = {
 class Completions(Completer):
     """Completes slash commands and file paths.
 
-    `directory` is the repository root. `here` is a function that returns the agent's working directory.
+    `directory` is the chat's directory. `here` is a function that returns the agent's working directory.
     """
 
     def __init__(

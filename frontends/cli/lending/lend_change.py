@@ -293,7 +293,7 @@ def _sandbox_warnings(pool: Pool, sandbox: Sandbox, given: Mapping[str, Any]) ->
         yield f"agents of type {pool.type} can read the Python modules and packages in {', '.join(directories)}"
     if not wants_closed(pool):
         yield (
-            "an agent lent with --open can use the network, and can read and write all your files outside the"
+            "an agent without a closed sandbox can use the network, and can read and write all your files outside the"
             " node's home"
         )
     if sandbox.problem:

@@ -413,7 +413,7 @@ def cancel(
     print_result(row, as_json, lambda row: say(told))
     if row.get("checkpoint_due") and not as_json:
         warn(
-            "the agent's work so far was saved. To continue from it, run: zenmesh task submit --continue"
+            "the agent's work so far is being saved. To continue from it, run: zenmesh task submit --continue"
             f" {row['id'][:8]} --text …"
         )
 

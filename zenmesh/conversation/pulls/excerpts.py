@@ -25,7 +25,7 @@ def one_line(text: str, secrets: Secrets) -> str:
 
 
 def comment_text(text: str, secrets: Secrets) -> str:
-    """Sanitize a pull request comment: remove any text that the forge does not display, and mask secrets."""
+    """Sanitize a pull request comment: remove hidden HTML comments, mask secrets, and limit its length."""
     lines = [_printable(line) for line in _HIDDEN.sub(r"\1", text).splitlines()]
     return shortened(_masked("\n".join(lines).strip(), secrets), MAX_COMMENT)
 

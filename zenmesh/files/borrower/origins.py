@@ -109,7 +109,7 @@ def note_on_branch(result: bytes) -> None:
 
 
 def was_taken(origin: Origin, result: bytes) -> bool:
-    """Return True if `result` was ever fully applied or saved to a branch, even if it was later reverted."""
+    """Return True if `result` is recorded as fully applied or saved to a branch, regardless of the current files."""
     is_applied = result.hex() in origin.applied and not origin.unapplied.get(result.hex())
     return is_applied or os.path.exists(_on_branch(result))
 

@@ -65,9 +65,8 @@ class OwnGit:
                 self._run(top, command, variables)
             except CommitFailed:
                 if (tip := git.commit_of(top, "HEAD")) != before and _was_made(top, tip, variables):
-                    tell(
-                        "git was interrupted, but the commit had already been created"
-                    )  # as by Ctrl-C in a post-commit hook
+                    # For example, the user pressed Ctrl-C during a post-commit hook.
+                    tell("git was interrupted, but the commit had already been created")
                     return tip
                 if self.must_sign:
                     raise
