@@ -177,7 +177,7 @@ class SyncScheduler:
         return None if first is None else max(first.old_at, self._next_turn())
 
     def _next_turn(self) -> Instant:
-        """Return the earliest time at which the next rate-limited sync session may start."""
+        """Return when the rate limit next allows a sync session for a root mismatch that may be temporary."""
         return max(self._turn, self._slots[0][0] if len(self._slots) >= self._config.sync_sessions else 0)
 
     def begun(self, peer: PeerId, now: Instant) -> None:

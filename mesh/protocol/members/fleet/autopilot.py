@@ -1,9 +1,9 @@
 """Keeps a fleet at `--expect` voters, and expires its dead workers. This service is active only with `--autopilot`.
 
 Every change is an ordinary proposal, so it requires a quorum. A voter approves a proposal only if its own
-`Observations` justify it. A voter that disagrees does not vote against the proposal, because it may agree a moment
-later. Instead, an undecided proposal expires after `DEADLINE_S`. The short deadline also prevents a dishonest
-proposer from collecting approvals from unrelated outages.
+`Observations` justify it. A voter that disagrees casts no vote, because it may agree a moment later. An undecided
+proposal expires after `DEADLINE_S`. The short deadline also prevents a dishonest proposer from collecting approvals
+from unrelated outages.
 
 Any voter may propose a change. To avoid duplicates, the voters take turns in the order of their swarm IDs.
 """

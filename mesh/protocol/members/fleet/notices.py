@@ -23,7 +23,7 @@ class SecretChanged(Struct, frozen=True):
 class HostsTried(Struct, frozen=True):
     """Reports an attempt to contact the bootstrap hosts.
 
-    `silent` lists the hosts at which no node was found, each with the reason.
+    `silent` maps each host at which no node was found to the reason.
     """
 
     silent: Mapping[str, str]

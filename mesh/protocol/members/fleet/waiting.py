@@ -22,8 +22,8 @@ class Wait(NamedTuple):
 def wait_of(contacts: Contacts, election: Election | None, silent: Mapping[str, str]) -> Wait:
     """Describe what a fleet node is waiting for before it can join or found a federation.
 
-    `election` is None if this machine cannot become the founder. `silent` lists the bootstrap hosts at which no node
-    was found, each with the reason (see `HostsTried`).
+    `election` is None if this machine cannot become the founder. `silent` maps each bootstrap host at which no node
+    was found to the reason (see `HostsTried`).
     """
     heard = contacts.heard()
     if answers := [one.said for one in heard.values() if isinstance(one.said, FleetAnswer)]:
