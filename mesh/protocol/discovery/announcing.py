@@ -60,9 +60,10 @@ _Label = Annotated[str, Meta(pattern="^[A-Za-z0-9._-]+$", max_length=64)]
 @operation("announce")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Announce(ServiceOperation):
-    """Announce the given worker types and load to the members for 60 s, instead of those of the pools.
+    """Override the capabilities that this node announces, for 60 seconds. By default, they come from its pools.
 
-    This is for an external runtime that runs alongside the node, such as a hive. It does not lend any agents.
+    This is for an external runtime that runs alongside the node, such as a hive. The announcement does not make any
+    agents available to borrow.
     """
 
     worker_types: Annotated[tuple[_Label, ...], Meta(max_length=64)]

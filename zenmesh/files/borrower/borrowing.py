@@ -200,8 +200,8 @@ class _Repository:
             names = some([f"{shown(path)} as {shown(other)}" for path, other in sorted(self._respelled)])
             yield Serious(
                 Code.OTHER_FILES,
-                f"sending {names}: the name on disk differs in case or Unicode form from the name in git, and a"
-                " branch would use the name on disk",
+                f"sending {names}, because the name on disk differs from the name in git (in case or Unicode form)."
+                " A branch created from the result will use the name on disk",
             )
 
 

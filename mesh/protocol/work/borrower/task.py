@@ -547,7 +547,7 @@ class Holder(Struct, frozen=True, array_like=True):
 
 
 class Effect(Struct, frozen=True, array_like=True, kw_only=True):
-    """A once-only effect that was granted; the body of an EFFECT record."""
+    """Records that a task was permitted to perform a once-only action. Stored as the body of an EFFECT record."""
 
     task_key: str
     key: str
