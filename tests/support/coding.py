@@ -6,17 +6,26 @@ import os
 import subprocess
 from collections.abc import Mapping
 from contextlib import suppress
+from copy import copy
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 import psutil
 
+from tests.support import forking
 from tests.support.processes import Home, Ran, patiently, zenmesh
 from tests.support.scripted_model import ScriptedModel
 from tests.support.trees import named
 
 KEY = "made-up-key-of-the-lender"
 TURN_S = 120.0
+
+_SKIP_TRIAL = """
+from frontends.cli.lending import lend_change
+assert lend_change.try_pool
+lend_change.try_pool = lambda *_: []
+"""
 
 
 def git(directory: Path, *arguments: str) -> str:
@@ -41,11 +50,23 @@ def key_file_of(home: Home) -> Path:
     return home.directory.with_name(f"{home.name}.key")
 
 
-def lend(home: Home, model: ScriptedModel, type_: str, *options: str, path: str = "") -> Ran:
-    """Run `zenmesh lend` with the scripted model, and wait for a free agent. Only the command gets `path` as PATH."""
+def without_trial(home: Home) -> Home:
+    """Return a copy of `home` whose `lend` command does not start the agent to test it, if its commands are forks."""
+    changed = copy(home)
+    if home.launch is forking.forked and forking.AVAILABLE:
+        changed.launch = partial(forking.forked, prelude=_SKIP_TRIAL)
+    return changed
+
+
+def lend(home: Home, model: ScriptedModel, type_: str, *options: str, path: str = "", trial: bool = False) -> Ran:
+    """Run `zenmesh lend` with the scripted model, and wait for a free agent. Only the command gets `path` as PATH.
+
+    Starting a preset's agent takes seconds, so the command's test run of it is skipped unless `trial` is set.
+    """
+    lender = without_trial(home) if "--preset" in options and not trial else home
     key_file_of(home).write_text(f"{KEY}\n")
     access = ["--key-file", str(key_file_of(home)), "--model-url", model.url]
-    ran = typed(home, "lend", type_, *access, "--count", "1", *options, path=path)  # the last count wins
+    ran = typed(lender, "lend", type_, *access, "--count", "1", *options, path=path)  # the last count wins
     wait_idle(home, type_)
     return ran
 
