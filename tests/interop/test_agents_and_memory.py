@@ -22,6 +22,7 @@ def swarms(tmp_path_factory):
         yield model, *federation.form("alice", "bob")
 
 
+@pytest.mark.soak  # test_conformance.py has each agent read and write the memory
 def test_memory_written_by_one_step_reaches_the_next_step_and_a_chat(swarms, tmp_path):
     model, alice, bob = swarms
     lend_preset(alice, model, "codex")

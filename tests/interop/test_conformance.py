@@ -23,7 +23,6 @@ from tests.interop.okapi import agent as okapi_agent
 from tests.interop.okapi import preset as okapi_preset
 from tests.support import npm
 from tests.support.agent_scripts import SCRIPTS, Script, chosen, repeat_result, use
-from tests.support.cases import in_soak
 from tests.support.coding import KEY, TURN_S, git, lend, repository, typed, wait_for_file, wait_idle
 from tests.support.earlier import Earlier
 from tests.support.processes import Federation
@@ -299,8 +298,6 @@ def is_interrupted(talk):
 
 CHAPTERS = (plans_alone, talks_and_works, is_cancelled, is_interrupted)
 UNINTERRUPTED = CHAPTERS[:-1]
-# CI interrupts one agent that `rewinds`, and one that does not. Other files have Codex plan, ask and use the memory.
-FURTHER = ("codex", "opencode")
 
 
 def conform(nodes, model, directory, name, script, path, chapters=CHAPTERS):
@@ -309,7 +306,7 @@ def conform(nodes, model, directory, name, script, path, chapters=CHAPTERS):
     options = ["--model", script.models[0], "--model", script.models[1]]
     if PRESETS[name].takes_window:
         options += ["--context-window", WINDOW]
-    lend(alice, model, name, "--preset", name, "--to", "bob", *options, path=path)
+    lend(alice, model, name, "--preset", name, "--to", "bob", *options, path=path, trial=True)
     bob.wait_offered(name)
     talk = Conversation(nodes, model, directory, name, script)
     typed(carol, "lend", "api-dev", "--to", "bob", "--works-on", talk.api, "--count", "1", "--", "sh")
@@ -349,14 +346,9 @@ def nodes(shared_nodes):
     alice.cli("drain", "--undo")
 
 
-@pytest.mark.parametrize("name", [*(name for name in PRESETS if name not in FURTHER), *in_soak(*FURTHER)])
+@pytest.mark.parametrize("name", PRESETS)
 def test_preset_behaves_as_documented(nodes, model, tmp_path, name):
     conform(nodes, model, tmp_path, name, SCRIPTS[name], npm.coding_agents())
-
-
-def test_opencode_behaves_as_documented_in_an_uninterrupted_conversation(nodes, model, tmp_path):
-    """No other agent leaves plan mode by a name, or gets only the path of a PDF."""
-    conform(nodes, model, tmp_path, "opencode", SCRIPTS["opencode"], npm.coding_agents(), UNINTERRUPTED)
 
 
 def test_one_file_adds_a_preset_that_gets_only_what_it_declares(model, tmp_path, monkeypatch):

@@ -11,7 +11,7 @@ from bootstrap.system.agents import installation_of
 from frontends.cli.lending.model_trial import try_agent
 from tests.support import npm
 from tests.support.cases import in_soak
-from tests.support.coding import KEY, lend, submit, typed, wait_idle
+from tests.support.coding import KEY, lend, submit, typed, wait_idle, without_trial
 from tests.support.processes import Federation
 from tests.support.scripted_model import Raw, Say, ScriptedModel, Shell
 from zenmesh.presets import PRESETS
@@ -46,8 +46,7 @@ def coder(nodes, model, request):
     "coder",
     [
         "claude --model qwen3-coder --context-window 65536",
-        "codex",
-        *in_soak("claude", "gemini", "opencode --model gpt-5.5"),
+        *in_soak("claude", "codex", "gemini", "opencode --model gpt-5.5"),
     ],
     indirect=True,
 )
@@ -87,7 +86,7 @@ def test_answer_truncated_by_the_model_is_not_reported_as_done(nodes, model, cod
 def test_conversation_continues_under_another_account_or_model(nodes, model, coder, change):
     alice, bob = nodes
     first = submit(bob, model.prompt("Look.", Shell("expr 4000 + 242"), Say("Seen.")), "--type", coder, "--wait")
-    typed(alice, "lend", coder, *change)
+    typed(without_trial(alice), "lend", coder, *change)
     wait_idle(alice, coder)
     prompt = model.prompt("Again.", Shell("true"), lambda asked: Say(asked.results[0]))
     second = submit(bob, prompt, "--continue", first["id"], "--wait")
@@ -102,7 +101,7 @@ def test_lender_is_warned_about_model_errors_until_the_model_recovers(nodes, mod
     task = submit(bob, "Hello.", "--type", coder)
     alice.wait_until(lambda status: "4711 is on hold" in str(status["warnings"]), "a warning")
     assert "4711" not in str(bob.call("task/show", {"task": task["id"]}))
-    assert "the model responded" in typed(alice, "lend", coder, "--try", "--count", "2").out
+    assert "the model responded" in typed(without_trial(alice), "lend", coder, "--try", "--count", "2").out
     assert typed(bob, "task", "wait", task["id"]).out == "ok\n"
     assert "4711" not in typed(alice, "status").out
 
