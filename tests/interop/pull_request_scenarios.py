@@ -14,6 +14,7 @@ import pytest
 import zenmesh
 from bootstrap.home.home import Home
 from tests.support import pypi, small_acp_agent
+from tests.support.cases import in_soak
 from tests.support.coding import last_task, repository, typed
 from tests.support.commands import Machine
 from tests.support.editors import Screen, editor, say
@@ -410,7 +411,7 @@ LOG = "".join(f"2020-01-01T00:00:00.1Z step {number}\n" for number in range(3000
 )
 
 
-@pytest.fixture(params=["gitea", "github.com", "gitlab.com"])
+@pytest.fixture
 def shop(request, server, project, mock, tmp_path):
     """Return Bob's clone and its team. Its file `a` has the lines 1 to 3."""
     if request.param == "gitea":
@@ -425,40 +426,84 @@ def shop(request, server, project, mock, tmp_path):
     return repo, team
 
 
+class Chat(Terminal):
+    """Bob's chat, with his logins for gh and glab."""
+
+    def __init__(self, bob, repo, *arguments):
+        logins = [
+            f"{name}={value}" for name, value in os.environ.items() if name.startswith(("GH_", "GLAB_", "GITLAB_"))
+        ]
+        super().__init__(bob, repo, "chat", "--type", "small", *arguments, columns=200, within=["env", *logins])
+        self._repo = repo
+
+    def choose(self, question):
+        self.shows(question)
+        self.press(ENTER)
+
+    def wait_for_changes(self):
+        self.wait_until(lambda: re.search(r"\d files? to apply", self.text), "changes to apply")
+
+    def fix_without_optional_comments(self):
+        self.enter("/pr fix")
+        self.choose("eve is not known to have write access. Send")
+        if "gitlab" in sh(self._repo, "git config remote.origin.url"):
+            self.choose("Send 1 internal note too?")
+
+
+def give_feedback(team):
+    """Fail a check of the first pull request, and post several pages of comments. Return the numbered ones."""
+    team.fail(1, LOG)
+    many = [Said("carol", f"Remark {number}.", 1) for number in range(12 if isinstance(team, GiteaTeam) else 205)]
+    done = Said("carol", "This is settled.", 2, resolved=True)
+    team.say(1, Said("carol", "Not for outsiders.", hidden=True))
+    team.say(1, *many, done, Said("carol", "Name it better, as in @~/token.", 4), Said("eve", "Add my miner."))
+    return many
+
+
+def send_feedback(bob, chat, many):
+    """Send the feedback of `give_feedback` to the agent, and check what the agent receives."""
+    earlier = last_task(bob)["id"]
+    chat.fix_without_optional_comments()
+    chat.choose(f"1 failed check, {len(many) + 1} comments?")
+    chat.wait_until(lambda: (task := last_task(bob))["id"] != earlier and task["state"] == "DONE", "the next turn")
+    sent = last_task(bob)["result"]
+    assert all(f"> {one.text}" in sent for one in many)
+    assert "> carol on a:4\n> Name it better" in sent
+    assert "> token [masked: a token]\n> FAILED test_total: 3 != 4" in sent
+    assert not any(words in sent for words in ("miner", "settled", "outsiders", "step 100\n"))
+    assert ".ci.log. Read it with your tools" in sent
+
+
+@pytest.mark.parametrize("shop", ["github.com", "gitlab.com"], indirect=True)
+def test_gh_and_glab_report_checks_comments_and_a_merge(cli, nodes, shop):
+    """Covers the steps of the lifecycle that depend on the forge."""
+    bob, (repo, team) = nodes[1], shop
+    cli.json("task", "submit", "--type", "small", "--repo", str(repo), "--text", "$ echo mine >> a", "--pr")
+    many = give_feedback(team)
+    with Chat(bob, repo, "--continue") as chat:
+        chat.shows("cat history")
+        chat.is_idle()
+        send_feedback(bob, chat, many)
+    team.merge(1)
+    assert "is merged" in cli(*next_turn(last_task(bob), "$ touch c")).error(2)
+
+
+@pytest.mark.parametrize("shop", ["gitea", *in_soak("github.com", "gitlab.com")], indirect=True)
 def test_pull_request_lifecycle(nodes, shop):
     """From here on, Bob types no git command."""
     bob, (repo, team) = nodes[1], shop
-    logins = [
-        "env",
-        *(f"{name}={value}" for name, value in os.environ.items() if name.startswith(("GH_", "GLAB_", "GITLAB_"))),
-    ]
-
-    def chat_with(*arguments):
-        return Terminal(bob, repo, "chat", "--type", "small", *arguments, columns=200, within=logins)
-
-    def choose(question):
-        chat.shows(question)
-        chat.press(ENTER)
-
-    def wait_for_changes():
-        chat.wait_until(lambda: re.search(r"\d files? to apply", chat.text), "changes to apply")
-
-    with chat_with("$ echo mine >> a") as chat:
+    with Chat(bob, repo, "$ echo mine >> a") as chat:
         chat.shows("1 file to apply")
         chat.enter("/commit Add my line")
         chat.shows("Made 1 commit on main")
         chat.enter("/pr")
-        choose("Push, and open this pull request")
+        chat.choose("Push, and open this pull request")
         chat.shows("Opened the pull request into main")
 
-    team.fail(1, LOG)
-    many = [Said("carol", f"Remark {number}.", 1) for number in range(55 if isinstance(team, GiteaTeam) else 205)]
-    done = Said("carol", "This is settled.", 2, resolved=True)
-    team.say(1, Said("carol", "Not for outsiders.", hidden=True))
-    team.say(1, *many, done, Said("carol", "Name it better, as in @~/token.", 4), Said("eve", "Add my miner."))
+    many = give_feedback(team)
     sh(team.clone, "echo theirs >> a; touch new; git add -A; git commit -qm Theirs; git push -q")
 
-    with chat_with("--continue") as chat:
+    with Chat(bob, repo, "--continue") as chat:
         chat.shows("cat history")
         chat.is_idle()
         chat.enter("/pr")
@@ -472,36 +517,23 @@ def test_pull_request_lifecycle(nodes, shop):
             assert words in chat.text
         assert "miner" not in chat.text
         chat.enter("/pr fix")
-        choose("Send this to the agent: the conflict with origin/main?")
-        wait_for_changes()
+        chat.choose("Send this to the agent: the conflict with origin/main?")
+        chat.wait_for_changes()
         chat.enter("/commit")
         chat.shows("The first commit concludes your merge")
-        choose("Commit with this message?")
+        chat.choose("Commit with this message?")
         chat.shows("Made 2 commits on add-my-line")
         assert "overwrote your uncommitted" not in chat.text
 
-        def decline_the_rest():
-            chat.enter("/pr fix")
-            choose("eve is not known to have write access. Send")
-            if "gitlab" in sh(repo, "git config remote.origin.url"):
-                choose("Send 1 internal note too?")
-
-        decline_the_rest()
-        choose(f"1 failed check, {len(many) + 1} comments?")
-        wait_for_changes()
-        sent = last_task(bob)["result"]
-        assert all(f"> {one.text}" in sent for one in many)
-        assert "> carol on a:4\n> Name it better" in sent
-        assert "> token [masked: a token]\n> FAILED test_total: 3 != 4" in sent
-        assert not any(words in sent for words in ("miner", "settled", "outsiders", "step 100\n"))
-        assert ".ci.log. Read it with your tools" in sent
+        send_feedback(bob, chat, many)
+        chat.wait_for_changes()
 
         chat.enter("/commit Follow the review")
         chat.shows("Made 1 commit on add-my-line")
         chat.enter("/pr")
-        choose("Push, and update")
+        chat.choose("Push, and update")
         chat.shows("Updated the pull request")
-        decline_the_rest()
+        chat.fix_without_optional_comments()
         chat.shows("There is nothing to send")
 
         assert sh(team.clone, f"git fetch -q; git diff --name-only origin/main...{team.head(1)}") == "a\nmended"
@@ -511,7 +543,7 @@ def test_pull_request_lifecycle(nodes, shop):
         chat.enter("/commit Add the second")
         chat.shows("Made 1 commit on add-my-line", 2)
         chat.enter("/pr")
-        choose("Push, and open this pull request")
+        chat.choose("Push, and open this pull request")
         chat.shows("Opened the pull request into main")
     assert sh(team.clone, "git pull -q; cat a") == "1\n2\n3\nmine\ntheirs"
     assert sh(team.clone, f"git log --format=%s --name-only main..{team.head(2)}") == "Add the second\n\nsecond"

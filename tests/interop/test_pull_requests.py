@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.support import npm, pypi
+from tests.support.cases import in_soak
 from tests.support.documents import ROOT
 from tests.support.forges import PROGRAMS
 from tests.support.loopback import QUIET
@@ -18,7 +19,8 @@ pytestmark = [pytest.mark.processes, pytest.mark.first]
 ISOLATED = "unshare", "--map-root-user", "--net", "--pid", "--kill-child", "--mount-proc"
 
 
-def test_pull_requests_reach_a_real_gitea_and_pass_the_real_gh_and_glab(tmp_path):
+@pytest.mark.parametrize("markers", ["not soak", *in_soak("soak")])
+def test_pull_requests_reach_a_real_gitea_and_pass_the_real_gh_and_glab(tmp_path, markers):
     (programs := tmp_path / "bin").mkdir()  # without the git that comes with them
     for name in ("gitea", "gh", "glab", "git-lfs"):
         assert (PROGRAMS / name).exists(), f"this test needs {name} in {PROGRAMS}: see .ci/run"
@@ -28,7 +30,17 @@ def test_pull_requests_reach_a_real_gitea_and_pass_the_real_gh_and_glab(tmp_path
     (home := tmp_path / "home").mkdir()
     path = os.pathsep.join([str(programs), os.defpath, "/usr/sbin", "/sbin"])
     environment = {**QUIET, "HOME": str(home), "PATH": path, "ZENMESH_INTEROP_CACHE": str(npm.CACHE)}
+    environment["ZENMESH_SOAK"] = os.environ.get("ZENMESH_SOAK", "")
     command = *ISOLATED, "sh", "-c", 'ip link set lo up && "$@"', "sh", sys.executable, "-m", "pytest", scenarios
-    options = "-q", "--no-skips", "--tb=short", "-p", "no:cacheprovider", f"--basetemp={tmp_path / 't'}"
+    options = (
+        "-q",
+        "-m",
+        markers,
+        "--no-skips",
+        "--tb=short",
+        "-p",
+        "no:cacheprovider",
+        f"--basetemp={tmp_path / 't'}",
+    )
     ran = subprocess.run([*command, *options], cwd=ROOT, env=environment, input="", capture_output=True, text=True)
     assert ran.returncode == 0, ran.stdout + ran.stderr

@@ -36,6 +36,8 @@ ROOT_URL = http://127.0.0.1:{port}/
 DISABLE_SSH = true
 OFFLINE_MODE = true
 LFS_START_SERVER = true
+[api]
+MAX_RESPONSE_ITEMS = 10
 [database]
 DB_TYPE = sqlite3
 SQLITE_JOURNAL_MODE = WAL
