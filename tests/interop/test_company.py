@@ -23,7 +23,7 @@ def test_a_lender_behind_a_proxy_gets_from_lend_to_a_passing_check(tmp_path):
     pypi.litellm()  # while there is a network
     npm.coding_agents()
     (programs := tmp_path / "bin").mkdir()
-    (programs / "uv").symlink_to(pypi.installed("uv", "uv==0.12.21").with_name("uv"))
+    (programs / "uv").symlink_to(pypi.uv())
     (home := tmp_path / "home").mkdir()
     agents = npm.CACHE / "coding-agents/node_modules/.bin"
     path = os.pathsep.join(map(str, [programs, agents, npm.node_directory(), os.defpath, "/usr/sbin", "/sbin"]))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import subprocess
 import sysconfig
 from pathlib import Path
 
@@ -16,10 +17,13 @@ from tests.support.processes import Federation
 pytestmark = pytest.mark.processes
 
 EXAMPLE = ROOT / "examples" / "langgraph"
+# The import caches the libraries' bytecode. A sandbox cannot write that cache, so each agent would recompile them.
+COMPILE = "import langgraph.checkpoint.sqlite, langgraph.graph, langgraph.runtime"
 
 
 def test_graph_resumes_at_another_swarm_without_repeating_finished_nodes(tmp_path: Path) -> None:
     python = pypi.installed("langgraph", *(EXAMPLE / "requirements.txt").read_text().split())
+    subprocess.run([python, "-c", COMPILE], check=True)
     options = ["--to", "bob", "--mode", "lines", "--read", sysconfig.get_path("purelib")]  # see `pypi.installed`
     names = [f"part{number:02}.py" for number in range(20)]
     (source := tmp_path / "src").mkdir()

@@ -52,7 +52,7 @@ def index():
 
 @pytest.fixture(scope="module")
 def options(index):
-    tools = (PYTHON, pypi.installed("uv", "uv==0.12.21").with_name("uv"), npm.node_directory() / "node")
+    tools = (PYTHON, pypi.uv(), npm.node_directory() / "node")
     tools += (shutil.which("yarn", path=npm.install("yarn", "@yarnpkg/cli-dist@4.19.0")),)
     indexes = ("--index", f"pypi={index.pypi}", "--index", f"npm={index.npm}")
     return ("--to", "bob", *indexes, *(word for tool in tools for word in ("--tool", str(tool))))

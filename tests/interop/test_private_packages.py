@@ -73,7 +73,7 @@ def token_file(tmp_path_factory):
 
 @pytest.fixture(scope="module")
 def options(swarms, index, token_file):
-    uv = pypi.installed("uv", "uv==0.12.21").with_name("uv")
+    uv = pypi.uv()
     words = ["--to", "bob", "--read", str(token_file.parent)]
     for tool in (Path(sys.base_prefix, "bin", "python3"), uv, npm.node_directory() / "node"):
         words += "--tool", str(tool)

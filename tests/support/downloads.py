@@ -11,6 +11,7 @@ if __name__ == "__main__":
     npm.coding_agents()
     for program in claude_flow.PROGRAMS:
         claude_flow.install(program)
+    pypi.uv()
     pypi.ray()
     pypi.pre_commit()
     pypi.litellm()

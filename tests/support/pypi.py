@@ -45,6 +45,11 @@ def pre_commit() -> Path:
     return installed("pre-commit", "pre-commit==4.3.0")
 
 
+def uv() -> Path:
+    """Return the path of the program `uv`."""
+    return installed("uv", "uv==0.12.21").with_name("uv")
+
+
 def ray() -> Path:
     """Return a Python with Ray. Run it with `loopback_only`: Ray contacts a public address to learn its own."""
     return installed("ray", "ray==2.61.0")
