@@ -1,19 +1,17 @@
 """A borrower's queen is killed in the middle of a plan, also beside backups and lenders of an earlier version."""
 
-import threading
-
 import pytest
 
-from tests.support import npm
 from tests.support.cases import in_soak
-from tests.support.coding import KEY, TURN_S, git, lend, repository, submit, typed
+from tests.support.coding import KEY, TURN_S, git, lend, repository, submit, typed, wait_for_file
 from tests.support.earlier import BEFORE_LAUNCHER, BEFORE_ONE_TREE
 from tests.support.processes import QUICK, Federation
-from tests.support.scripted_model import Say, ScriptedModel, Shell
+from tests.support.scripted_model import ScriptedModel
 
 pytestmark = pytest.mark.processes
 
-STEPS = ("first", "second", "third")
+HOLD = "touch held; until test -e go; do sleep 0.1; done; rm held go"
+STEPS = {"first": "echo first >> log", "second": f"echo second >> log; {HOLD}", "third": "echo third >> log"}
 
 
 def backup_of(federation, queen, name, launch=QUICK):
@@ -42,28 +40,19 @@ def test_backup_finishes_the_plan_of_its_queen(tmp_path):
     plan.write_text(
         "max_usd = 50\n"
         + "".join(
-            f'[steps.{name}]\ntype = "coder"\nrepo = "repo"\nneeds = {list(STEPS[:at])}\ntext = "Note {name}."\n'
+            f'[steps.{name}]\ntype = "coder"\nrepo = "repo"\nneeds = {list(STEPS)[:at]}\ntext = "{STEPS[name]}"\n'
             for at, name in enumerate(STEPS)
         )
     )
-    halfway, go = threading.Event(), threading.Event()
-
-    def later(request):
-        halfway.set()
-        assert go.wait(3 * TURN_S)
-        return Say("Done.")
-
     with ScriptedModel(KEY) as model, Federation(tmp_path) as federation:
-        for name in STEPS:
-            model.on(f"Note {name}.", Shell(f"echo {name} >> log"), later if name == "second" else Say("Done."))
         alice, bob, _ = federation.govern("alice", "bob", "carol", default="approve")
         spare = backup_of(federation, bob, "spare")
-        lend(alice, model, "coder", "--preset", "claude", "--to", "bob", path=str(npm.coding_agents()))
+        lend(alice, model, "coder", "--to", "bob", "--model-api", "anthropic", "--", "sh")
         bob.wait_offered("coder")
         typed(bob, "plan", "run", plan)
-        assert halfway.wait(2 * TURN_S)
+        held = wait_for_file(alice, "held")
         take_over(bob, spare)
-        go.set()
+        held.with_name("go").touch()
 
         ended = typed(spare, "plan", "run", plan, "--wait", "--json").json
         assert [step["state"] for step in ended["steps"]] == ["DONE"] * 3
