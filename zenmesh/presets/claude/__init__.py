@@ -50,7 +50,7 @@ PRESET = Preset(
     title="Claude Code",
     command=("claude-agent-acp",),
     package="@agentclientprotocol/claude-agent-acp",
-    version="0.101.0",
+    version="0.117.1",
     node=22,
     environment={
         "CLAUDE_CODE_DISABLE_NONESSENTIAL_TRAFFIC": "1",
