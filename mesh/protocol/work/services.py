@@ -173,7 +173,7 @@ def borrower_services(
     }
     calls = Calls(context, direct, store, submission, operations, deadlocks, memory, offers.why_blocked, of_projects)
     status = WorkStatus(context, lending, offers, reservations, projects), known
-    talks = ConversationList(store, answers), Rewinding(context, store, tasks, answers)
+    talks = ConversationList(store, answers, sent.is_unread), Rewinding(context, store, tasks, answers)
     checks = Checks(context, store, tasks)
     best_of = BestOf(context, store, offers, tasks, answers, checks)
     dependencies = Dependencies(context, store, tasks, checks)

@@ -127,15 +127,10 @@ class SentRequests(Service):
         self._send_cancellations(link.peer, CANCEL_AGAIN, now, out)
 
     def followed_by(self, key: str, out: Outbox) -> tuple[Proposed, ...]:
-        """Return the change requests with this key that are accepted or awaiting review. Raises StoreError.
-
-        Requests awaiting review are included because the project's owner may already have accepted a change, and this
-        node may not know yet.
-        """
+        """Return the change requests with this key that are accepted or awaiting review. Raises StoreError."""
         self._adopt(out)
         turns = (turn for one in self._requests.values() if one.key == key for turn in self.turns(one.id))
-        states = ReviewState.ACCEPTED, ReviewState.WAITING
-        usable = (turn for turn in turns if turn.review and turn.review.state in states)
+        usable = filter(_may_be_accepted, turns)
         proposed = dict.fromkeys(Proposed(turn.swarms[0], turn.change.request_id) for turn in usable)
         return tuple(proposed)[-MAX_FOLLOWS:]
 
@@ -147,7 +142,8 @@ class SentRequests(Service):
         """
         last = earlier[-1]
         task.first_turn, task.builds_on = last.first_turn, last.builds_on
-        reviewed = _reviewed([turn for turn in earlier if turn.change.request_id == last.change.request_id])
+        turns = [turn for turn in earlier if turn.change.request_id == last.change.request_id]
+        reviewed = _reviewed(turns)
         if reviewed is None or reviewed.review is None:
             return
         state = reviewed.review.state
@@ -155,7 +151,7 @@ class SentRequests(Service):
         is_withdrawn = self.is_withdrawn(reviewed) and last.state is not TaskState.CANCELLED
         if is_withdrawn or state in (ReviewState.ACCEPTED, ReviewState.REJECTED):
             task.first_turn = task.id
-            if state in (ReviewState.ACCEPTED, ReviewState.WAITING):  # an acceptance may cross the withdrawal
+            if any(map(_may_be_accepted, turns)):  # even if a later amendment was rejected
                 task.change.build_on([reviewed])
 
     # cancellation
@@ -226,6 +222,10 @@ class SentRequests(Service):
             self._context.timers.set(("cancel requests", owner), now + pause, again)
 
     # the inbox
+
+    def is_unread(self, id_: str) -> bool:
+        """Return True if the change request is open, or its outcome has not left the inbox."""
+        return id_ in self._requests and not self._requests[id_].used
 
     def _on_requested(self, notice: ChangeRequested, now: Instant, out: Outbox) -> None:
         """Record a change request and add it to the user's inbox.
@@ -426,6 +426,11 @@ def _why_closed(row: results.ChangeRequest) -> str:
         "rejected": f"cannot be cancelled: {row['owner']} has already rejected it",
         "unchanged": "has already ended without a change",
     }.get(row["state"], f"has already ended: {row['state']}")
+
+
+def _may_be_accepted(turn: Task) -> bool:
+    """Return True if the turn's change is accepted, or if an acceptance may not have reached this node yet."""
+    return turn.review is not None and turn.review.state in (ReviewState.ACCEPTED, ReviewState.WAITING)
 
 
 def _reviewed(turns: list[Task]) -> Task | None:

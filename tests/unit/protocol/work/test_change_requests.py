@@ -313,6 +313,23 @@ def test_message_after_a_final_state_starts_a_new_request(state, how):
 
 
 @pytest.mark.long
+@pytest.mark.parametrize("dismissed", [0, 1])
+def test_dismissing_a_request_keeps_the_other_decisions_of_its_conversation(dismissed):
+    scene = Scene()
+    sim, ids = scene.sim, [scene.id]
+    sim.world.crash(sim["alpha"])
+    scene.decide(RejectReview)
+    sim.world.crash(sim["beta"])
+    scene.reconnect()
+    scene.id = ask(sim, "alpha", TaskSay(task=scene.id, text="And tax."))["id"]
+    ids.append(scene.id)
+    scene.reconnect("beta")
+    scene.decide(RejectReview)
+    ask(sim, "alpha", DismissConversation(conversation=ids.pop(dismissed)))
+    assert [row["id"] for row in ask(sim, "alpha", ListSentRequests())["requests"]] == ids
+
+
+@pytest.mark.long
 def test_later_request_is_amended_revised_and_deleted_like_the_first():
     scene = Scene(conversation_usd=1)
     sim, first, accepted = scene.sim, scene.id, [scene.decide(AcceptReview)["id"]]
@@ -351,6 +368,11 @@ def test_amendment_of_an_accepted_request_builds_on_its_branch(monkeypatch):
     scene.decide(RejectReview)
     assert scene.agreed("state", "branch") == ("rejected", "currency")
     assert all("currency" in row["reason"] for row in (scene.sent(), scene.received()))
+    monkeypatch.undo()
+    restart(scene.sim)
+    ask(scene.sim, "alpha", TaskSay(task=scene.id, text="And a total."))
+    scene.wait(10)
+    assert [one.review for one in scene.agents.runs[-1].order.builds_on] == [review]
 
 
 @pytest.mark.long

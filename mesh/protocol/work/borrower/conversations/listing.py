@@ -5,7 +5,7 @@ A conversation has no record of its own. It consists of the tasks that share a `
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import islice
 from typing import Annotated, cast
@@ -75,9 +75,10 @@ class DismissConversation(ServiceOperation):
 class ConversationList(Service):
     """Lists, shows and dismisses conversations. Showing a result does not mark it as fetched."""
 
-    def __init__(self, store: TaskStore, answers: Answers) -> None:
+    def __init__(self, store: TaskStore, answers: Answers, is_unread: Callable[[str], bool]) -> None:
         self._store = store
         self._answers = answers
+        self._is_unread = is_unread
 
     def commands(self) -> Mapping[type, OnCommand]:
         return {
@@ -127,11 +128,16 @@ class ConversationList(Service):
 
     def _dismiss(self, request_id: int, operation: DismissConversation, now: Instant, out: Outbox) -> None:
         *earlier, last = turns = self._turns_with(operation.conversation)
-        closed = {turn.change.request_id for turn in earlier if turn.change.is_request} - {last.change.request_id}
-        if not (last.ended or any(id_.startswith(operation.conversation) for id_ in closed)):
+        requests = sorted({turn.change.request_id for turn in turns if turn.change.is_request})
+        # The first request's ID is also the conversation ID. It selects the request while that is unread.
+        named = [id_ for id_ in requests if id_.startswith(operation.conversation) and self._is_unread(id_)]
+        if named and last.change.request_id not in named:
+            out.notify(OutcomesUsed(tuple(named)))
+        elif not last.ended:
             raise Refused(FailureKind.REJECTED, f"cannot dismiss task {last.id[:8]}: it has not ended")
-        out.notify(OutcomesUsed((*sorted(closed), last.id, *(id_ for turn in turns for id_ in turn.requests))))
-        if last.ended:
+        else:
+            sent = (id_ for turn in turns for id_ in turn.requests)
+            out.notify(OutcomesUsed((*(named or requests), last.id, *sent)))
             last = self._answers.whole(last)
             last.dismissed = True
             self._store.save(last, now)
