@@ -60,7 +60,9 @@ def test_a_message_is_an_arrow_from_departure_to_arrival() -> None:
 
 
 def test_a_lost_message_ends_where_it_was_lost() -> None:
-    data = data_of((10, "s1", Kind.SENT, 1, "s3", "SYNC", "PING", 30), (11, "s1", Kind.LOST, 1, "its lane was full"))
+    data = data_of(
+        (10, "s1", Kind.SENT, 1, "s3", "SYNC", "PING", 30), (11, "s1", Kind.LOST, 1, "the channel's queue was full")
+    )
     assert data["arrows"] == [[10, 11, 0, 2, Fate.LOST, 0, 1]]
 
 

@@ -67,7 +67,7 @@ def test_slow_link_disturbs_only_the_tasks_that_use_it(towards: str, tasks: dict
 def test_returned_reconnected_and_moved_attempts_are_not_retries() -> None:
     lines = [
         task(0, CRASHED, "RUNNING", swarm="north", attempt=1),
-        task(1, CRASHED, "QUEUED", why="returned without being started"),
+        task(1, CRASHED, "QUEUED", why="returned to the queue without being started"),
         task(2, CRASHED, "RUNNING", swarm="east", attempt=1),
         task(3, CRASHED, "QUEUED", why="the lender is unreachable"),
         task(4, CRASHED, "RUNNING", swarm="east", why="the lender reconnected"),
