@@ -117,7 +117,7 @@ class Run:
 
     @property
     def returns_changes(self) -> bool:
-        """Whether the run returns its changes to the `task` directory, rather than the files in `out`."""
+        """Whether the run's result is the changes made in the `task` directory, rather than the files in `out`."""
         return self.order.repo or self._context.pool.mode is not Mode.LINES
 
     @property

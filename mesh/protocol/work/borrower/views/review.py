@@ -180,8 +180,8 @@ class Change:
 def judged_turn(turns: Sequence[RecordT]) -> RecordT:
     """Return the turn that determines the overall outcome of a sequence of turns.
 
-    By default, return the last turn. If that turn succeeded and has no successor, prefer the most recent turn that
-    has a review.
+    This is normally the last of `turns`. If that turn was successful and no follow-up has been submitted, it is the
+    most recent turn that has a review, if there is one.
     """
     last = turns[-1]
     if last.state is not TaskState.DONE or last.next_turn:
