@@ -4,31 +4,28 @@ from __future__ import annotations
 
 import re
 import sys
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import dataclass, replace
 from itertools import islice
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Literal, TypedDict
 
 import typer
 
-from frontends.cli.asking import Result, node_of, print_json, warn
+from frontends.cli.asking import node_of, print_json, warn
 from frontends.cli.console import say
 from frontends.cli.options import CredentialsOption, JsonOption, NodeOption
 from frontends.cli.work import pull_requests as pulls
 from frontends.cli.work import task_options as shared
-from frontends.cli.work.task_branches import branch_row
+from frontends.cli.work.fix_publisher import CommittingPublisher
 from frontends.cli.work.user_settings import NoSettingsOption
 from frontends.text.controls import replace_control_chars
-from zenmesh import Client, OperationFailed, Task, TaskOptions, UsageError, ZenmeshError
-from zenmesh.client.target import StrPath
+from zenmesh import Client, OperationFailed, TaskOptions, UsageError, ZenmeshError
 from zenmesh.codes import Coded
 
 if TYPE_CHECKING:
     from zenmesh import Conversation
     from zenmesh.conversation.opening import ConversationOptions
-    from zenmesh.conversation.pulls.destination import Destination
     from zenmesh.conversation.pulls.fixing import Feedback
     from zenmesh.conversation.pulls.status import PullRequestStatus
 
@@ -195,46 +192,8 @@ def fix(
         warn(text)
     turn = fixes.prepare(conversation, chosen, warn, commits=pr).send(conversation)
     if publisher:
-        publisher = _CommittingPublisher(publisher.options, publisher.allowed, conversation)
+        publisher = CommittingPublisher(publisher.options, publisher.allowed, conversation)
     return deliver(turn, apply=apply, publisher=publisher, as_json=as_json)
-
-
-@dataclass(frozen=True, slots=True)
-class _CommittingPublisher(pulls.Publisher):
-    """Commits on the checked-out branch and pushes it, like `/commit --no-hooks` followed by `/pr`."""
-
-    conversation: Conversation
-
-    def task(
-        self, task: Task, repo: StrPath | None, source: str | None = None, include: Sequence[str] = ()
-    ) -> Result:
-        from zenmesh.conversation.drafts import Drafts
-        from zenmesh.conversation.feedback import commit_fix
-        from zenmesh.conversation.pulls.own_branch import OwnBranch
-
-        with pulls.explained(f"/pr in `zenmesh chat --resume {task.id[:8]}`"):
-            branch = commit_fix(self.conversation, warn, prompts=self.options.prompts)
-            pull = OwnBranch(task, Drafts(task), self.options).pull
-            (saved,) = self._publish([pull])
-        commits = pull.commits()[-len(branch.commits) :] if branch.commits else []  # a rebase changes their IDs
-        return {"branch": branch_row(replace(branch, commits=commits)), "pull_request": saved}
-
-
-def publisher_for(node: Client, turn: Task, to: Destination, publisher: pulls.Publisher) -> pulls.Publisher:
-    """Return the publisher with which `task wait --pr` pushes `turn` to the destination `to`.
-
-    A fix is committed on the pull request's branch while that is checked out, as `pr fix --pr` would have done.
-    """
-    from zenmesh import Conversation
-    from zenmesh.conversation.pulls.notes import PullRequestRecord
-    from zenmesh.files.git import git
-
-    is_fix = to.open is not None and PullRequestRecord.read(to.open.url).fix_turn == turn.id
-    if is_fix and git.branch_of(to.top) == to.local_branch:
-        conversation = Conversation(node, turn.id)
-        if conversation.task is not None and conversation.task.id == turn.id:  # later turns would be committed too
-            return _CommittingPublisher(publisher.options, publisher.allowed, conversation)
-    return publisher
 
 
 def _check_push(status: PullRequestStatus, publisher: pulls.Publisher | None) -> None:

@@ -222,7 +222,7 @@ def wait(
         if (apply or out is not None) and not found.info.get("want_files", True):
             raise UsageError("this task was not set up to return files: submit it with --files or --repo")
         if publisher:
-            from frontends.cli.work.pull_feedback import publisher_for
+            from frontends.cli.work.fix_publisher import publisher_for
 
             to = publisher.check_task(found, None)
             delivery = replace(delivery, publisher=publisher_for(node, found, to, publisher))
