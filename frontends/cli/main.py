@@ -205,7 +205,7 @@ GROUPS = {
     "ticket": "List or revoke your unused tickets.",
     "backup": "Manage the backup nodes that take over if this one fails.",
     "service": "Run the node as a background service.",
-    "takeover": "Take over an older federation whose creator is permanently gone.",
+    "takeover": "Take over an older federation whose creator is gone.",
     "memory": "Read and write the federation's shared memory.",
     "home": "Export or restore this node's data directory.",
     "chaos": (

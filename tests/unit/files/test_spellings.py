@@ -51,7 +51,7 @@ def listing(directory: Path) -> list[str]:
 def test_tracked_file_is_sent_under_its_name_on_disk(loan):
     sh(loan.directory, "git config core.ignoreCase true; mv lib Lib; mv app.py App.py; touch Lib/new.py")
     assert loan.turn("ls App.py Lib/*; echo more >> Lib/util.py").split() == ["App.py", "Lib/new.py", "Lib/util.py"]
-    assert (loan.told[0].code, mentions(loan.told[0], "app.py as App.py,", "lib as Lib:")) == ("other_files", True)
+    assert (loan.told[0].code, mentions(loan.told[0], "app.py as App.py,", "lib as Lib,")) == ("other_files", True)
     assert loan.apply() == [files.Change("Lib/util.py", "modified")]
 
 
