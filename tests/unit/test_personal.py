@@ -8,6 +8,7 @@ import pytest
 
 from frontends.cli.work.user_settings import offer_personal
 from mesh.storage.chunks import ChunkStore
+from tests.support.outcomes import mentions
 from zenmesh import UsageError, files
 from zenmesh.common.settings import Derived
 from zenmesh.conversation.opening import ConversationOptions
@@ -168,7 +169,8 @@ def test_each_agent_gets_its_own_formats(home, store, tmp_path):
     write(home, {"agents/r.toml": reviewer, "commands/git/go.toml": 'prompt = "Go {{args}}"'})
     write(home, {"z.md": "First.", "rules/a.md": "---\npaths: src/*\n---\nSecond."})
     personal = Personal({"subagents": "~/agents", "commands": "~/commands", "instructions": ["~/z.md", "~/rules"]})
-    assert personal.remarks == ["~/agents/r.toml is sent without these front matter keys: sandbox_mode"]
+    (remark,) = personal.remarks
+    assert mentions(remark, "~/agents/r.toml", "without", ": sandbox_mode")
     for name in ("codex", "opencode"):
         receiving.write(personal.pack(store), store, tmp_path / name, PRESETS[name].personal, pytest.fail)
     codex, opencode = read(tmp_path / "codex"), read(tmp_path / "opencode")

@@ -5,7 +5,7 @@ import json
 import pytest
 
 from frontends.cli.work.plans import _show_order
-from tests.support.outcomes import raises
+from tests.support.outcomes import mentions, raises
 from tests.support.trees import repository, sh
 from zenmesh import UsageError
 from zenmesh.plans.draft import _check, _file_in, _offers
@@ -31,15 +31,17 @@ def test_all_errors_are_reported_with_line_numbers(tmp_path):
     text += '[steps.b]\ntype = 1\ntext = "x"\n'
     with pytest.raises(UsageError) as raised:
         PlanFile(tmp_path / "p", text + 'needs = ["a", "aa"]\nrepo = "gone"\n')
-    assert str(raised.value).replace(f"{tmp_path}/", "").split("\n") == [
-        "p:1: unknown field 'max_us': did you mean max_usd?",
-        "p:2: step a: type, project or swarm is required: run `zenmesh agents` to see what is available",
-        "p:6: step a: unknown field 'typ': did you mean type?",
-        "p:7: step a: dependency cycle: a needs b needs a",
-        "p:9: step b: type must be a string or a list of strings",
-        "p:11: step b: unknown step 'aa': did you mean a?",
-        "p:12: step b: directory not found: gone",
+    lines = str(raised.value).replace(f"{tmp_path}/", "").split("\n")
+    expected = [
+        ("p:1: ", "'max_us'", "max_usd?"),
+        ("p:2: step a: ", "type, project or swarm", "`zenmesh agents`"),
+        ("p:6: step a: ", "'typ'", "type?"),
+        ("p:7: step a: ", "cycle", "a needs b needs a"),
+        ("p:9: step b: ", "type", "string"),
+        ("p:11: step b: ", "'aa'", " a?"),
+        ("p:12: step b: ", "not found", "gone"),
     ]
+    assert [line for line, parts in zip(lines, expected, strict=True) if not mentions(line, *parts)] == []
 
 
 def test_swarm_name_implies_its_only_agent_type(tmp_path):

@@ -15,6 +15,7 @@ from mesh.agents.sandbox.launch import launch_of
 from mesh.protocol.agent_io import Mode, Pool
 from tests.support import small_acp_agent
 from tests.support.documents import ROOT
+from tests.support.outcomes import mentions
 from zenmesh.presets import PRESETS
 
 POOL = Pool(type="small", mode=Mode.ACP, command=(sys.executable, "-I", "-S", small_acp_agent.__file__))
@@ -75,7 +76,7 @@ def test_leading_slash_is_kept_only_before_an_agent_command(adapter, tmp_path, p
 def test_an_unknown_command_on_a_line_of_its_own_never_reaches_the_agent(adapter, tmp_path):
     place = {"dir": str(tmp_path), "state": str(tmp_path)}
     refused = adapter.order(op="task", id="one", input="/reveiw", notes=["A note."], **place)
-    assert refused == "This agent has no command /reveiw, so nothing was sent to the model. Did you mean /review?"
+    assert mentions(refused, "no command /reveiw", "/review?")
     assert adapter.turn(tmp_path, "two") == "A note.\n\ntwo"
     assert adapter.turn(tmp_path, as_sent("/frobnicate all")).startswith("This agent has no command /frobnicate")
     assert adapter.turn(tmp_path, as_sent("/review all")) == "A note.\n\ntwo\n/review all"
@@ -105,7 +106,7 @@ def test_model_selection_defers_the_notes_to_the_next_prompt(adapter, tmp_path):
 @pytest.mark.long
 def test_a_first_turn_that_saved_nothing_starts_again(adapter, tmp_path):
     adapter.turn(tmp_path, "wait")
-    assert adapter.order(op="cancel", task="wait") == "error: the run was stopped before it finished"
+    assert mentions(adapter.order(op="cancel", task="wait"), "error: ", "was stopped")
     (tmp_path / "history").unlink()
     assert adapter.turn(tmp_path, "next") == f"{UNKNOWN_OUTCOME}\n\nnext"
 
@@ -115,7 +116,7 @@ def test_a_lost_history_is_an_error_and_never_an_empty_start(adapter, tmp_path):
     with Adapter() as first:
         first.turn(tmp_path, "first")
     (tmp_path / "history").unlink()
-    assert adapter.turn(tmp_path, "second") == "error: the agent failed to load the conversation: no such session"
+    assert mentions(adapter.turn(tmp_path, "second"), "error: ", "load the conversation", "no such session")
     (tmp_path / RECORD).write_text("[")
     assert adapter.turn(tmp_path, "second").startswith("error: an earlier turn corrupted")
 

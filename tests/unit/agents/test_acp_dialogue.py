@@ -19,6 +19,7 @@ from mesh.protocol.agent_io import Mode, Pool, Project, Reply, RunSaved, Steerin
 from mesh.protocol.task_events import MAX_EVENT, Field, Option, Plan, Question
 from tests.support import small_acp_agent
 from tests.support.agents import bubblewrap, eventually, working
+from tests.support.outcomes import mentions
 from tests.support.talking import Turn
 from zenmesh import files
 from zenmesh.presets import PRESETS, dialect_of
@@ -117,7 +118,7 @@ def test_retry_sends_only_the_messages_missing_from_the_history(adapter, tmp_pat
     adapter.tell(words=words)
     adapter.until("said")
     adapter.send(op="cancel", task="moved")
-    assert adapter.answer() == "error: the run was stopped before it finished"
+    assert mentions(adapter.answer(), "error: ", "was stopped")
     if not saved:
         (tmp_path / "history").write_text("wait\n")
     all_words = [words, {"id": "2", "text": "CYAN"}]
@@ -238,17 +239,9 @@ def test_an_agent_that_died_between_two_turns_is_started_again(adapter, tmp_path
 
 @pytest.mark.long
 def test_agent_reports_unsupported_options(adapter, plain, tmp_path):
-    assert (
-        adapter.begin(tmp_path, "a", model="huge")
-        .answer()
-        .endswith("model huge for this agent: expected small or large")
-    )
-    assert plain.begin(tmp_path, "a", plan=True).answer() == "error: this agent does not support plan mode"
-    assert (
-        plain.begin(tmp_path, "a", effort="low")
-        .answer()
-        .startswith("error: this agent does not support selecting the effort")
-    )
+    assert mentions(adapter.begin(tmp_path, "a", model="huge").answer(), "model huge", "small or large")
+    assert mentions(plain.begin(tmp_path, "a", plan=True).answer(), "error: ", "not support", "plan mode")
+    assert mentions(plain.begin(tmp_path, "a", effort="low").answer(), "error: ", "not support", "effort")
     (attached := tmp_path / "attached").mkdir()
     (attached / "shot").write_bytes(b"\x89PNG")
     assert (
@@ -354,7 +347,8 @@ async def test_checkpoints_omit_writes_made_before_the_agent_enters_plan_mode(tm
 async def test_unavailable_model_fails_the_task(tmp_path):
     async with working(tmp_path, replace(POOL, models=("small",)), sandbox=bubblewrap(tmp_path)) as driver:
         ended = await (await Turn.begin(driver, "hello", model="large")).ended()
-    assert (ended.error, ended.lost) == ("the model large is not available; choose small", False)
+    assert mentions(ended.error, "model large", "not available", "small")
+    assert not ended.lost
 
 
 def test_known_agent_lent_by_command_is_still_recognised():

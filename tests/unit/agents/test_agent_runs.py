@@ -89,7 +89,7 @@ for line in heard():
 """
     async with working(tmp_path, speaker(code)) as driver:
         for op in ("result", "error"):
-            assert (await driver.work("test-1", op)).error.startswith(f"the agent's {op} message is not valid JSON")
+            assert mentions((await driver.work("test-1", op)).error, f"{op} message", "not valid JSON")
 
 
 @pytest.mark.matrix

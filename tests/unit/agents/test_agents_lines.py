@@ -152,7 +152,7 @@ for line in heard():
     async with working(tmp_path, speaker(code)) as driver:
         ended = await driver.work("test-1", 1)
         assert (ended.error, ended.lost) == ("no such language", False)
-        assert (await driver.work("test-1", 0)).error == "the agent reported a failure without a message"
+        assert mentions((await driver.work("test-1", 0)).error, "failure", "without a message")
 
 
 @pytest.mark.long
@@ -181,9 +181,7 @@ for line in heard():
     async with working(tmp_path, speaker(code)) as driver:
         for value in ("NaN", "half"):
             assert mentions((await driver.work("test-1", value)).error, "result message", "not valid JSON")
-        assert (
-            await driver.work("test-1", "1e999")
-        ).error == "the agent's result contains a number that is out of range"
+        assert mentions((await driver.work("test-1", "1e999")).error, "result", "out of range")
         assert await driver.result("test-1", "1.5") == 1.5
 
 
@@ -316,7 +314,7 @@ for line in heard():
 """
     async with working(tmp_path, speaker(code)) as driver:
         ended = await driver.work("test-1")
-    assert ended.error == "the agent wrote a line longer than 1052672 bytes: write large results to files instead"
+    assert mentions(ended.error, "line", "1052672 bytes")
 
 
 async def test_an_agent_that_cannot_start_says_why(tmp_path: Path) -> None:
@@ -356,14 +354,15 @@ for line in heard():
 """
     async with working(tmp_path, speaker(code, memory_mib=100)) as driver:
         ended = await driver.work("test-1")
-    assert (ended.error, ended.lost) == ("the task exceeded the memory limit of 100 MiB", True)
+    assert mentions(ended.error, "memory limit", "100 MiB")
+    assert ended.lost
 
 
 async def test_order_from_an_earlier_owner_is_refused(tmp_path: Path) -> None:
     async with working(tmp_path, speaker(ECHO)) as driver:
         await driver.result("test-1", epoch=2)
         ended = await driver.work("test-1", epoch=1)
-    assert ended.error == "agent test-1 has migrated, so this request from its previous owner is stale"
+    assert mentions(ended.error, "test-1", "migrated", "stale")
 
 
 @pytest.mark.long

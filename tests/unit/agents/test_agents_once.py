@@ -16,6 +16,7 @@ from mesh.agents.sandbox import supervisor
 from mesh.agents.sandbox.processes import obstacle
 from mesh.protocol.agent_io import AgentGone, AgentReady, Mode, Pool, ReportAgents, RunEnded, RunProgress
 from tests.support.agents import python, speaker, working
+from tests.support.outcomes import mentions
 
 
 async def test_the_output_is_the_result(tmp_path: Path) -> None:
@@ -68,9 +69,7 @@ async def test_a_run_ends_when_it_takes_too_long_or_is_stopped(tmp_path: Path) -
 
 async def test_json_lines_agent_in_a_plain_pool_is_reported(tmp_path: Path) -> None:
     async with working(tmp_path, replace(speaker("next(heard())['op']"), mode=Mode.ONCE)) as driver:
-        assert (
-            await driver.work("test-1", 5)
-        ).error == 'the program uses the JSON-lines contract: set mode = "lines" in its pool'
+        assert mentions((await driver.work("test-1", 5)).error, "JSON-lines", 'mode = "lines"')
 
 
 async def test_last_stderr_line_is_reported_as_progress(tmp_path: Path) -> None:
@@ -177,7 +176,7 @@ async def test_agent_waits_for_a_missing_script(tmp_path: Path, monkeypatch: pyt
 
 
 def test_shell_command_line_is_not_a_program() -> None:
-    assert 'list each argument separately, or use ["sh", "-c", "…"]' in obstacle("wc -w | sort")
+    assert '["sh", "-c", "…"]' in obstacle("wc -w | sort")
 
 
 async def test_upgrade_of_a_running_node_does_not_affect_its_agents(

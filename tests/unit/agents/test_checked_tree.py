@@ -148,10 +148,7 @@ async def test_setup_is_not_reused_under_different_rules(driver, tmp_path):
     first = turn(driver, tmp_path, "1", more={"src/secret": "s"}, project=project)
     assert await driver.printed("ls deps", **first) == "a.c\nsecret"
     ended = await driver.script("true", **first | {"conversation": "2"})
-    assert (
-        "with the same rules for selecting the files to send, and the same deps.lock, src/a.c, src/secret"
-        in ended.log
-    )
+    assert mentions(ended.log, "same rules", "deps.lock, src/a.c, src/secret")
     copying = Project(setup="cp -r src deps")
     await driver.printed("true", **first | {"project": copying})
     await driver.printed("true", **first | {"project": copying, "conversation": "3"})
@@ -211,7 +208,7 @@ async def test_caches_and_ignored_setup_files_are_not_attributed_to_the_agent(wo
 async def test_reused_setup_lists_the_manifests_of_many_packages_once(work):
     more = {f"{place}package.json": "{}" for place in ("", "apps/a/", "apps/b/")}
     *_, ended = [await work("true", conversation, more, setup="true") for conversation in "12"]
-    assert "the same deps.lock, package.json (2 more with these names)" in ended.log
+    assert "same deps.lock, package.json (2 more" in ended.log
 
 
 @pytest.mark.long

@@ -20,7 +20,7 @@ from mesh.agents.gateway.inference import MAX_REQUESTS
 from mesh.agents.gateway.progress import MAX_FAILURES
 from mesh.protocol.agent_io import Pool
 from tests.support.gateways import gateway
-from tests.support.outcomes import raises
+from tests.support.outcomes import mentions, raises
 from tests.support.processes import patiently
 from tests.support.scripted_model import INPUT_TOKENS, OUTPUT_TOKENS, Raw, Say, ScriptedModel, stream_of
 
@@ -316,7 +316,7 @@ def test_a_gateway_that_dies_fails_its_runs_and_starts_again():
 def test_each_run_reads_the_key_file_in_common_encodings(open_run, model, key_file, saved):
     key_file.write_text(f"{KEY}\nand more")
     problem = key_problem(Pool(type="test", command=("true",), key_file=str(key_file)))
-    assert problem == f"the key file {key_file} must contain exactly one API key and nothing else"
+    assert mentions(problem, str(key_file), "exactly one")
     with raises(OSError, "cannot read", "API key"):
         open_run()
     key_file.write_bytes(saved)

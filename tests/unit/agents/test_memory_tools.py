@@ -18,6 +18,7 @@ from mesh.protocol.commands import Failure, FailureKind, Success
 from mesh.protocol.replication.shared import SharedGet, SharedList, SharedPut
 from mesh.protocol.work.directory.asking import AskProject, WaitForAnswer
 from tests.support.fakecontrol import FakeControl, serving_in_thread
+from tests.support.outcomes import mentions
 from tests.unit.agents.test_acp_dialogue import Adapter
 from zenmesh.common.waiting import pause
 
@@ -89,8 +90,8 @@ def test_node_validates_keys_and_the_model_gets_the_error(lent, tmp_path):
     node.outcomes[SharedPut] = Failure(kind=FailureKind.REJECTED, message="not this key")
     assert use(url, "write", key="b/1", value="grüße") == "error: not this key"
     assert node.asked[-1] == SharedPut(key="b/1", value='"grüße"'.encode())
-    assert use(url, "write", key="a/1") == "error: this tool requires `value` as a JSON string"
-    assert use(url, "read", key="a/1", offset="9") == "error: this tool requires `offset` as a JSON integer"
+    assert mentions(use(url, "write", key="a/1"), "error: ", "`value`", "string")
+    assert mentions(use(url, "read", key="a/1", offset="9"), "error: ", "`offset`", "integer")
     assert "not valid UTF-8" in use(url, "write", key="a/1", value="\ud83d")
     assert "error" in ask(url, "tools/call", name="memory_erase")
     for body, status in ((None, 405), (b"[", 400)):

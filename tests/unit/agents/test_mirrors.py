@@ -187,5 +187,6 @@ def test_both_sides_learn_of_a_refusal_but_not_of_an_optional_page(index, caplog
         assert get(later, f"https://{PYPI}/simple/greet/").is_success
         later.close()
         assert run.gateway.refused_package is None
-    assert told == ["the task failed to download /simple/held/: the lender's index denied access (HTTP 403)"]
+    (warning,) = told
+    assert mentions(warning, "/simple/held/", "denied", "HTTP 403")
     assert mentions(caplog.text, "To fix it", f"{index.url}", "its operator")

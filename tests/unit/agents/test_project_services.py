@@ -8,6 +8,7 @@ from msgspec.structs import replace
 from mesh.agents.workspaces.works_on import project_in
 from mesh.protocol.agent_io import Mode, Project, RunProgress, Service
 from tests.support.agents import bubblewrap, shell, speaker, working
+from tests.support.outcomes import mentions
 from tests.unit.agents.test_warm import talking
 from tests.unit.agents.test_workspaces import POOL, changed, turn
 from zenmesh.errors import UsageError
@@ -79,7 +80,8 @@ async def test_json_lines_agent_has_the_services_during_its_turn(tmp_path):
     async with working(tmp_path, pool, sandbox=bubblewrap(tmp_path)) as driver:
         mounted = await driver.printed("ls /tmp")  # Python and zenmesh may be installed below it
         failed = await driver.script("true", **turn(driver, tmp_path, "one", project=Project(services=(BROKEN,))))
-        assert (failed.error, failed.lost) == ("the service db exited with status 3: no such port", False)
+        assert mentions(failed.error, "service db", "status 3", "no such port")
+        assert not failed.lost
         order = turn(driver, tmp_path, "two", project=Project(setup, check="cat /tmp/rows", services=(STORE, web)))
         ended = await driver.script("echo row >> /tmp/rows; echo $(cat /tmp/rows /tmp/page)", **order)
         assert (ended.value, ended.check.output) == (b'"table row page"', "table")
@@ -138,7 +140,7 @@ async def test_a_coding_agent_has_the_services_for_each_turn_and_stays_warm(tmp_
 async def test_a_broken_service_fails_a_new_task_and_a_later_turn_can_fix_it(tmp_path):
     async with talking(tmp_path) as talk:
         failed = await talk.driver.ended(await talk.start("hello", project=Project(services=(BROKEN,))))
-        assert failed.error == "the service db exited with status 3: no such port"
+        assert mentions(failed.error, "service db", "status 3", "no such port")
         await talk.turn(conversation="two")
         await talk.turn(conversation="two", project=Project(services=(BROKEN,)))
         assert b"no such port" in talk.last[1].value

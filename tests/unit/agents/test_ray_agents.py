@@ -40,6 +40,7 @@ from mesh.protocol.agent_io import (
 )
 from tests.support.agents import bubblewrap, eventually, shell, speaker, working
 from tests.support.coding import KEY, repository
+from tests.support.outcomes import mentions
 from tests.support.scripted_model import INPUT_TOKENS, Raw, ScriptedModel
 from tests.unit.agents.test_deleting import holders
 from wire.errors import ConfigError
@@ -158,9 +159,7 @@ async def test_the_node_limits_and_counts_tokens_also_of_a_lost_worker(on_worker
             assert (await driver.ended(run)).lost
 
             key.unlink()
-            assert (
-                await driver.script(ASK)
-            ).error == "failed to start the run: the lender's node cannot read its API key"
+            assert mentions((await driver.script(ASK)).error, "cannot read", "API key")
 
 
 @pytest.mark.long

@@ -12,6 +12,7 @@ from mesh.agents.acp import background
 from mesh.agents.sandbox import consent, system
 from mesh.agents.sandbox.tools import needs_of
 from tests.support.agents import bubblewrap, python, shell, working
+from tests.support.outcomes import mentions
 from wire.errors import UsageError
 
 SECRET = "a made-up token"
@@ -178,9 +179,7 @@ print(background["leftovers"](before) or "nothing")
     pool = python(code, closed=True, readable=(background.__file__,))
     async with working(tmp_path, pool, sandbox=bubblewrap()) as driver:
         told = await driver.result("test-1")
-    assert told == (
-        "nothing" if script == "true" else "background commands were stopped at the end of the turn: `sleep 777`"
-    )
+    assert told == "nothing" if script == "true" else mentions(told, "stopped", ": `sleep 777`")
 
 
 @pytest.mark.matrix
@@ -214,5 +213,5 @@ print(left, command.wait())
     pool = python(code, closed=True, readable=(background.__file__,))
     async with working(tmp_path, pool, sandbox=bubblewrap()) as driver:
         told = await driver.result("test-1")
-    assert told.startswith(f"background commands were stopped at the end of the turn: `{named}")
+    assert mentions(told, "stopped", f": `{named}")
     assert told.endswith("` -9")

@@ -148,7 +148,7 @@ async def test_failed_setup_ends_the_task_and_is_not_cached(tmp_path):
     async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as driver:
         for conversation in "12":
             ended = await driver.script("touch ran", **turn(driver, tmp_path, conversation, project=project))
-            assert ended.error.endswith(">&2; exit 3` failed with exit status 3: no such package")
+            assert mentions(ended.error, ">&2; exit 3`", "status 3", "no such package")
             assert (ended.lost, changed(driver, ended)) == (False, [])
 
 

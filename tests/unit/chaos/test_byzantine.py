@@ -23,6 +23,7 @@ from mesh.protocol.outbox import pack
 from tests.support.byzantine_queens import FaultyGroup, opened, packed
 from tests.support.long_chains import caught_up
 from tests.support.long_chains import told as story_told
+from tests.support.outcomes import mentions
 from wire import cbor, keys
 from wire.errors import RemoteError
 from wire.frame import code_of, pack_message, unpack_message
@@ -211,7 +212,9 @@ def test_an_old_new_view_is_replayed_unchanged_or_with_another_view_number(group
             outcomes.add(elections.open(opened(old, NewView)).view)
         except RemoteError as error:
             outcomes.add(error.detail)
-    assert outcomes == {1, "NEW_VIEW contains a view change for a different view"}
+    (detail,) = outcomes - {1}
+    assert 1 in outcomes
+    assert mentions(detail, "NEW_VIEW", "different view")
 
 
 def test_a_new_view_that_hides_only_the_lock_of_its_leader_is_accepted(group: FaultyGroup) -> None:

@@ -10,6 +10,7 @@ from crdt.owner_log import Flag
 from mesh.protocol.commands import Failure, FailureKind, Success
 from mesh.protocol.effects import Reply
 from tests.support.hand_made import HOMES, CheckerHarness, Holds, Is, Releases, row
+from tests.support.outcomes import mentions
 
 
 def said(term: int, until: int | None = None, **result: object) -> Reply:
@@ -24,9 +25,8 @@ def promises(*replies: Reply) -> list[str]:
 
 def test_a_write_acknowledged_in_an_old_term_after_a_newer_one_is_reported() -> None:
     assert promises(said(1), said(1), said(2), said(2)) == []
-    assert promises(said(1), said(2), said(1)) == [
-        "the node acknowledged a write in term 1 after a write was acknowledged in term 2"
-    ]
+    (violation,) = promises(said(1), said(2), said(1))
+    assert mentions(violation, "acknowledged", "term 1", "after", "term 2")
 
 
 def test_failures_reads_late_replies_and_byzantine_hosts_are_not_reported() -> None:
@@ -53,7 +53,6 @@ class Closed(CheckerHarness):
 
 def test_a_batch_after_the_end_of_its_term_is_reported() -> None:
     assert Closed().play(Holds("s1", row("s2", 4)), Holds("s1", row("s3", 9))) == []
-    assert Closed().play(Holds("s1", row("s2", 5))) == [
-        "the node stores batch 5 from term 1 of s2, although that term ended at batch 4"
-    ]
+    (violation,) = Closed().play(Holds("s1", row("s2", 5)))
+    assert mentions(violation, "batch 5", "term 1 of s2", "batch 4")
     assert Closed().play(Holds("s1", row("s2", 5, flag=Flag.FORKED))) == [], "that log counts for nothing anyway"

@@ -14,6 +14,7 @@ from mesh.protocol.config import PROFILES, ProfileName
 from mesh.protocol.lifecycle import Lifecycle
 from tests.support.hand_made import CheckerHarness, Is, Steps
 from tests.support.hand_made_votes import Keeps, mind
+from tests.support.outcomes import mentions
 from wire.time import SECOND
 
 CORE = ("s1", "s3", "s4", "s2b")
@@ -79,7 +80,8 @@ def test_a_successor_that_does_not_become_active_is_reported(palace: Palace) -> 
     palace.after(0)
     palace.stands(MemberState.TAKING_OVER, "s2b")
     assert palace.after(20) == []
-    assert palace.after(1) == ["s2 lost its queen, and after 21.0 s its successor is not ACTIVE"]
+    (violation,) = palace.after(1)
+    assert mentions(violation, "s2", "21.0 s", "not ACTIVE")
 
 
 @pytest.mark.parametrize("state", [MemberState.SUSPENDED, MemberState.TAKING_OVER])

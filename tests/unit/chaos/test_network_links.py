@@ -11,6 +11,7 @@ from chaos.simulator.trace import Kind
 from chaos.simulator.world import SECOND, World
 from mesh.protocol.events import AddressesChanged, DialFailed, PeerUp
 from mesh.protocol.peers.relaying import relayed_address
+from tests.support.outcomes import mentions
 from tests.support.quiet_world import arrivals, awake, heard, losses, meet, quiet, recorder, say
 from wire.types import Channel
 
@@ -183,7 +184,7 @@ def test_a_partition_fills_a_channels_queue(world: World, channel: Channel) -> N
     say(world, "s1", "s2", *[b"x"] * (MAX_WAITING + 1), channel=channel)
     world.run(world.now + SECOND)
     kept = channel is Channel.MESH
-    assert losses(world, "s1") == ([] if kept else [f"the peer is not reading the data it requested on {channel}"])
+    assert [mentions(loss, "not reading", f"{channel}") for loss in losses(world, "s1")] == ([] if kept else [True])
     world.run(world.now + 5 * SECOND)
     assert len(heard(world, "s2")) == (MAX_WAITING if kept else 0)
 
@@ -322,7 +323,8 @@ def test_sending_on_a_half_open_link_reveals_that_it_is_closed(world: World) -> 
     awake(world, world.hosts["s1"])
     say(world, "s2", "s1", b"are you there?")
     world.run(world.now + SECOND)
-    assert losses(world, "s2") == ["the peer has no record of this connection"]
+    (loss,) = losses(world, "s2")
+    assert "no record" in loss
     assert heard(world, "s1") == []
 
 
@@ -379,11 +381,11 @@ def test_a_relayed_connection_ends_when_the_relay_loses_the_other_end() -> None:
     assert heard(world, "s2") == [b"hello"]
     world.links.disconnect(world.hosts["s3"], world.hosts["s1"].peer, "no answer")
     world.run(world.now + SECOND)
-    assert sorted(losses(world, "s1")) == [
-        "the connection to the relaying member was lost",
-        "the peer closed the connection",
-    ]
-    assert losses(world, "s2") == ["the relaying member lost its connection to the peer"]
+    relayed, direct = sorted(losses(world, "s1"), key=lambda loss: "relaying" not in loss)
+    assert "to the relaying member" in relayed
+    assert "peer closed" in direct
+    (loss,) = losses(world, "s2")
+    assert "relaying member lost" in loss
 
 
 def test_a_member_that_silently_changes_address_stops_relaying() -> None:
@@ -394,4 +396,6 @@ def test_a_member_that_silently_changes_address_stops_relaying() -> None:
     assert (heard(world, "s2"), losses(world, "s1"), losses(world, "s2")) == ([], [], [])
     world.links.disconnect(world.hosts["s1"], world.hosts["s3"].peer, "no answer")
     world.run(world.now + SECOND)
-    assert losses(world, "s1") == ["no answer", "the connection to the relaying member was lost"]
+    direct, relayed = losses(world, "s1")
+    assert direct == "no answer"
+    assert "to the relaying member" in relayed

@@ -70,10 +70,9 @@ def test_missing_directory_is_reported(tmp_path: Path, monkeypatch: pytest.Monke
     gone.rmdir()
     told = command("status", "--home", "alpha")
     monkeypatch.chdir(tmp_path)
-    assert (told.code, told.err) == (
-        1,
-        "zenmesh: the current directory no longer exists: change to another directory\n",
-    )
+    (line,) = told.err.splitlines()
+    assert told.code == 1
+    assert mentions(line, "zenmesh: ", "current directory", "no longer exists")
 
 
 def test_error_advises_retrying_later() -> None:

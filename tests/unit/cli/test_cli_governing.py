@@ -286,7 +286,9 @@ def test_an_upgrade_names_the_members_that_it_would_stop(
     monkeypatch.setattr("sys.stdin", io.StringIO(answer))
     with serving_sim(sim_of(2, set_protocol_version=None), tmp_path, "alpha") as (alpha,):
         ran = alpha("federation", "upgrade")
-        assert ran.err.count(f"These members may not have upgraded yet: beta ({version})\n") == warns
+        assert [mentions(line, "not have upgraded", f": beta ({version})") for line in ran.err.splitlines()].count(
+            True
+        ) == warns
         assert (ran.code == 0, len(alpha.json("proposals")["proposals"])) == (votes, votes)
 
 

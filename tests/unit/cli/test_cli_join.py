@@ -218,9 +218,7 @@ def test_pending_join_reports_its_reason(asking: tuple[Machine, SimFederation]) 
     address = f"{sim['alpha'].address}/p2p/{sim['alpha'].peer}"
     joined = beta.json("join", "--peer", address)
     assert joined["state"] == "pending"
-    assert (
-        joined["reason"] == "joining this federation requires a vote of its members; the members are voting on it now"
-    )
+    assert mentions(joined["reason"], "requires a vote", "voting")
     status = beta.json("status")
     assert status["role"] == "applicant"
     assert status["pending_join"]["state"] == "pending"

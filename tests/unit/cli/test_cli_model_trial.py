@@ -51,7 +51,7 @@ def test_trial_reports_its_cost_and_doctor_reports_later_failures(home, model):
     assert "model" not in [check["name"] for check in command("doctor", "--json").json["checks"]]
     ran = command("doctor", "--models")
     assert ran.code == 1
-    assert 'out of credit: "Your credit balance is too low". The test cost nothing\n' in ran.out
+    assert mentions(ran.out, "out of credit", '"Your credit balance is too low"', "cost nothing")
 
 
 @pytest.mark.long

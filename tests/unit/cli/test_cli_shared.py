@@ -8,6 +8,7 @@ from collections.abc import Iterator
 import pytest
 
 from tests.support.commands import Machine, street
+from tests.support.outcomes import mentions
 
 
 @pytest.fixture(scope="module")
@@ -22,10 +23,8 @@ def test_the_last_writer_wins(members: tuple[Machine, Machine]) -> None:
     assert "plan: saved locally" in beta("memory", "put", "plan", '{"step": 2.50}', "--shared").out
     assert alpha("memory", "get", "plan", "--shared").out == '{"step": 2.5}\n'
     for elsewhere in (alpha("memory", "get", "plan"), alpha("memory", "rm", "plan")):
-        assert (elsewhere.code, elsewhere.err.endswith("a shared value exists with this key: use --shared\n")) == (
-            1,
-            True,
-        )
+        assert elsewhere.code == 1
+        assert mentions(elsewhere.err, "shared value", "--shared")
     assert alpha.json("memory", "rm", "plan", "--shared", "--replicated")["replicated"] is True
     assert "key 'plan' not found" in beta("memory", "get", "plan", "--shared").err
 

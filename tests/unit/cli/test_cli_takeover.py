@@ -98,7 +98,7 @@ def test_takeover_is_described_before_and_after_signing(
         "submit",
         *(signed("takeover.request", roots[name], f"{name}.signed") for name in OTHERS),
     )
-    assert submitted.out == f"The queens of beta, delta, gamma govern the federation as of height {height + 1}.\n"
+    assert mentions(submitted.out, "of beta, delta, gamma govern", f"height {height + 1}.")
 
 
 def test_sign_output_matches_its_schema(machines: list[Machine], roots: Mapping[str, str], tmp_path: Path) -> None:

@@ -86,7 +86,7 @@ def test_wait_reason_is_printed_without_a_terminal(
     monkeypatch.setattr("frontends.cli.work.tasks.SILENT_S", 0)
     beta.json("drain")
     ran = alpha("task", "submit", "--type", "indexer", "--deadline", "50s", "--wait")
-    assert ran.err.count("indexer: waiting (all swarms with indexer agents are draining") == 1
+    assert [mentions(line, "indexer: waiting", "draining") for line in ran.err.splitlines()].count(True) == 1
     beta.json("drain", "--undo")
 
 

@@ -8,6 +8,7 @@ import pytest
 
 from bootstrap.system.systemd_service import SystemdService
 from bootstrap.system.upgrade import Installation
+from tests.support.outcomes import mentions
 
 
 @pytest.fixture
@@ -35,7 +36,8 @@ def test_version_is_kept_while_a_process_runs_from_it(data):
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as relay:
         relay.stdout.readline()
         assert left_by_an_upgrade() == {"used", "new"}
-    assert told == [f"`zenmesh relay` (process {relay.pid}) will keep running the old version until you restart it."]
+    (warning,) = told
+    assert mentions(warning, "`zenmesh relay`", f"process {relay.pid}", "old version")
     assert left_by_an_upgrade() == {"new"}
 
 

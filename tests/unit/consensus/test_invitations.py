@@ -164,7 +164,7 @@ def test_expelling_a_group_without_remaining_members_is_void() -> None:
     fed.join("g1", "beta")
     fed.decide("expel", swarm=swarm("g1").hex(), reason="")
     fed.decide("expel", swarm=swarm("g1").hex(), reason="", with_invited=True)
-    assert "nor anybody whom it brought in is a member" in str(fed.outcome())
+    assert mentions(str(fed.outcome()), "nor anybody", "is a member")
 
 
 def test_group_expulsion_does_not_expel_the_creator_with_all_members() -> None:

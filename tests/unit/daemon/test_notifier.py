@@ -10,6 +10,8 @@ from mesh.protocol.agent_io import Pool
 from mesh.protocol.work.notify_io import notification
 from mesh.protocol.work.review_io import NotifyReview
 from tests.support.agents import eventually
+from tests.support.outcomes import mentions
+from zenmesh.codes import code_in
 
 HOSTILE = "$(touch run) `touch run`; 'a' {title}"
 
@@ -24,7 +26,9 @@ async def test_notification_text_is_not_interpreted_and_a_failure_lasts_until_a_
         nursery.start_soon(notifier.run)
         notifier.send(order, ("false", "a token"))
         await eventually(notifier.warnings)
-        assert notifier.warnings() == ["the notify command failed: it exited with status 1"]
+        (warning,) = notifier.warnings()
+        assert code_in(warning) == "notify_failed"
+        assert mentions(warning, "notify command", "status 1")
         notifier.send(order, writes("got"))
         await eventually(lambda: not notifier.warnings())
         nursery.cancel_scope.cancel()
@@ -38,9 +42,9 @@ def test_the_queue_of_a_slow_command_has_a_limit(tmp_path):
     notifier = Notifier(tmp_path)
     for _ in range(WAITING + 1):
         notifier.send(notification("test", "", "", {}), ("true",))
-    assert notifier.warnings() == [
-        f"the notify command failed: the queue is full ({WAITING} notifications are pending)"
-    ]
+    (warning,) = notifier.warnings()
+    assert code_in(warning) == "notify_failed"
+    assert mentions(warning, "queue is full", f"{WAITING} notifications")
 
 
 async def test_a_review_goes_to_the_command_of_its_pool_or_else_of_the_node(tmp_path):
@@ -76,4 +80,6 @@ async def test_a_stop_ends_a_slow_command_and_logs_the_loss(tmp_path, monkeypatc
     await stop_with(notifier, ("sleep", "600"))
     assert "dropped" in logged[0]
     notifier.send(notification("test", "", "", {}), ("true",))
-    assert notifier.warnings() == ["the notify command failed: the node is shutting down"]
+    (warning,) = notifier.warnings()
+    assert code_in(warning) == "notify_failed"
+    assert "shutting down" in warning

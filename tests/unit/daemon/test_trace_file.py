@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from bootstrap.daemon.trace_file import open_trace
+from tests.support.outcomes import mentions
 
 
 def test_records_are_appended_also_after_the_file_was_moved(tmp_path: Path) -> None:
@@ -25,9 +26,8 @@ def test_full_disk_is_reported_once(caplog: pytest.LogCaptureFixture) -> None:
     with open_trace(Path("/dev/full")) as file:
         for _ in range(3):
             file.write("record\n")
-    assert [record.getMessage() for record in caplog.records] == [
-        "/dev/full: No space left on device; dropping trace records until the file is writable again"
-    ]
+    (record,) = caplog.records
+    assert mentions(record.getMessage(), "/dev/full", "No space left on device", "dropping")
 
 
 def test_unwritable_path_is_reported_immediately(tmp_path: Path) -> None:

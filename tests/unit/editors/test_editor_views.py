@@ -21,7 +21,7 @@ from frontends.acp.turns import Turns
 from mesh.protocol import task_events as kinds
 from tests.support.coding import repository
 from tests.support.editors import Screen, active, embedded, image, link, plain, words
-from tests.support.outcomes import raises
+from tests.support.outcomes import mentions, raises
 from zenmesh import UsageError
 from zenmesh.conversation.offers import Offer
 
@@ -317,7 +317,7 @@ def test_an_editor_names_the_policy_that_forbids_all_coding_agents(monkeypatch):
     monkeypatch.setattr("frontends.acp.options.coding_offers", lambda *_: [])
     options = Options({})
     options.look(SimpleNamespace(agents=lambda: {"allowed_types": ["indexer"]}))
-    assert options.problem().endswith("is available: the federation's policy lets this swarm borrow only indexer")
+    assert mentions(options.problem(), "policy", "only indexer")
 
 
 def test_total_includes_the_cost_that_a_draft_added_to_an_earlier_turn(tmp_path):

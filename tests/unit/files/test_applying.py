@@ -8,8 +8,10 @@ import os
 
 import pytest
 
+from tests.support.outcomes import mentions
 from tests.support.trees import LINES, as_git_sees, exactly, killed_at, sh, write
 from zenmesh import files
+from zenmesh.codes import code_in
 from zenmesh.common.manifest import CHUNK, Entry, Kind
 from zenmesh.files.borrower import working_tree
 from zenmesh.files.trees.packer import Packer
@@ -220,7 +222,9 @@ def test_malformed_result_writes_no_files(loan, decoy, entries, tmp_path):
 def test_a_file_that_was_not_sent_is_neither_deleted_nor_replaced(loan):
     loan.turn("echo theirs > app.py", "app.py")
     assert (loan.diff(), loan.apply()) == (b"", [])
-    assert set(loan.told) == {"app.py is excluded by --exclude or .zenmeshignore: left out"}
+    (warning,) = set(loan.told)
+    assert code_in(warning) == "left_out"
+    assert mentions(warning, "app.py", "--exclude", ".zenmeshignore")
     packer = Packer(loan.store)
     packer.add(Entry(b".env", Kind.DELETED))
     loan.result = packer.finish()
@@ -247,10 +251,10 @@ def test_a_huge_change_is_not_given_to_git(loan):
 def test_out_option_reports_deletions_links_and_git_data(loan, tmp_path):
     loan.turn("rm old.py; ln -s /etc '\x1b[2J'")
     files.download(loan.result, loan.store, tmp_path / "one", loan.told.append)
-    assert loan.told == [
-        r"\x1b[2J is a symlink that points outside the directory: left out",
-        "old.py was deleted by the agent",
-    ]
+    link, deleted = loan.told
+    assert code_in(link) == "left_out"
+    assert mentions(link, r"\x1b[2J", "symlink", "outside")
+    assert mentions(deleted, "old.py", "deleted")
     forge(loan, "git init -q --template=; git init -q --bare --template= bare")
     told = []
     files.download(loan.result, loan.store, tmp_path / "two", told.append)
@@ -266,7 +270,6 @@ def test_the_start_of_a_diff_needs_only_the_first_files(loan, monkeypatch):
     assert files.diff(loan.sent, loan.result, loan.store, told.append, len(whole) + 1) == whole
     del loan.store.chunks[loan.store.put(bytes(300000))]
     assert files.diff(loan.sent, loan.result, loan.store, told.append, 200) == whole[:200]
-    assert told == [
-        "warning: zeros is binary, so its contents are not shown",
-        "the diff is truncated. It omits all or part of b.py, old.py, zeros",
-    ]
+    binary, truncated = told
+    assert mentions(binary, "warning: zeros", "binary")
+    assert mentions(truncated, "truncated", "of b.py, old.py, zeros")

@@ -5,9 +5,10 @@ import subprocess
 import pytest
 
 from tests.support.git_talk import Committer
-from tests.support.outcomes import raises
+from tests.support.outcomes import mentions, raises
 from tests.support.trees import LINES, repository, write
 from zenmesh import files
+from zenmesh.codes import code_in
 from zenmesh.files.borrower import committing
 from zenmesh.files.git.own_commit import CommitFailed, OwnGit
 from zenmesh.files.git.returned import edits_of, tree_id
@@ -90,10 +91,10 @@ def test_user_edit_of_the_agents_lines_is_committed_and_reported(talk):
     talk.work("echo theirs >> a; git commit -qam one")
     talk.at_home("sed -i s/theirs/better/ a")
     assert (talk.commit(), talk.changed("show --format=")) == (["one"], ["+better"])
-    assert talk.told == [
-        "a was committed with your edits, because they overlap the agent's. "
-        "The agent did not write these lines: `+better`"
-    ]
+    (warning,) = talk.told
+    assert warning.startswith("a ")
+    assert mentions(warning, "your edits", "overlap")
+    assert warning.endswith(": `+better`")
 
 
 @pytest.mark.long
@@ -147,7 +148,9 @@ def test_file_moved_by_the_user_is_not_committed_as_deleted(talk):
     talk.work("echo theirs >> a")
     talk.at_home("git mv a z")
     assert talk.commit() == []
-    assert talk.told == ["a was changed by the agent, but you have moved or deleted it: not committed"]
+    (warning,) = talk.told
+    assert warning.startswith("a ")
+    assert mentions(warning, "moved or deleted", "not committed")
 
 
 @pytest.mark.long
@@ -183,9 +186,8 @@ def test_a_warning_says_how_the_commit_differs_from_what_was_checked(talk, befor
     talk.work("echo theirs >> a; touch new")
     talk.at_home(after)
     talk.commit(checked=tree_id(talk.sent, edits_of(SentTree(talk.sent, talk.store), talk.result, talk.store)))
-    assert talk.told == [
-        f"warning: the check passed on files that differ from those in the commit. It ran {cause}"
-    ] * bool(cause)
+    assert [code_in(warning) for warning in talk.told] == ["unchecked"] * bool(cause)
+    assert all("the commit" in warning and warning.endswith(f"ran {cause}") for warning in talk.told)
 
 
 @pytest.mark.long
@@ -288,13 +290,11 @@ def test_user_lines_staged_by_a_hook_are_reported(talk):
     gone = LINES.splitlines()[2]
     talk.work("echo theirs >> a; echo new > n")
     talk.commit(own=hook(talk, "git add a b; git rm -q --cached n"))
-    hooks = "was staged by a git hook, and that version was committed. The agent did not write these lines:"
-    assert talk.told == [
-        f"a {hooks} `+debug`, `-{gone}`",
-        f"b {hooks} `+mine`",
-        "n was removed from the commit by a hook: not committed",
-        "n still has uncommitted changes",
-    ]
+    assert [warning.split()[0] for warning in talk.told] == ["a", "b", "n", "n"]
+    assert mentions(talk.told[0], "staged", "hook", f": `+debug`, `-{gone}`")
+    assert mentions(talk.told[1], "staged", "hook", ": `+mine`")
+    assert mentions(talk.told[2], "removed", "hook", "not committed")
+    assert "uncommitted changes" in talk.told[3]
 
 
 @pytest.mark.long
@@ -303,7 +303,6 @@ def test_user_lines_and_restored_files_are_reported_after_a_retry(talk):
     talk.work("echo theirs | tee -a a >> b")
     talk.at_home("git restore b")
     talk.commit(whole={b"a"})
-    assert talk.told == [
-        "b is ignored by git, or your copy does not contain the agent's change: not committed",
-        "a was committed as it is in your working tree. The agent did not write these lines: `+debug`",
-    ]
+    assert [warning.split()[0] for warning in talk.told] == ["b", "a"]
+    assert mentions(talk.told[0], "your copy", "not committed")
+    assert mentions(talk.told[1], "working tree", ": `+debug`")

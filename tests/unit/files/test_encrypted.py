@@ -3,8 +3,10 @@
 import pytest
 
 from tests.support.git_talk import Talk
+from tests.support.outcomes import mentions
 from tests.support.trees import repository, sh
 from zenmesh import files
+from zenmesh.codes import code_in
 
 pytestmark = pytest.mark.long
 
@@ -26,7 +28,7 @@ def has_left(talk):
 def test_encrypted_file_is_reported_never_sent_and_kept_on_the_branch(vault, history):
     talk = Talk(vault)
     talk.turn("echo 1 >> app/a; git add -A; git commit -qm one", history=history)
-    assert talk.heard("app/db.key is not sent, because it is encrypted")
+    assert any(code_in(one) == "left_out" and mentions(one, "app/db.key", "is encrypted") for one in talk.told)
     talk.at_home("echo password 2 > app/db.key; git commit -qam rotate")
     talk.turn("echo 2 >> app/a; echo planted > app/db.key")
     talk.branch()
@@ -50,7 +52,7 @@ def test_directory_upload_omits_encrypted_files_and_keys(vault):
     talk = Talk(vault)
     talk.at_home("mkdir .git/git-crypt; echo password > .git/git-crypt/default")
     files.send_directory(vault, talk.store, talk.told.append)
-    assert talk.heard("app/db.key is not sent, because it is encrypted")
+    assert any(code_in(one) == "left_out" and mentions(one, "app/db.key", "is encrypted") for one in talk.told)
     assert not has_left(talk)
     files.send_directory(vault, talk.store, talk.told.append, include=["db.key"])
     assert has_left(talk)

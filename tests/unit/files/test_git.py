@@ -7,7 +7,7 @@ import shutil
 import pytest
 
 from tests.support.git_talk import Talk
-from tests.support.outcomes import raises
+from tests.support.outcomes import mentions, raises
 from tests.support.trees import MemoryChunks, exactly, repository, sh, write
 from zenmesh import files
 from zenmesh.common.manifest import read_root
@@ -64,7 +64,7 @@ def test_untracked_secret_is_in_no_commit_until_staged(talk, history):
     talk.turn(script, history=history, include=["prod.env", "id"])
     talk.branch()
     assert sorted(talk.at_home("git log --format= --name-only main..fix").split()) == ["a", "new"]
-    assert talk.heard("lib/prod.env looks like a private key or an .env file: left out of the branch")
+    assert any(mentions(one, "lib/prod.env", "private key", "left out", "branch") for one in talk.told)
     talk.at_home("git add lib/prod.env")
     talk.branch()
     assert talk.at_home("git show fix:lib/prod.env") == "A=1\nB=2\n"

@@ -9,8 +9,10 @@ from pathlib import Path
 import msgspec
 import pytest
 
+from tests.support.outcomes import mentions
 from tests.support.trees import MemoryChunks, exactly, sh, write
 from zenmesh import files
+from zenmesh.codes import code_in
 from zenmesh.common.manifest import CHUNK, Entry, Kind
 from zenmesh.files.trees import disk
 from zenmesh.files.trees.packer import Packer
@@ -69,7 +71,9 @@ def test_trees_of_any_depth_are_handled(tmp_path):
     with disk.opened(task) as top, disk.parent_of(top, b"d/" * 1500, made=[]):
         pass
     files.snapshot(task, MemoryChunks(), told.append)
-    assert [line.split(" ", 1)[1] for line in told] == ["is nested more than 200 directories deep: left out"]
+    (warning,) = told
+    assert code_in(warning) == "left_out"
+    assert mentions(warning, "nested", "200 directories")
     assert files.disk_usage(task) >= 1500 * 512
     files.remove(task)
     assert not task.exists()
@@ -118,7 +122,9 @@ def test_a_sparse_file_is_refused_before_it_is_read(tmp_path):
 def test_no_ignore_file_can_hang_the_node(loan):
     loan.turn(f"echo '{'*a' * 40}*b' > .gitignore; touch {'a' * 200}; mkfifo lib/.gitignore $(seq 30)")
     assert loan.changes() == {".gitignore": "modified", "a" * 200: "added"}
-    assert loan.told[20:] == ["each of 11 more paths is a socket or a named pipe: left out"]
+    (warning,) = loan.told[20:]
+    assert code_in(warning) == "left_out"
+    assert mentions(warning, "11 more", "named pipe")
 
 
 @pytest.mark.long

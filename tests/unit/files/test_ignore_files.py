@@ -13,10 +13,11 @@ from types import SimpleNamespace
 import pytest
 
 from bootstrap.system import git_variables
-from tests.support.outcomes import raises
+from tests.support.outcomes import mentions, raises
 from tests.support.trees import LentDirectory, MemoryChunks, repository, sh, write
 from zenmesh import UsageError, files
 from zenmesh.client.submission import file_fields
+from zenmesh.codes import code_in
 from zenmesh.common.manifest import Kind
 from zenmesh.files.borrower import origins
 from zenmesh.files.borrower.git_sending import add_git
@@ -227,7 +228,8 @@ def test_no_result_changes_the_target_of_a_link_that_was_not_sent(shop, tmp_path
     loan = LentDirectory(shop / "billing", tmp_path / "task")
     loan.turn("echo > rules")
     assert loan.apply() == []
-    assert loan.told[-1] == "rules controls which files you send, so agents may not change it: left out"
+    assert code_in(loan.told[-1]) == "left_out"
+    assert mentions(loan.told[-1], "rules ", "which files you send")
 
 
 @pytest.mark.long

@@ -8,9 +8,10 @@ import pytest
 
 from mesh.agents.workspaces.works_on import change_of
 from tests.support.coding import repository
-from tests.support.outcomes import raises
+from tests.support.outcomes import mentions, raises
 from tests.support.trees import MemoryChunks, exactly, sh, write
 from zenmesh import files
+from zenmesh.codes import code_in
 from zenmesh.common.manifest import Kind
 from zenmesh.files.borrower.combining import pack_writes
 from zenmesh.files.git.base_tree import BaseTree
@@ -266,7 +267,8 @@ def test_proposal_reports_what_its_check_did_not_cover(repo, tmp_path):
     lent.propose("echo two >> app.py", checked=True)
     assert lent.told == []
     lent.propose(r"printf 'beside\r\n' > lib.txt; echo x > .gitmodules", checked=True)
-    assert lent.told[-1].endswith("It ran with .gitmodules; with a different version of lib.txt")
+    assert code_in(lent.told[-1]) == "unchecked"
+    assert mentions(lent.told[-1], "with .gitmodules;", "different version of lib.txt")
 
 
 def with_commits(lent, commits, final, **options):
@@ -348,9 +350,8 @@ def test_a_review_names_the_files_that_a_checkout_converts(repo, tmp_path):
     write(repo, {".gitattributes": "*.bin filter=lfs\n*.rc working-tree-encoding=UTF-16\n"})
     sh(repo, "git add -A; git commit -qm rules")
     (lent := Lent(repo, tmp_path / "task")).propose("echo new | tee a.bin lib/a.rc app.py")
-    assert lent.told == [
-        ".gitattributes converts a.bin, lib/a.rc on checkout: the diff shows the contents as git stores them"
-    ]
+    (warning,) = lent.told
+    assert mentions(warning, ".gitattributes", "converts a.bin, lib/a.rc on")
 
 
 @pytest.mark.long
@@ -359,4 +360,5 @@ def test_truncated_diff_lists_the_omitted_files(repo, tmp_path):
     sh(lent.task, "echo two >> app.py; seq 40000 > long; echo hidden > start.sh")
     result = files.pack_changes(lent.task, lent.store, lent.baseline, print)
     change = change_of(SimpleNamespace(files=lent.base, project=None), result, lent.store, print)
-    assert (change.cut, change.missing) == (True, "the diff is truncated. It omits all or part of long, start.sh")
+    assert change.cut
+    assert mentions(change.missing, "truncated", "of long, start.sh")

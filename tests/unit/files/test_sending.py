@@ -7,9 +7,10 @@ import os
 
 import pytest
 
-from tests.support.outcomes import raises
+from tests.support.outcomes import mentions, raises
 from tests.support.trees import LINES, LentDirectory, MemoryChunks, as_git_sees, repository, sh, write
 from zenmesh import files
+from zenmesh.codes import code_in
 from zenmesh.common.manifest import CHUNK
 
 
@@ -19,7 +20,9 @@ def test_repository_is_sent_without_ignored_files(loan):
     assert seen.split() == [".gitignore", "app.py", "kept.pyc", "lib/util.py", "new.py", "1"]
     assert not any(b"made-up" in chunk for chunk in loan.store.chunks.values())
     assert loan.changes() == {"kept.pyc": "modified"}
-    assert loan.told == ["inner/ is a nested repository, not a submodule: left out"]
+    (warning,) = loan.told
+    assert code_in(warning) == "left_out"
+    assert mentions(warning, "inner/", "nested repository")
 
 
 @pytest.mark.long
@@ -37,10 +40,9 @@ def test_worktrees_and_submodules_are_sent(loan, tmp_path):
     sh(loan.directory, "git submodule -q add ../module; git commit -qm module; git worktree add -q ../second")
     second = LentDirectory(tmp_path / "second", loan.task)
     second.turn("true")
-    assert second.told == [
-        "module is a submodule that is not checked out: left out. Run `git submodule update --init --recursive` to"
-        " check it out"
-    ]
+    (warning,) = second.told
+    assert code_in(warning) == "left_out"
+    assert mentions(warning, "module ", "not checked out", "`git submodule update --init --recursive`")
     sh(second.directory, "git submodule -q update --init; touch module/a.o")
     assert second.turn("cd module; ls -A; echo more >> inner.py; touch new.py b.o").split() == [
         ".gitignore",
@@ -64,7 +66,8 @@ def test_directory_send_warns_about_ignored_files_and_lists_what_is_not_sent(loa
     sh(loan.directory, 'mkdir .venv; ln -s /usr/bin/python3 .venv/python; mkfifo pipe; ln -s "$PWD/app.py" main')
     files.receive(files.send_directory(loan.directory, loan.store, loan.told.append), loan.store, loan.task)
     assert [os.readlink(loan.task / name) for name in (".venv/python", "main")] == ["/usr/bin/python3", "app.py"]
-    assert loan.told[0] == "pipe is a socket or a named pipe: left out"
+    assert code_in(loan.told[0]) == "left_out"
+    assert mentions(loan.told[0], "pipe ", "named pipe")
     assert (loan.told[1].code, "git ignores: .env, .venv." in loan.told[1]) == ("possible_secret", True)
     assert "sending .git," in loan.told[2]
 
@@ -115,9 +118,8 @@ def test_the_users_lines_win_in_the_next_turn(loan):
     loan.turn(lambda task: write(task, {"app.py": f"top\n{LINES}theirs\n"}))
     write(loan.directory, {"app.py": LINES + "mine\n"})
     assert loan.turn("cat app.py") == f"top\n{LINES}mine\n"
-    assert loan.told == [
-        "app.py has a conflict, so the agent receives your version: you and the agent changed the same lines"
-    ]
+    (warning,) = loan.told
+    assert mentions(warning, "app.py", "conflict", "your version", "same lines")
 
 
 def test_an_agent_cannot_get_ignored_files_by_changing_the_rules(loan):

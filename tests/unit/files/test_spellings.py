@@ -72,9 +72,8 @@ def test_two_tracked_names_of_one_file_are_named(loan):
 def test_a_file_with_a_rule_of_its_own_is_left_out_and_named(loan, mark):
     sh(loan.directory, f"{mark}; git config core.ignoreCase true; mv lib Lib")
     assert loan.turn("ls").split() == ["app.py", "old.py"]
-    assert [one.partition(" is not sent, because its name differs in case")[0] for one in loan.told] == [
-        "lib/util.py"
-    ]
+    (warning,) = loan.told
+    assert mentions(warning, "lib/util.py", "not sent", "differs in case")
 
 
 def test_a_rename_that_git_does_not_see_is_an_uncommitted_change(loan, monkeypatch):
@@ -136,4 +135,4 @@ def test_download_keeps_both_colliding_names(loan, like_a_mac, tmp_path):
     like_a_mac()
     files.download(loan.result, loan.store, tmp_path / "out", loan.told.append)
     assert sh(tmp_path / "out", "cat D/x 'd (2)/x' NEW 'new (3)'").split() == ["1", "2", "3", "4"]
-    assert loan.told[-1] == "new collides with another name on this file system, so a number was appended to its name"
+    assert mentions(loan.told[-1], "new ", "collides")

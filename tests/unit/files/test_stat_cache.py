@@ -11,11 +11,13 @@ import pytest
 
 from mesh.api.files import carry_out
 from mesh.storage.chunks import ChunkStore, chunks_of, missing
+from tests.support.outcomes import mentions
 from tests.support.trees import MemoryChunks, repository, scramble, sh
 from zenmesh import NotRunning, files
 from zenmesh.client.packing_ahead import PackingAhead
 from zenmesh.client.session import Session
 from zenmesh.client.transport import SocketTransport
+from zenmesh.codes import code_in
 from zenmesh.common.manifest import Kind
 from zenmesh.files.borrower import borrowing, comparison, conversation, origins, stat_cache
 from zenmesh.files.borrower.stored_tree import StoredTree
@@ -234,7 +236,8 @@ def test_skipped_files_are_reported_each_time(source, chunks):
     told = []
     for _ in range(2):
         send(source, chunks, told.append)
-    assert told == ["part1/4 is a socket or a named pipe: left out"] * 2
+    assert [code_in(warning) for warning in told] == ["left_out"] * 2
+    assert all(mentions(warning, "part1/4 ", "named pipe") for warning in told)
 
 
 @pytest.mark.long

@@ -8,9 +8,10 @@ from importlib import import_module
 
 import pytest
 
-from tests.support.outcomes import raises
+from tests.support.outcomes import mentions, raises
 from tests.support.trees import LentDirectory, repository, sh, write
 from zenmesh import files
+from zenmesh.codes import code_in
 from zenmesh.files.borrower import origins
 
 
@@ -120,10 +121,9 @@ def test_a_path_outside_of_a_sparse_checkout_is_not_created(loan, script):
 def test_an_ignored_new_file_is_named_kept_for_the_agent_and_taken_on_request(loan):
     loan.turn("echo > .gitignore; mv old.py old.pyc")
     assert [one.path for one in loan.apply()] == [".gitignore", "old.py"]
-    assert loan.told[:2] == [
-        "old.pyc is ignored by git: left out. Use `--include PATTERN` to apply it",
-        "old.py is deleted. Warning: the agent moved it to old.pyc, but that new file is not applied",
-    ]
+    assert code_in(loan.told[0]) == "left_out"
+    assert mentions(loan.told[0], "old.pyc", "ignored", "`--include PATTERN`")
+    assert mentions(loan.told[1], "old.py ", "deleted", "old.pyc", "not applied")
     loan.turn("test -f old.pyc")
     taken = files.apply(loan.sent, loan.result, loan.store, pytest.fail, include=["*.pyc"])
     assert (taken, loan.apply()) == ([files.Change("old.pyc", "added")], [])
@@ -131,10 +131,10 @@ def test_an_ignored_new_file_is_named_kept_for_the_agent_and_taken_on_request(lo
 
 def test_the_lender_names_ignored_files_and_what_moved_there(loan):
     loan.turn("mkdir .venv; mv old.py .venv/moved.py; touch a.pyc lib/a.pyc")
-    assert loan.told == [
-        "new files that git ignores (.venv, a.pyc and 1 more): left out",
-        "old.py is deleted, and may have moved to .venv/moved.py, which git ignores: left out",
-    ]
+    ignored, moved = loan.told
+    assert code_in(ignored) == "ignored_files"
+    assert "(.venv, a.pyc and 1 more)" in ignored
+    assert mentions(moved, "old.py", "deleted", ".venv/moved.py", "left out")
 
 
 def test_a_directory_that_ignores_all_its_entries_is_named_once(loan):

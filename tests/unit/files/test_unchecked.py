@@ -2,8 +2,10 @@
 
 import pytest
 
+from tests.support.outcomes import mentions
 from tests.support.trees import sh, write
 from zenmesh import files
+from zenmesh.codes import code_in
 from zenmesh.files.borrower.measuring import measure
 from zenmesh.files.git.returned import edits_of, tree_id
 from zenmesh.files.git.sent_tree import SentTree
@@ -57,7 +59,8 @@ def test_a_branch_says_that_the_user_has_committed_since(loan):
     turn_with_git(loan, "echo more >> app.py")
     head = sh(loan.directory, "git commit -qm later --allow-empty; git rev-parse HEAD")
     (told,) = branch(loan, tree_of(loan))
-    assert told.startswith(f"warning: the branch does not include your current commit {head[:8]}")
+    assert code_in(told) == "other_files"
+    assert mentions(told, "warning: ", "current commit", head[:8])
 
 
 @pytest.mark.matrix
@@ -71,9 +74,9 @@ def test_check_of_unknown_files_does_not_count_for_the_applied_files(loan, check
 def test_file_missing_from_the_local_check_is_applied_only_on_request(loan):
     loan.turn("echo more >> app.py; echo '# new' > .gitmodules")
     checked = tree_of(loan, measure(loan.sent, None, loan.result, "", loan.store).changes[0])
-    assert apply(loan, checked) == [
-        ".gitmodules was not covered by the check: left out. Use `--include PATTERN` to apply it"
-    ]
+    (warning,) = apply(loan, checked)
+    assert code_in(warning) == "left_out"
+    assert mentions(warning, ".gitmodules", "the check", "`--include PATTERN`")
     assert apply(loan, checked, ".gitmodules") == [OTHER_FILES.format("your directory", "without .gitmodules")]
 
 

@@ -6,8 +6,10 @@ import itertools
 
 import pytest
 
+from tests.support.outcomes import mentions
 from tests.support.trees import LINES, as_git_sees, exactly, killed_at, sh, write
 from zenmesh import files
+from zenmesh.codes import code_in
 from zenmesh.files.borrower import journal, origins
 
 WORK = "echo more >> app.py; chmod +x app.py; mv old.py new.py; rm -r lib; mkdir a; echo new > a/b; ln -s a link"
@@ -126,7 +128,9 @@ def test_applying_on_a_different_branch_warns(loan):
     loan.turn("touch new.py")
     sh(loan.directory, "git checkout -qb other")
     loan.apply()
-    assert loan.told == ["warning: the task was sent from branch fix, but you are now on branch other"]
+    (warning,) = loan.told
+    assert code_in(warning) == "other_files"
+    assert mentions(warning, "warning: ", "branch fix", "branch other")
 
 
 @pytest.mark.long

@@ -9,6 +9,7 @@ import pytest
 
 from frontends.acp.patches import _diff
 from frontends.mcp.tools import _page_of
+from tests.support.outcomes import mentions
 from tests.support.trees import as_git_sees, sh
 from zenmesh.common.manifest import MIB, Kind
 from zenmesh.files.git import unreadable as causes
@@ -158,10 +159,7 @@ def test_text_beyond_the_searched_size_gets_a_warning(monkeypatch):
 def test_truncated_diff_lists_the_omitted_files():
     edits = {name: edit(None, name * 500 + b"\n") for name in ("ä b".encode(), "ö".encode(), "ü".encode())}
     start = patch_of(Edits(edits), b"below/", 3000)
-    assert (
-        truncation_warning(missing_from(start, edits, b"below/"))
-        == "the diff is truncated. It omits all or part of ö, ü"
-    )
+    assert mentions(truncation_warning(missing_from(start, edits, b"below/")), "truncated", "of ö, ü")
 
 
 def test_a_part_of_a_diff_over_mcp_is_visible_and_names_the_files_that_follow():

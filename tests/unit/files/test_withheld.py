@@ -3,7 +3,9 @@
 import pytest
 
 from tests.support.git_talk import Talk
+from tests.support.outcomes import mentions
 from tests.support.trees import repository, write
+from zenmesh.codes import code_in
 
 pytestmark = pytest.mark.long
 
@@ -21,7 +23,7 @@ def test_untracked_secret_is_withheld_until_added_or_included(talk):
     write(talk.home, {"deploy": KEY, "a.env": "", ".env": "password", "lib/.env": "password", ".env.example": ""})
     seen = talk.turn("git ls-files; echo planted > .env; rm -r lib")
     assert seen.split() == [".env.example", "a", "fixture", "lib/b"]
-    assert talk.heard("deploy is not sent, because it looks like a private key or an .env file")
+    assert any(code_in(one) == "left_out" and mentions(one, "deploy ", "private key") for one in talk.told)
     assert talk.apply() == ["lib/b"]
     assert talk.at_home("cat .env lib/.env; git add deploy") == "password" * 2
     assert talk.turn("cat deploy a.env", include=["a.env"]) == KEY
@@ -49,7 +51,7 @@ def test_agent_keeps_its_own_file_until_the_user_fills_it_in(talk):
 def test_marked_file_is_withheld_only_while_it_has_edits(talk, mark, history):
     talk.at_home(f"git update-index --{mark} a fixture; echo password >> a")
     assert talk.turn("ls; echo 1 | tee a >> lib/b", history=history).split() == ["fixture", "lib"]
-    assert talk.heard("a is not sent, because it has edits that are hidden from git")
+    assert any(code_in(one) == "left_out" and one.startswith("a ") and "hidden from git" in one for one in talk.told)
     talk.turn("git add -A; git commit -qm one")
     talk.branch()
     assert talk.at_home("git diff --name-only HEAD fix").split() == talk.apply() == ["lib/b"]

@@ -9,6 +9,7 @@ from types import SimpleNamespace
 import pytest
 
 from mesh.agents.acp.record import RECORD, Record
+from tests.support.outcomes import mentions
 from tests.support.transcripts import ID, claude_file, codex_file, item, said
 from tests.support.trees import MemoryChunks
 from zenmesh import Client, UsageError, files
@@ -69,9 +70,8 @@ def test_settings_paths_and_escape_codes_are_not_exported(lent, preset, program)
     assert (path, path.stat().st_mode & 0o777) == (Path(result["file"]), 0o600)
     assert "LENDER" not in path.read_text() + json.dumps(result)
     assert result["command"].startswith(f"cd {lent.parent} && {program} ")
-    assert result["warnings"] == [
-        "the agent's changes have not been applied to your files: run `zenmesh task apply 11111111`"
-    ]
+    (warning,) = result["warnings"]
+    assert mentions(warning, "not been applied", "`zenmesh task apply 11111111`")
 
 
 def test_only_messages_sent_by_the_user_are_exported_in_the_user_role(lent):

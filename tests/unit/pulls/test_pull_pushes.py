@@ -9,6 +9,7 @@ import pytest
 
 from frontends.cli.work.pull_requests import Publisher, explained
 from tests.support.git_talk import Talk
+from tests.support.outcomes import raises
 from tests.support.trees import repository, sh
 from zenmesh import OperationFailed, UsageError
 from zenmesh.conversation.pulls.description import Facts
@@ -234,7 +235,7 @@ def test_users_branch_replaces_only_commits_that_it_once_contained(repo):
     publish([amended := user_pull(repo, "echo 2 >> a; git commit -q --amend -am two")])
     assert [one.text for one in amended.concerns] == ["it replaces 1 commit on the remote branch"]
     others_push(repo, "echo theirs >> b; git commit -qam theirs")
-    with pytest.raises(OperationFailed, match="commits that are not in your local branch") as refused:
+    with raises(OperationFailed, "origin/fix", "`git pull --rebase origin fix`") as refused:
         user_pull(repo, "git fetch -q; echo 3 >> a; git commit -qam three")
     publish([user_pull(repo, f"{str(refused.value).split('`')[1]} >&2")])
     assert pushed(repo) == ["a", "1", "2", "3", "b", "theirs"]

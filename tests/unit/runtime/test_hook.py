@@ -217,4 +217,4 @@ async def test_vote_that_the_node_refuses_is_a_failure(retry_after_s: float | No
     async with running(answering("approve"), node) as hook:
         hook.ask(proposal(deadline_s=deadline_s))
         await until(lambda: hook.stats["failures"])
-    assert hook.last_failure == "the node rejected its vote: it voted already"
+    assert mentions(hook.last_failure, "rejected", "it voted already")

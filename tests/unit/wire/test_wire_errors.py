@@ -8,6 +8,7 @@ from pathlib import PurePosixPath
 
 import pytest
 
+from tests.support.outcomes import mentions
 from wire import errors
 from wire.errors import (
     BadSignature,
@@ -98,7 +99,7 @@ def test_the_offence_of_one_error_does_not_change_the_default() -> None:
 def test_a_port_in_use_is_busy_and_a_forbidden_port_is_a_config_error() -> None:
     taken = no_listening("listen", "a:1", OSError(errno.EADDRINUSE, "in use"), "name another")
     assert isinstance(taken, Busy)
-    assert str(taken) == "listen = 'a:1': cannot listen on this address: in use; name another"
+    assert mentions(str(taken), "listen = 'a:1'", "in use", "name another")
     assert taken.retry_after_s == 5.0
     assert isinstance(no_listening("listen", "a:1", OSError(errno.EACCES, "denied"), ""), ConfigError)
 

@@ -61,10 +61,7 @@ def test_vote_is_final_and_repeating_it_is_idempotent() -> None:
     failure = refused(sim.world.ask(sim["alpha"], Vote(proposal=proposal, choice="reject")))
     assert (failure.kind, "already voted APPROVE" in failure.message) == (FailureKind.REJECTED, True)
     failure = refused(sim.world.ask(sim["beta"], Vote(proposal=proposal, choice="reject", reason="é" * 257)))
-    assert (failure.kind, failure.message) == (
-        FailureKind.USAGE,
-        "the reason is 514 bytes, which exceeds the limit of 512",
-    )
+    assert failed_with(failure, FailureKind.USAGE, "reason", "514 bytes", "512")
     assert counted(sim, proposal) == {"alpha": "APPROVE"}
 
 

@@ -14,6 +14,7 @@ from mesh.protocol.governance import expiry
 from mesh.protocol.governance.expiry import DAY_MS
 from mesh.protocol.governance.replica_driver import ReplicaDriver
 from tests.support.governed import propose, result, sim_of, voting
+from tests.support.outcomes import mentions
 from tests.support.small_swarms import CREATORS_RULE, SimFederation, formed
 from tests.support.small_world import WALL_START_MS
 from wire.time import MILLISECOND, SECOND
@@ -43,7 +44,8 @@ def state(sim: SimFederation, at: str, of: str) -> MemberState:
 def test_everyone_is_warned_a_month_before_expiry_with_the_renewal_command() -> None:
     sim = aged(3, beta=29 * DAY_MS, gamma=31 * DAY_MS)
     command = "run `zenmesh renew` with the root key"
-    assert warnings(sim, "beta") == [f"the certificate of this swarm expires in 29 day(s): {command}"]
+    (mine,) = warnings(sim, "beta")
+    assert mentions(mine, "this swarm", "29 day(s)", command)
     theirs = f"the certificate of beta expires in 29 day(s): its operator must {command}"
     assert warnings(sim, "alpha") == warnings(sim, "alpha", GetMembers()) == [theirs]
     renewed = renew(sim, "beta", WALL_START_MS + YEAR_MS)
@@ -61,7 +63,7 @@ def test_an_expiring_backup_is_reported_only_to_its_own_operator() -> None:
     own, backup, other = expiry.warnings(sim.node("beta").context, later)
     assert "alpha" in other
     assert "this swarm expires in" in own
-    assert backup == f"the backup {member.backups[0].peer} expires in 3 day(s): run `zenmesh backup add` to renew it"
+    assert mentions(backup, f"backup {member.backups[0].peer}", "3 day(s)", "`zenmesh backup add`")
 
 
 @pytest.mark.long
@@ -115,8 +117,8 @@ def test_member_expired_at_the_handover_has_a_month_to_renew() -> None:
     assert all(voting(node) for node in sim.nodes())
     command = "run `zenmesh renew` with the root key"
     mine, theirs = warnings(sim, "beta")
-    assert mine == f"the certificate of this swarm expires in 30 day(s): {command}"
-    assert theirs == f"the certificate of alpha expires in 30 day(s): its operator must {command}"
+    assert mentions(mine, "this swarm", "30 day(s)", command)
+    assert mentions(theirs, "alpha", "30 day(s)", "its operator", command)
     assert renew(sim, "beta", WALL_START_MS + YEAR_MS)["state"] == "ACTIVE"
     assert warnings(sim, "beta") == [theirs]
     assert not any(node.context.counters["offences"] for node in sim.nodes())

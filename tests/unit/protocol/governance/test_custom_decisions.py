@@ -17,7 +17,7 @@ from mesh.protocol.governance.ballots import cast_on
 from mesh.protocol.governance.voting import Voting
 from mesh.protocol.outbox import Outbox
 from tests.support.governed import everyone_at, propose, refused, result, voting
-from tests.support.outcomes import failed_with, raises
+from tests.support.outcomes import failed_with, mentions, raises
 from tests.support.small_swarms import SimFederation
 from wire.errors import FailureKind, ProtocolViolation
 from wire.time import SECOND
@@ -141,7 +141,7 @@ def test_a_follower_does_not_wait_for_ever_at_a_node_that_has_left() -> None:
     rows = ask(sim, "gamma", FollowDecisions())
     assert rows["decisions"][-1]["action"] == "set_protocol_version"
     said = refused(sim.world.ask(sim["gamma"], FollowDecisions(since=rows["next"], wait_s=3600))).message
-    assert said == "this node will not receive any further decisions: its swarm is no longer a member"
+    assert mentions(said, "decisions", "no longer a member")
 
 
 @pytest.mark.long

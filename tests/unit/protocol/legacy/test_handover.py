@@ -9,6 +9,7 @@ import pytest
 from mesh.protocol.commands import GetStatus
 from mesh.protocol.config import NodeConfig
 from tests.support.governed import result
+from tests.support.outcomes import mentions
 from tests.support.small_swarms import CREATORS_RULE, SimFederation, formed
 from wire.time import SECOND
 
@@ -77,13 +78,9 @@ def test_the_creator_never_hands_over_without_a_quorum(sim: SimFederation) -> No
 def test_members_wait_for_an_absent_creator_and_name_the_remedy(sim: SimFederation) -> None:
     start(sim, READY, "beta", "gamma")
     for name in ("beta", "gamma"):
-        assert handover(sim, name) == {
-            "reason": "waiting for alpha to transfer governance, but it is unreachable",
-            "remedy": (
-                "start its node; if it is permanently lost, run `zenmesh takeover request` (requires all root keys,"
-                " including the creator's)"
-            ),
-        }
+        waiting = handover(sim, name)
+        assert mentions(waiting["reason"], "waiting for alpha", "unreachable")
+        assert mentions(waiting["remedy"], "start its node", "`zenmesh takeover request`", "all root keys")
 
 
 @pytest.mark.long

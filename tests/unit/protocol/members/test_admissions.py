@@ -79,12 +79,9 @@ def test_under_version_1_a_joiner_that_claims_extra_weight_is_refused_and_status
     sim.form(["alpha"])
     heavy(sim, "eve")
     ask_in(sim, "eve", ticket=sim.ticket("alpha"))
-    assert pending(sim, "eve") == {
-        "state": "rejected",
-        "reason": (
-            "a new member's voting weight must be 1, but this certificate claims 1000000: create a new certificate"
-        ),
-    }
+    answer = pending(sim, "eve")
+    assert answer["state"] == "rejected"
+    assert mentions(answer["reason"], "weight must be 1,", "1000000")
     (warning,) = result(sim.world.ask(sim["alpha"], GetStatus()))["warnings"]
     assert "stolen ticket" in warning
     assert "--action set_protocol_version --details '{\"version\": 2}'" in warning

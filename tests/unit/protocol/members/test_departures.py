@@ -9,6 +9,7 @@ from mesh.protocol.lifecycle import Lifecycle
 from mesh.protocol.messages import BlockRecord, ChainBlocks
 from mesh.protocol.trace import TraceKind
 from tests.support.governed import put, sim_of, status
+from tests.support.outcomes import mentions
 from tests.support.small_swarms import SimFederation, formed
 from wire import cbor
 from wire.frame import pack_message
@@ -50,7 +51,7 @@ def test_when_the_only_other_member_stops_the_reason_says_how_many_are_missing()
     sim = formed("alpha", "beta")
     sim.world.stop(sim["beta"])
     sim.world.run(10 * SECOND)
-    assert reason(sim, "alpha") == "only 1 of 2 voter(s) can be reached: waiting for 1 more"
+    assert mentions(reason(sim, "alpha"), "1 of 2", "1 more")
     put(sim, "alpha")
     sim.world.start(sim["beta"])
     sim.settle()

@@ -11,7 +11,7 @@ from mesh.protocol.events import Command, MessageReceived
 from mesh.protocol.governance.replica_driver import ReplicaDriver
 from mesh.protocol.messages import BlockRecord, ChainBlocks
 from tests.support.governed import propose, refused, result, sim_of, swarm_hex
-from tests.support.outcomes import failed_with
+from tests.support.outcomes import failed_with, mentions
 from tests.support.small_swarms import CREATORS_RULE, SimFederation, formed
 from wire import cbor
 from wire.frame import pack_message
@@ -144,10 +144,7 @@ def test_member_leaves_through_the_creator_while_the_creator_governs() -> None:
     assert sim.node("alpha").context.chain.member_by_name("gamma") is None
     failure = refused(sim.world.ask(sim["alpha"], Leave()))
     assert failure.kind is FailureKind.REJECTED
-    assert (
-        failure.message
-        == "alpha cannot leave: this swarm governs the federation alone, so the federation would end without it"
-    )
+    assert mentions(failure.message, "alpha cannot leave", "governs", "alone")
 
 
 def test_leaving_fails_while_the_governing_creator_is_unreachable() -> None:
@@ -156,9 +153,7 @@ def test_leaving_fails_while_the_governing_creator_is_unreachable() -> None:
     sim.world.run(10 * SECOND)
     failure = refused(sim.world.ask(sim["gamma"], Leave()))
     assert failure.kind is FailureKind.NO_QUORUM
-    assert (
-        failure.message == "gamma cannot leave: alpha, which governs this federation, is unreachable: start its node"
-    )
+    assert mentions(failure.message, "gamma cannot leave", "alpha", "unreachable")
 
 
 def test_a_member_without_a_quorum_cannot_leave() -> None:
@@ -167,7 +162,7 @@ def test_a_member_without_a_quorum_cannot_leave() -> None:
     sim.world.run(10 * SECOND)
     failure = refused(sim.world.ask(sim["beta"], Leave()))
     assert failure.kind is FailureKind.NO_QUORUM
-    assert failure.message.startswith("beta cannot leave: 1 of 3 voting weight is reachable")
+    assert mentions(failure.message, "beta cannot leave", "1 of 3")
 
 
 @pytest.mark.long

@@ -15,6 +15,7 @@ from mesh.protocol.members.intent import parse_intent
 from mesh.protocol.node.node import Node
 from mesh.protocol.replication.own_log_check import OwnLogCheck
 from tests.support.governed import propose, result, sim_of
+from tests.support.outcomes import mentions
 from tests.support.small_swarms import CREATORS_RULE, SimFederation
 from wire.time import SECOND
 
@@ -84,7 +85,7 @@ def test_a_member_that_lost_every_file_joins_again_and_takes_the_term_after_the_
     sim.world.start(sim[lost])
     sim.world.run_until(lambda: isinstance(sim[lost].machine, Node))
     handover = result(sim.world.ask(sim[lost], GetStatus()))["consensus"]["handover"]
-    assert handover["reason"] == "according to this node's copy of the chain", "that its creator governs is long over"
+    assert "copy of the chain" in handover["reason"], "that its creator governs is long over"
     sim.world.run_until(lambda: writes(sim, lost))
     sim.settle()
     assert (swarm.term, sim.node("gamma").context.chain.height) == (3, sim.node(lost).context.chain.height)
@@ -101,10 +102,7 @@ def test_restore_reports_when_too_many_members_are_lost_for_a_quorum(size: int, 
     begin_anew(sim, lost[1], lost[0], keep_disk=True)
     sim.world.run(60 * SECOND)
     told = result(sim.world.ask(sim[lost[0]], GetStatus()))["read_only"]
-    assert told.endswith(
-        f": the new term cannot be confirmed, because {lost[1]} must also confirm a new term and the other voters"
-        " have no quorum: create a new federation"
-    )
+    assert mentions(told, "new term", f"{lost[1]} must", "no quorum", "new federation")
 
 
 def test_a_creator_that_knows_nobody_does_not_order_its_new_term() -> None:

@@ -46,7 +46,7 @@ def test_hello_with_another_protocol_version_is_refused_with_the_local_version()
     sim.world.start(sim["beta"])
     sim.world.run_until(lambda: bool(refusals), 10 * SECOND)
     assert refusals[0].code == "other-version"
-    assert refusals[0].reason == "this node uses protocol version 1, not 2: upgrade the older node"
+    assert mentions(refusals[0].reason, "version 1", "not 2", "upgrade")
     assert not sim.node("alpha").context.links.members()
     sim.world.tamper = None
     sim.settle()

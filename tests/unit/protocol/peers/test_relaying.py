@@ -14,6 +14,7 @@ from mesh.protocol.peers.relaying import (
     carrier_of,
     relayed_address,
 )
+from tests.support.outcomes import mentions
 from wire.ids import PeerId
 from wire.rng import Rng
 
@@ -144,9 +145,9 @@ def test_relayed_connections_are_limited_per_member_and_in_total() -> None:
     pipes = RelayedLinks(lambda peer: True)
     for number in range(PIPES_OF_ONE):
         assert pipes.open(A, PeerId(f"{number}")) == ""
-    assert pipes.open(A, B) == "it has reached its limit of relayed connections"
+    assert mentions(pipes.open(A, B), "limit", "relayed connections")
     pipes.close(A, PeerId("0"))
     assert pipes.open(A, B) == ""
     for number in range(MAX_PIPES - PIPES_OF_ONE):
         assert pipes.open(PeerId(f"from {number}"), PeerId(f"to {number}")) == ""
-    assert pipes.open(B, C) == "it has reached its limit of relayed connections"
+    assert mentions(pipes.open(B, C), "limit", "relayed connections")

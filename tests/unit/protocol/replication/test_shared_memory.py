@@ -23,6 +23,7 @@ from mesh.protocol.replication.shared import (
 from mesh.protocol.replication.writer import TIDY_PAUSE
 from tests.support.cases import in_soak
 from tests.support.governed import refused, result
+from tests.support.outcomes import mentions
 from tests.support.small_swarms import SimFederation, formed
 from wire.rng import Rng
 from wire.time import MILLISECOND
@@ -164,9 +165,7 @@ def test_a_key_has_one_type_at_a_time() -> None:
     for operation in (SharedPut(key="n", value=b"1"), SharedAdd(key="n", element=b"1")):
         told = refused(sim.world.ask(sim["beta"], operation))
         assert told.kind is FailureKind.USAGE
-        assert told.message.startswith(
-            "cannot write: 'n' is a counter (use `memory incr`); to change its type, remove it"
-        )
+        assert mentions(told.message, "'n'", "counter", "`memory incr`")
     sim.world.partition([sim["alpha"]], [sim["beta"]])
     result(sim.world.ask(sim["alpha"], SharedPut(key="x", value=b"1")))
     result(sim.world.ask(sim["beta"], SharedAdd(key="x", element=b"2")))

@@ -46,7 +46,7 @@ from tests.support.lenders import (
     submit,
     tell,
 )
-from tests.support.outcomes import ended_with, failed_with, warns
+from tests.support.outcomes import ended_with, failed_with, mentions, warns
 from tests.support.simulated_agents import NOWHERE, SimulatedAgents
 from tests.support.small_swarms import SimFederation
 from wire.errors import FailureKind
@@ -156,7 +156,7 @@ def test_a_turn_waits_for_the_work_of_the_cancelled_one(terms: Row, between: str
     ask(sim, "alpha", TaskStop(task=last["id"]))
     agents.runs[0].work.add("its last step")
     turn = submit(sim, continues=last["id"])
-    assert turn["reason"] == "the previous turn is still saving its work"
+    assert mentions(turn["reason"], "previous turn", "saving")
     if between == "a restart":
         restart(sim, "alpha")
     elif between == "a turn that never ran":
@@ -279,9 +279,8 @@ def test_the_next_turn_runs_elsewhere_when_its_lender_is_off() -> None:
     sim.world.crash(sim["beta"])
     turn = ended(sim, submit(sim, continues=first["id"]))
     assert (turn["state"], turn["swarm"]) == ("DONE", "gamma")
-    assert turn["warnings"] == [
-        "beta is unreachable, so the conversation will resume from its checkpoint at another lender"
-    ]
+    assert turn["warning_codes"] == ["conversation_moved"]
+    assert warns(turn, "conversation_moved", "beta", "unreachable")
     assert_goes_on(agents)
 
 

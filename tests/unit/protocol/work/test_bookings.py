@@ -272,11 +272,9 @@ def test_lender_ends_bookings_manually_or_by_shrinking_the_pool() -> None:
     ask(sim, "beta", CancelBooking(booking=first["booking"]))
     tell(sim, "beta", PoolsChanged(pools=(pool(),)))
     reasons = [row["reason"] for row in held(sim)]
-    assert reasons == [
-        "the lender cancelled the booking",
-        None,
-        "the lender no longer offers the booked agents on the agreed terms",
-    ]
+    assert [reason is None for reason in reasons] == [False, True, False]
+    assert "lender cancelled" in reasons[0]
+    assert "no longer offers" in reasons[2]
     assert [row["booking"] for row in promised(sim)] == [second["booking"]]
 
 

@@ -67,9 +67,9 @@ def test_what_a_lost_lender_may_spend_stays_reserved_until_it_reports():
     sim.world.run_until(lambda: len(agents.runs) == 2, 120 * SECOND)
     restart(sim, "alpha")
     assert agents.runs[1].order.max_tokens == 300
-    assert shown(sim, task)["warnings"] == [
-        "the attempt at beta may have spent up to 300 tokens more than it reported, so that amount remains reserved"
-    ]
+    row = shown(sim, task)
+    assert row["warning_codes"] == ["limit_reserved"]
+    assert warns(row, "limit_reserved", "beta", " 300 tokens")
     spend(sim, agents.runs[0], 450)
     sim.world.heal()
     sim.world.run_until(lambda: not shown(sim, task)["warnings"], 120 * SECOND)

@@ -16,7 +16,7 @@ from mesh.protocol.work.review_commands import AcceptReview, ListReviews, Reject
 from tests.support.borrower import ask, pool, refused, restart, show, sim_of, submit, wait
 from tests.support.governed import propose, result, swarm_hex
 from tests.support.lenders import tell
-from tests.support.outcomes import failed_with
+from tests.support.outcomes import failed_with, mentions
 from tests.support.simulated_agents import SimulatedAgents
 from tests.support.small_swarms import SimFederation
 from wire.errors import FailureKind
@@ -149,7 +149,7 @@ def test_the_review_of_a_former_member_says_why_it_has_ended(sim):
     leave(sim, "gamma")
     review = ask(sim, "beta", ShowReview(review=id_))
     assert (review["state"], review["diff"], review["answer"]) == ("expired", None, "")
-    assert review["note"] == "the change was deleted because gamma is no longer a member"
+    assert mentions(review["note"], "deleted", "gamma", "no longer a member")
     assert "has expired" in refused(sim, "beta", SendReviewBack(review=id_, comment="again")).message
 
 

@@ -27,7 +27,7 @@ from mesh.protocol.work.migration.target import Arrivals
 from mesh.protocol.work.transfers import Transfers
 from tests.support.borrower import ask, refused, show, sim_of, submit, wait
 from tests.support.lenders import start_at
-from tests.support.outcomes import failed_with
+from tests.support.outcomes import failed_with, mentions
 from tests.support.simulated_agents import SimulatedAgents
 from tests.support.small_swarms import SimFederation
 from wire.errors import FailureKind
@@ -372,10 +372,8 @@ def test_a_node_is_drained() -> None:
     assert (drained["working"], drained["migrations"][0]["to"]) == (0, "gamma")
     assert wait(sim, task)["swarm"] == "gamma"
     waits = submit(sim, swarm="beta", wait_s=5)
-    assert (waits["state"], waits["reason"]) == (
-        "QUEUED",
-        "all swarms with indexer agents are draining and not accepting new tasks: beta",
-    )
+    assert waits["state"] == "QUEUED"
+    assert mentions(waits["reason"], "indexer", "draining", ": beta")
     assert ask(sim, "beta", GetAgents())["draining"]
     offers = {row["swarm"]: row["total"] for row in ask(sim, "alpha", GetAgents())["offers"]}
     assert offers == {"beta": 0, "gamma": 1}

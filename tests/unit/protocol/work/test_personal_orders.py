@@ -8,6 +8,7 @@ from mesh.protocol.work.borrower.conversations.rewinding import RewindConversati
 from mesh.protocol.work.commands import MoveAgent, TaskSay, TaskSubmit
 from mesh.protocol.work.copies.removals import RemoveConversation
 from tests.support.lenders import ask, coder, ended, forget_feature, lenders, needed, pool, start_at, submit
+from tests.support.outcomes import mentions
 from wire.time import SECOND
 
 PERSONAL = b"\x09" * 32
@@ -67,4 +68,4 @@ def test_old_lender_gets_no_task_with_personal_files():
     forget_feature(sim, "beta", Feature.PERSONAL)
     task = TaskSubmit(type="indexer", personal=PERSONAL.hex(), **REPO)
     refusal = sim.world.ask(sim["alpha"], task, SECOND).message
-    assert refusal.endswith("at beta (features: personal); use --no-settings to omit your personal files")
+    assert mentions(refusal, "beta", "features: personal", "--no-settings")

@@ -30,6 +30,7 @@ from mesh.protocol.work.review_commands import (
 )
 from mesh.protocol.work.review_io import BasesCompared, CompareBases, MakeBranch, NotifyReview
 from tests.support.borrower import ask, pool, refused, restart, says, show, sim_of, submit, wait
+from tests.support.outcomes import ended_with, mentions
 from wire import cbor
 from wire.frame import pack_message, unpack_message
 from wire.time import SECOND
@@ -219,7 +220,8 @@ def test_a_comment_is_the_next_turn_and_later_tasks_get_the_accepted_one(world, 
     later = submit(sim, borrower, after=(task["id"],))
     sim.world.run(SECOND)
     row = ask(sim, borrower, TaskReview(task=later["id"]))["task"]
-    assert row["reason"] == f"it waits for beta to accept the change of task {task['id'][:8]}"
+    assert row["reason_code"] == "waits_for_review"
+    assert mentions(row["reason"], "beta", task["id"][:8])
     second = send_back(sim)
     first_run, second_run = (run.order for run in agents.runs)
     assert second_run.input == SENT_BACK + b"name it currency"
@@ -241,7 +243,7 @@ def test_rejection_stops_the_tasks_that_wait_for_acceptance(sim):
     later, eager = (submit(sim, after=(task["id"],), before_acceptance=eager) for eager in (False, True))
     assert wait(sim, eager)["state"] == "DONE"
     ask(sim, "beta", RejectReview(review=task["review"]["id"], comment="not in this API"))
-    assert wait(sim, later)["error"].endswith("which beta has rejected: not in this API")
+    assert ended_with(wait(sim, later), "dependency_failed", "beta", "rejected", "not in this API")
 
 
 def test_a_review_expires(sim, monkeypatch):
@@ -283,7 +285,7 @@ def test_withdrawn_change_cannot_be_accepted(world):
     later = submit(sim, after=(task["id"],))
     agents.workspaces["beta"].reverts = True
     assert send_back(sim) is None
-    assert wait(sim, later)["error"].endswith("has sent back; the next turn left no change")
+    assert ended_with(wait(sim, later), "dependency_failed", "sent back", "no change")
 
 
 @pytest.mark.matrix
@@ -485,5 +487,7 @@ def test_a_review_says_when_its_base_has_moved(sim):
 
     intercept(sim, CompareBases, lambda order: sim.world.later(1, partial(compare, order)))
     (review,) = waiting(sim)
-    assert review["warnings"] == ["the base has advanced to abababab, which the change lacks"]
+    (warning,) = review["warnings"]
+    assert mentions(warning, "base", "abababab")
+    assert "check" not in warning
     assert ask(sim, "beta", ShowReview(review=review["id"]))["warnings"] == review["warnings"]

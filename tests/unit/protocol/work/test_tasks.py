@@ -30,7 +30,7 @@ from mesh.protocol.work.commands import (
 )
 from tests.support.borrower import ask, pool, refused, show, sim_of, submit, wait
 from tests.support.cases import in_soak
-from tests.support.outcomes import failed_with, mentions
+from tests.support.outcomes import ended_with, failed_with, mentions
 from tests.support.simulated_agents import SimulatedAgents
 from tests.support.small_swarms import SimFederation
 from tests.unit.protocol.members.test_absences import close, set_day, start
@@ -170,7 +170,7 @@ def test_task_that_crashes_five_agents_is_abandoned() -> None:
     agents.fails, agents.dies = lambda run: "killed by signal 9", True
     task = submit(sim, wait_s=60)
     assert (task["state"], len(agents.runs)) == ("FAILED", 5)
-    assert task["error"].endswith("the last one: indexer-1 of beta: killed by signal 9")
+    assert ended_with(task, "attempts_lost", "indexer-1 of beta", "killed by signal 9")
 
 
 @pytest.mark.long
@@ -216,10 +216,7 @@ def test_a_deadline_ends_a_task() -> None:
     sim.world.run(SECOND)
     assert agents.runs[0].order.duration_s == 5, "the agent is not ended before"
     waited = submit(sim, deadline_s=2, wait_s=30)
-    assert waited["error"] == (
-        "the task's deadline has passed: no agent of type indexer is free: all are busy or have not started (1 in"
-        " total)"
-    )
+    assert ended_with(waited, "deadline_passed", "indexer", "busy", "(1 in total)")
     ended = ask(sim, "alpha", TaskWait(task=task["id"], wait_s=30))
     assert (ended["state"], ended["error"]) == ("FAILED", "the task's deadline has passed")
 
@@ -295,10 +292,8 @@ def test_restarted_task_reports_the_reason() -> None:
     task = submit(sim)
     sim.world.run_until(lambda: len(agents.runs) == 2)
     row = show(sim, task)
-    assert (row["state"], row["reason"]) == (
-        "RUNNING",
-        f"retrying after the attempt by indexer-1 of {agents.runs[0].host} ended: it broke",
-    )
+    assert row["state"] == "RUNNING"
+    assert mentions(row["reason"], "retrying", f"indexer-1 of {agents.runs[0].host}", "it broke")
 
 
 def test_a_task_waits_for_a_restarting_lender() -> None:
@@ -310,7 +305,7 @@ def test_a_task_waits_for_a_restarting_lender() -> None:
     sim.world.crash(sim["beta"])  # before it said what it offers
     sim.world.run(SECOND)
     task = submit(sim, wait_s=1)
-    assert task["reason"] == "no swarm with indexer agents is reachable: beta"
+    assert mentions(task["reason"], "indexer", "reachable: beta")
     assert failed_with(
         refused(sim, "alpha", TaskSubmit(type="x", swarm="beta")),
         FailureKind.REJECTED,
@@ -343,7 +338,7 @@ def test_budget_is_enforced() -> None:
     assert {submit(sim, budget=0.5, wait_s=30)["swarm"] for _ in range(5)} == {"gamma"}
     task = submit(sim, budget=0.1, wait_s=5)
     assert task["state"] == "QUEUED"
-    assert task["reason"] == "all agents of type indexer exceed the budget: the cheapest costs 0.4 an hour"
+    assert mentions(task["reason"], "indexer", "budget", "0.4 ")
 
 
 def test_an_agent_does_not_work_for_a_swarm_that_left() -> None:

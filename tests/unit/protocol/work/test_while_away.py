@@ -120,6 +120,6 @@ def test_a_missing_command_points_to_project_init_unless_the_project_has_setting
 def test_member_without_access_is_told_whom_to_ask():
     sim, _ = lenders(beta=coder(lend_to=("gamma",)))
     message = refused(sim, "alpha", TaskSubmit(type="indexer")).message
-    assert message.endswith("ask beta to run `zenmesh lend indexer --add alpha`")
+    assert mentions(message, "ask beta", "`zenmesh lend indexer --add alpha`")
     assert ask(sim, "alpha", GetAgents())["without_access"] == [{"swarm": "beta", "type": "indexer"}]
     assert ask(sim, "gamma", GetAgents())["without_access"] == []

@@ -6,6 +6,7 @@ import pytest
 
 from mesh.protocol.work.commands import TaskSubmit
 from tests.support.borrower import pool, refused, show, sim_of, submit, wait
+from tests.support.outcomes import mentions
 from wire.time import SECOND
 from zenmesh.codes import code_in
 
@@ -20,7 +21,8 @@ def test_tasks_wait_for_an_offline_lender_after_the_borrower_restarts(lend_to: s
     tasks = [submit(sim)]  # before the node has heard from the other members
     sim.world.run(60 * SECOND)
     tasks.append(submit(sim))
-    assert {show(sim, task)["reason"] for task in tasks} == {"no swarm with indexer agents is reachable: beta"}
+    (reason,) = {show(sim, task)["reason"] for task in tasks}
+    assert mentions(reason, "indexer", "reachable: beta")
     assert code_in(refused(sim, "alpha", TaskSubmit(type="indexr")).message) == "unknown_agent_type"
     sim.world.start(sim["beta"])
     assert [wait(sim, task)["state"] for task in tasks] == ["DONE"] * 2

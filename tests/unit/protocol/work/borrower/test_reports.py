@@ -20,7 +20,7 @@ from mesh.protocol.work.messages import (
 )
 from mesh.protocol.work.usage import GetUsage
 from tests.support.borrower import ask, overhear, pool, refused, restart, running, says, show, sim_of, submit, wait
-from tests.support.outcomes import ended_with
+from tests.support.outcomes import ended_with, warns
 from tests.support.simulated_agents import SimulatedAgents
 from tests.support.small_swarms import SimFederation
 from tests.unit.protocol.members.test_departures import leave
@@ -103,10 +103,8 @@ def test_move_that_violates_the_tasks_requirements_is_ignored(demand: dict) -> N
     says(sim, "beta", MessageType.LEASE_STATE, LeaseState(lease_at(sim, "beta"), False, "", sim["gamma"].peer))
     says(sim, "gamma", MessageType.TASK_RESULT, TaskResult(run, b'"dear"'))
     done = wait(sim, task)
-    assert (done["result"], done["warnings"]) == (
-        {"by": "beta"},
-        ["beta moved the task to gamma, which violates --to or --budget"],
-    )
+    assert (done["result"], done["warning_codes"]) == ({"by": "beta"}, ["move_refused"])
+    assert warns(done, "move_refused", "beta", "gamma", "--to", "--budget")
 
 
 @pytest.mark.matrix

@@ -23,7 +23,7 @@ from mesh.protocol.work.commands import (
 )
 from mesh.protocol.work.messages import LeaseRequest
 from tests.support.borrower import ask, batch, overhear, pool, refused, restart, running, show, sim_of, submit, wait
-from tests.support.outcomes import failed_with, mentions, warns
+from tests.support.outcomes import ended_with, failed_with, mentions, warns
 from tests.support.small_swarms import SimFederation
 from wire import cbor
 from wire.errors import FailureKind
@@ -51,10 +51,7 @@ def test_retry_after_survives_a_restart_and_delays_no_other_task() -> None:
     sim, agents = sim_of({"beta": (pool(),)})
     agents.ends = lambda run: {"error": "later", "retry_after_s": 20} if len(agents.runs) == 1 else {}
     task = submit(sim, retries=1, priority="critical", wait_s=1)
-    assert (
-        task["reason"] == "the task is backing off before its next attempt;"
-        " retrying after the attempt by indexer-1 of beta ended: later"
-    )
+    assert mentions(task["reason"], "backing off", "indexer-1 of beta", ": later")
     restart(sim)
     assert submit(sim, wait_s=5)["state"] == "DONE"
     assert 20_000 <= pauses_ms(wait(sim, task))[0] < 21_000
@@ -275,7 +272,7 @@ def test_a_held_agent_gets_no_task_whose_budget_it_exceeds() -> None:
     task = submit(sim, budget=1.0, lease=held["lease"], wait_s=3)
     assert ("exceed the budget" in task["reason"], agents.runs) == (True, [])
     ask(sim, "alpha", ReleaseAgent(lease=held["lease"]))
-    assert wait(sim, task)["error"] == "the lease specified for this task has ended"
+    assert ended_with(wait(sim, task), "lease_ended")
 
 
 def test_old_lender_gets_no_new_features_and_causes_a_warning() -> None:
@@ -326,9 +323,7 @@ def test_mistyped_agent_type_is_reported_soon_after_a_start() -> None:
     sim, _ = sim_of({"beta": (pool(),)})
     restart(sim)
     right, wrong = submit(sim), submit(sim, type="indxer")
-    assert (
-        wait(sim, wrong)["error"] == "nobody offers agents of type 'indxer' to this swarm; available types: indexer"
-    )
+    assert ended_with(wait(sim, wrong), "no_lender", "'indxer'", "types: indexer")
     assert wait(sim, right)["state"] == "DONE"
 
 

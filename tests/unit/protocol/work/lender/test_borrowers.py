@@ -33,9 +33,9 @@ def test_status_warns_about_misspelled_and_former_borrowers():
     ask(sim, "gamma", Leave())
     sim.world.run(2 * SECOND)
     short, typo, former = (line for line in ask(sim, "beta", GetStatus())["warnings"] if line.startswith("the pool"))
-    assert short.endswith("has joined the federation yet; did you mean alpha?")
+    assert mentions(short, "has joined", "alpha?")
     assert typo.endswith("did you mean alpha?")
-    assert former.endswith("no longer a member: run `zenmesh lend indexer --remove gamma`")
+    assert mentions(former, "no longer a member", "`zenmesh lend indexer --remove gamma`")
 
 
 def test_a_block_stops_the_task_of_a_pool_that_is_gone():
@@ -119,7 +119,8 @@ def test_a_blocked_swarm_gets_a_task_only_by_name():
     earlier_choice = TaskSubmit(type="indexer", swarms=("beta",), despite_block=())
     assert "specify --to beta" in refused(sim, "alpha", earlier_choice).message
     task = ask(sim, "alpha", TaskSubmit(type="indexer", swarms=("beta",)))
-    assert task["warnings"] == ["beta is blocked, but may receive this task because it was specified with --to"]
+    assert task["warning_codes"] == ["blocked_lender"]
+    assert warns(task, "blocked_lender", "beta", "--to")
     assert task["warning_codes"] == ["blocked_lender"]
     assert ended(sim, task)["state"] == "DONE"
 

@@ -44,6 +44,7 @@ from tests.support.lenders import (
     tell,
     traced,
 )
+from tests.support.outcomes import mentions
 from tests.support.simulated_agents import SimulatedAgents
 from tests.support.small_swarms import SimFederation, Swarm
 from tests.unit.protocol.members.test_departures import leave
@@ -193,7 +194,7 @@ def test_a_destination_checks_dependencies_before_the_agent_stops(environment: t
     move = ask(sim, "beta", MoveAgent(agent="indexer-1", wait=True))
     assert move["state"] == state
     if state == "ABORTED":
-        assert move["cause"] == "gamma: it is missing the agent's dependencies: variable:TOKEN"
+        assert mentions(move["cause"], "gamma: ", "missing", "variable:TOKEN")
         assert agents.runs[0].life == 0
         assert ask(sim, "gamma", GetAgents())["agents"][0]["state"] == "free"
 

@@ -7,6 +7,7 @@ import pytest
 from mesh.protocol.agent_io import MAX_TEXTS
 from mesh.protocol.work.commands import TaskRemove, TaskStop, TaskSubmit
 from tests.support.borrower import ask, pool, refused, restart, show, sim_of, submit, wait
+from tests.support.outcomes import ended_with
 from wire.time import SECOND
 
 
@@ -48,7 +49,7 @@ def test_a_failure_stops_dependents_immediately_while_others_continue(world):
     good = step(sim, "good", step(sim, "before"))
     both = step(sim, "both", good, bad)
     last = step(sim, "last", both)
-    assert wait(sim, last)["error"] == "it needs 'both', which failed: an earlier task failed"
+    assert ended_with(wait(sim, last), "dependency_failed", "'both'", "an earlier task")
     assert show(sim, both)["error"] == "it needs 'bad', which failed: no disk"
     assert show(sim, good)["state"] != "DONE"
     assert wait(sim, good)["state"] == "DONE"

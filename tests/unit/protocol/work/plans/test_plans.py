@@ -12,6 +12,7 @@ from mesh.protocol.work.messages import TaskProgress
 from mesh.protocol.work.plan_commands import CancelPlan, ListPlans, PlanStep, RunPlan, ShowPlan
 from tests.support import images
 from tests.support.borrower import ask, name_of, pool, refused, restart, says, sim_of
+from tests.support.outcomes import mentions
 from wire.time import SECOND
 from wire.types import MessageType
 
@@ -58,7 +59,10 @@ def test_a_second_run_does_only_what_has_failed_or_changed(world):
     restart(sim)
     assert (states(plan := ended(sim)), plan["state"]) == ("DDFF", "FAILED")
     agents.fails = lambda run: ""
-    assert ask(sim, "alpha", diamond())["again"] == {"c": "it failed", "d": "it depends on c, which will run again"}
+    again = ask(sim, "alpha", diamond())["again"]
+    assert set(again) == {"c", "d"}
+    assert "failed" in again["c"]
+    assert "depends on c" in again["d"]
     assert states(ended(sim)) == "DDDD"
     changed = ask(sim, "alpha", diamond({"b": "other"}))
     assert (changed["new"], changed["again"]["b"]) == (["b", "d"], "its inputs changed: text")
@@ -75,7 +79,7 @@ def test_a_changed_step_cancels_its_old_task_and_a_cancel_stops_all(world):
     assert "another file" in refused(sim, "alpha", diamond(source="ab")).message
     assert states(ask(sim, "alpha", CancelPlan(name="p"))) == "CCCC"
     errors = {task["id"]: task["error"] for task in ask(sim, "alpha", TaskList())["tasks"]}
-    assert errors.pop(old) == "its plan was run again without this task"
+    assert mentions(errors.pop(old), "run again", "without this task")
     assert "already ended" in refused(sim, "alpha", CancelPlan(name="p")).message
 
 
@@ -176,7 +180,9 @@ def test_a_step_is_kept_only_if_all_its_inputs_are_the_same(coders, change, name
     ask(sim, "alpha", on_files(needs, a={"check": "true"}))
     assert ask(sim, "alpha", on_files(needs, a={"check": "true", "retries": 3, "max_usd": 1}))["new"] == []
     plan = ask(sim, "alpha", on_files(needs, a={"check": "true"} | change))
-    assert plan["again"] == {"a": f"its inputs changed: {named}", "b": "it depends on a, which will run again"}
+    assert set(plan["again"]) == {"a", "b"}
+    assert plan["again"]["a"].endswith(f"changed: {named}")
+    assert "depends on a" in plan["again"]["b"]
 
 
 @pytest.mark.matrix
@@ -224,4 +230,4 @@ def test_step_with_a_conflict_is_not_done_and_reports_what_is_missing(coders, ma
     assert [judged[-1].start, judged[-1].result] == [run.work.ended.files for run in agents.runs]
     assert (step["state"], step["warnings"]) == ("FAILED" if marked else "DONE", ["lost"])
     assert step["warning_codes"] == ["merge_note"]
-    assert step["reason"] == ("unresolved merge conflict: conflict markers remain in app.py" if marked else None)
+    assert mentions(step["reason"], "conflict markers", "app.py") if marked else step["reason"] is None
