@@ -114,7 +114,7 @@ def test_demo_reports_missing_git_and_bubblewrap_and_runs_the_rest(
     ended = zenmesh("demo", "--swarms", str(count), "--json", env=surroundings, patience_s=PATIENCE_S).json
     conforms(ended, "demo")
     steps = "\n".join(row["step"] for row in ended["steps"])
-    assert_in_order(steps, "install bubblewrap", "install git", "migrates to", "killed (kill -9)", "a checked copy")
+    assert_in_order(steps, "install bubblewrap", "install git", "migrates to", "killed (kill -9)", "passed the check")
     assert [row["lifecycle"] for row in ended["swarms"]] == ["OPERATIONAL"] * count
     assert len({(row["state_root"], row["height"]) for row in ended["swarms"]}) == 1
     assert ended["directory"] is None
