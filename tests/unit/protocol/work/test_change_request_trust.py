@@ -4,6 +4,7 @@ from functools import partial
 
 import pytest
 
+from mesh.protocol.work.borrower.sent_requests import SentRequests
 from mesh.protocol.work.commands import TaskEvents, TaskSay, TaskStop
 from mesh.protocol.work.copies.removals import RemoveConversation
 from mesh.protocol.work.directory.asking import AskProject
@@ -27,6 +28,12 @@ from zenmesh.common.keys import RANDOM_BYTES, default_key
 pytestmark = pytest.mark.long
 
 
+@pytest.fixture
+def keeps_request_id(monkeypatch):
+    """Make the requester add each message to its first request, as a dishonest node or one that runs 0.7 would."""
+    monkeypatch.setattr(SentRequests, "assign", lambda *_: None)
+
+
 def amend(scene, text="And tax."):
     """Add a message to the request, and return the ID of the resulting review."""
     ask(scene.sim, "alpha", TaskSay(task=scene.id, text=text))
@@ -36,7 +43,7 @@ def amend(scene, text="And tax."):
 
 
 @pytest.mark.parametrize("first_review", ["withdrawn", "accepted", "deleted"])
-def test_request_id_does_not_accept_a_change_that_the_requester_swapped_in(first_review):
+def test_request_id_does_not_accept_a_change_that_the_requester_swapped_in(keeps_request_id, first_review):
     scene = Scene()
     if first_review == "deleted":
         same_id = partial(submit, scene.sim, type=API.type, key=default_key(bytes(RANDOM_BYTES)), wait_s=30)
@@ -65,7 +72,7 @@ def test_conversation_names_with_a_common_prefix_share_nothing():
     assert scene.agents.runs[-1].order.builds_on == ()
 
 
-def test_follow_up_sees_an_accepted_change_whose_amendment_was_rejected():
+def test_follow_up_sees_an_accepted_change_whose_amendment_was_rejected(keeps_request_id):
     scene = Scene()
     accepted = scene.decide(AcceptReview)["id"]
     ask(scene.sim, "beta", RejectReview(review=amend(scene)))
