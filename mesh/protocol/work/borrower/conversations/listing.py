@@ -75,7 +75,9 @@ class DismissConversation(ServiceOperation):
 class ConversationList(Service):
     """Lists, shows and dismisses conversations. Showing a result does not mark it as fetched."""
 
-    def __init__(self, store: TaskStore, answers: Answers, is_unread: Callable[[str], bool]) -> None:
+    def __init__(
+        self, store: TaskStore, answers: Answers, is_unread: Callable[[str], bool] = lambda _: False
+    ) -> None:
         self._store = store
         self._answers = answers
         self._is_unread = is_unread
