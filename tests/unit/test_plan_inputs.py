@@ -60,6 +60,7 @@ def test_merge_runs_each_earlier_steps_commands_separately(node):
         node.run({name: {"check": name * 3000} for name in "ab"})
 
 
+@pytest.mark.long
 def test_times_commits_and_the_plans_own_file_repeat_no_step(node):
     first = node.run({"one": {}})["one"]["files"]
     sh(node.repo, "git add -A; git commit -qm plan; git switch -qc other; touch -t 200101010101 a .plan.toml.swp")

@@ -72,7 +72,7 @@ async def work(task):
         assert (await driver.ended(run)).value == b'"yes"'
 
 
-@pytest.mark.matrix
+@pytest.mark.long
 @LOOPS
 async def test_once_async_awaits_its_callbacks_and_delays_a_cancellation(tmp_path: Path, loop: str) -> None:
     code = """

@@ -150,6 +150,7 @@ def test_closed_run_cannot_access_the_model(open_run, model):
         run.http.post(CHAT, json=ASK)
 
 
+@pytest.mark.long
 def test_a_stream_counts_when_the_node_stops(model, key_file):
     go_on = threading.Event()
 

@@ -148,7 +148,7 @@ async def test_a_socks_proxy_carries_the_request(model, pem, monkeypatch):
         assert (await outcome(model.url), ports) == (200, [model.port])
 
 
-@pytest.mark.matrix
+@pytest.mark.long
 @pytest.mark.parametrize("password", ["12#34", "a/b?c", "p@ss:", "p%40ss"])
 async def test_the_password_of_a_proxy_may_have_any_character(monkeypatch, password):
     requests = []
@@ -163,7 +163,7 @@ async def test_the_password_of_a_proxy_may_have_any_character(monkeypatch, passw
     assert b64encode(f"CORP\\alice:{unquote(password)}".encode()) in requests[0]
 
 
-@pytest.mark.matrix
+@pytest.mark.long
 @pytest.mark.parametrize("greeting", [b"HTTP/1.1 400 Bad Request\r\n\r\n", b""], ids=["garbled", "silent"])
 async def test_a_broken_proxy_is_named(monkeypatch, greeting):
     monkeypatch.setattr(model_server, "CONNECT_S", 0.05)

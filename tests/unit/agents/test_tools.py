@@ -164,7 +164,7 @@ async def test_a_task_finds_what_it_installed_also_in_a_login_shell(tmp_path, mo
         assert await driver.printed(script) == "/home/agent/.local/share/cargo /of/the/lender"
 
 
-@pytest.mark.matrix
+@pytest.mark.long
 @pytest.mark.parametrize("script", ["true", "sleep 777"])
 async def test_a_command_that_outlives_its_turn_is_named(tmp_path, script):
     code = f"""
@@ -182,7 +182,7 @@ print(background["leftovers"](before) or "nothing")
     assert told == "nothing" if script == "true" else mentions(told, "stopped", ": `sleep 777`")
 
 
-@pytest.mark.matrix
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("start", "named"),
     [

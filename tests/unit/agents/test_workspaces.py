@@ -76,7 +76,7 @@ async def test_a_file_that_was_edited_during_a_build_is_newer_than_its_output(tm
         assert (ended.value, changed(driver, ended)) == (b'"./src/a.c"', [])
 
 
-@pytest.mark.matrix
+@pytest.mark.long
 @pytest.mark.parametrize("first", ["true", "mkdir -p $XDG_CACHE_HOME; touch $XDG_CACHE_HOME/a.o"])
 async def test_a_later_turn_finds_unedited_files_with_their_own_times(tmp_path, first):
     async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as driver:

@@ -99,12 +99,14 @@ def test_each_seed_gives_its_own_repeatable_scenario() -> None:
     )
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("fault", FAULTS)
 def test_a_fault_is_on_in_some_seeds_and_off_in_others(fault: str) -> None:
     on = sum(holds(scenario, FAULTS[fault]) for scenario in scenarios())
     assert len(SEEDS) // 20 <= on <= len(SEEDS) * 19 // 20
 
 
+@pytest.mark.long
 def test_borrower_has_time_to_give_up_on_a_dishonest_lenders_files() -> None:
     scenarios = [generate(seed, swarms=7) for seed in range(40)]
     lied_to = {one.settle_s for one in scenarios for action in one.actions if _lies_as_lender(one, action)}
@@ -238,6 +240,7 @@ def test_scattered_scenarios_keep_one_host_with_a_fixed_reachable_address() -> N
     assert not any(holds(scenario, Roam) for scenario in scenarios() if not scenario.closed)
 
 
+@pytest.mark.long
 def test_scattering_a_scenario_changes_none_of_its_other_actions() -> None:
     for seed in range(1, 20):
         plain, scattered = (generate(seed, 5, scattered=choice) for choice in (False, True))
@@ -299,6 +302,7 @@ def test_every_motion_is_generated_and_fits_its_action() -> None:
     assert proposed == {*MOTIONS, "admit", "expel", "reinstate"}
 
 
+@pytest.mark.long
 def test_at_most_one_swarm_leaves_or_is_expelled() -> None:
     for scenario in governed_scenarios():
         gone = {action.host for action in scenario.actions if isinstance(action, Leave)}
@@ -307,6 +311,7 @@ def test_at_most_one_swarm_leaves_or_is_expelled() -> None:
     assert not any(holds(generate(seed, 3, govern=True), Leave) for seed in range(40))
 
 
+@pytest.mark.long
 def test_every_byzantine_fault_is_generated_for_under_a_third_of_the_hosts() -> None:
     told = [(one, action) for one in governed_scenarios() for action in one.actions if isinstance(action, Deceive)]
     assert {action.lie for _, action in told} == set(ByzantineFault)
@@ -387,7 +392,7 @@ def test_no_disk_loses_a_vote_under_the_majority_quorum_rule() -> None:
         assert (faults >= {DiskFault.LOST, DiskFault.ROLLBACK}, DiskFault.BIT_ROT in faults) == (robbed, True)
 
 
-@pytest.mark.matrix
+@pytest.mark.long
 @pytest.mark.parametrize("swarms", [3, 4, 7])
 def test_the_core_of_a_governed_federation_can_decide(swarms: int) -> None:
     for seed in range(1, 15):

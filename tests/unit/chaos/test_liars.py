@@ -57,6 +57,7 @@ def test_a_liar_uses_every_kind_of_corruption() -> None:
     assert all(lies[lie] > 200 for lie in ("flipped", "cut", "said twice", "said again later", "bomb", "garbage"))
 
 
+@pytest.mark.long
 def test_liar_corrupts_at_its_rate_and_honest_hosts_never_do() -> None:
     honest = sum(lie_of(number, said) == "none" for number, said in enumerate(spoken(0.3)))
     assert 1_300 < honest < 1_500

@@ -177,6 +177,7 @@ def test_a_flapping_link_delivers_waiting_messages_each_time_it_opens(world: Wor
     assert [(at - began) // 100_000 for at in arrivals(world, "s2")] == [3, 9, 15]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("channel", [Channel.MESH, Channel.SYNC], ids=["one that drops", "one that drops nothing"])
 def test_a_partition_fills_a_channels_queue(world: World, channel: Channel) -> None:
     """When a partition fills a queue, the mesh channel drops new messages. Other channels close the link."""

@@ -95,6 +95,7 @@ def test_swarm_in_a_proposal_is_specified_by_name(alpha: Machine, beta: Machine)
     assert (ran.code, "swarm 'betty' not found" in ran.err) == (FailureKind.USAGE, True)
 
 
+@pytest.mark.long
 def test_certificate_is_shown_by_its_swarm_name(alpha: Machine, sim: SimFederation) -> None:
     certificate = sim.swarms["beta"].certify(sim.node("alpha").context.federation).hex()
     assert details_text({"certificate": certificate}, {}, short=True) == "certificate=beta (project demo)"

@@ -155,6 +155,7 @@ def test_unanswered_pairing_offer_is_declined(count: int, monkeypatch: pytest.Mo
         assert pairing.offer([member] * count) is None
 
 
+@pytest.mark.long
 def test_member_with_peers_cannot_join_another_federation(tmp_path: Path, ticket: str) -> None:
     (tmp_path / "street").mkdir()
     with street(tmp_path / "street", "alpha", "beta") as (alpha, _):

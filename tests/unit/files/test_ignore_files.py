@@ -99,6 +99,7 @@ def test_ignore_file_applies_in_a_directory_that_an_exclude_reincludes(shop, sen
     assert "billing/eu/rates" not in sent
 
 
+@pytest.mark.long
 @SENDS
 def test_an_excluded_directory_is_refused_and_not_searched(shop, send):
     sh(shop, f"echo eu/ >> {NAME}; touch billing/eu/{NAME}.txt")

@@ -165,6 +165,7 @@ def test_a_renamed_directory_overwrites_no_file_in_its_new_place(loan):
     assert "c" in (loan.directory / "src/c.py").read_text().splitlines()
 
 
+@pytest.mark.long
 def test_rename_never_targets_an_excluded_file(loan):
     loan.turn(f"{LAST} app.py")
     sh(loan.directory, "mv app.py app.secret")
@@ -179,7 +180,7 @@ def test_rename_cannot_expose_a_file_that_has_become_private(loan):
     assert loan.turn("test ! -e app.py; cat example.py", "app.py") == LINES
 
 
-@pytest.mark.matrix
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("ours", "theirs", "path", "why"),
     [

@@ -178,7 +178,7 @@ def test_line_endings_are_stored_as_git_add_would(repo, tmp_path):
     assert sh(repo, "git checkout -q change; git rm -rq --cached .; git reset -q; git status -s") == ""
 
 
-@pytest.mark.matrix
+@pytest.mark.long
 @pytest.mark.parametrize("making", ["git clone -q --bare . ../other", "git worktree add -q --detach ../other"])
 def test_a_bare_repository_and_a_worktree_get_a_branch(repo, tmp_path, making):
     sh(repo, making)
@@ -225,6 +225,7 @@ def test_a_change_cannot_replace_what_the_agent_never_had(repo, tmp_path):
     assert branches(repo) == ["main"]
 
 
+@pytest.mark.long
 def test_a_change_cannot_alter_the_file_that_an_unsent_link_reads_its_rules_from(repo, tmp_path):
     sh(repo, "echo '.*' > rules; ln -s rules .zenmeshignore; git add -A; git commit -qm more")
     lent = Lent(repo, tmp_path / "task")
@@ -330,7 +331,7 @@ def test_commit_message_cannot_forge_a_trailer(repo, tmp_path):
     assert trailers == f"Requested-by: bob\nZenmesh-Review: {'ab' * 16}\n"
 
 
-@pytest.mark.matrix
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("commits", "options", "why"),
     [

@@ -32,7 +32,7 @@ def test_a_rule_that_the_user_adds_later_stays_in_force(loan):
     assert any(line.startswith("lib/secret is not sent") for line in loan.told)
 
 
-@pytest.mark.matrix
+@pytest.mark.long
 @pytest.mark.parametrize("rules", [".gitignore", "global"])
 def test_sent_rules_are_not_read_through_an_agents_symlink(loan, rules):
     sh(loan.directory, "git config core.excludesFile global")
@@ -54,7 +54,7 @@ def test_excludes_stay_with_their_conversation(loan):
     assert other.turn("cat key.pem") == "made-up"
 
 
-@pytest.mark.matrix
+@pytest.mark.long
 @pytest.mark.parametrize("release", ["git add", "include"])
 def test_new_conversation_excludes_previously_ignored_files(loan, release):
     loan.turn("rm .gitignore")

@@ -65,6 +65,7 @@ def test_edit_is_transferred_in_one_small_response(nodes: Nodes, edit: str) -> N
     assert not nodes.sent, "no whole chunk"
 
 
+@pytest.mark.long
 def test_a_result_builds_on_what_was_sent_also_after_many_checkpoints(nodes: Nodes) -> None:
     for number in range(26):
         send(nodes, {"notes": b"%d" % number}, "alice", "bob", origin=b"")

@@ -313,6 +313,7 @@ def test_an_answer_still_counts_when_its_sender_has_applied_another_block_since(
     assert node.services.find(QuorumContact).closed(end + 1)
 
 
+@pytest.mark.long
 def test_without_a_backup_an_isolated_queen_continues_alone() -> None:
     sim = sim_of(3)
     sim.world.crash(sim["alpha"])

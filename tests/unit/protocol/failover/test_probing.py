@@ -232,6 +232,7 @@ def test_local_lag_does_not_count_as_silence_and_delays_suspicion(post: Post, la
     assert post.probes.suspected(swarm, suspected_at)
 
 
+@pytest.mark.long
 def test_local_lag_halves_with_each_timely_check(post: Post) -> None:
     post.now += 8 * PERIOD
     lags = []

@@ -38,6 +38,7 @@ def test_a_crash_and_the_return_are_seen_within_seconds(sim: SimFederation, at: 
     assert health(sim, at, of) == "active"
 
 
+@pytest.mark.long
 def test_isolated_guest_reports_nobody_as_failed(sim: SimFederation) -> None:
     sim.world.tamper = lambda host, peer, sent: None if sim["guest"].peer in (host.peer, peer) else sent.message
     sim.world.run(6 * SECOND)

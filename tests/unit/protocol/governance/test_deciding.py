@@ -168,6 +168,7 @@ def test_a_member_is_expelled_and_reinstated() -> None:
     assert chain.validators().rule.members == 4
 
 
+@pytest.mark.long
 def test_a_node_that_is_to_be_expelled_neither_votes_on_that_nor_counts() -> None:
     sim = sim_of(4, default=None)
     details = {"swarm": swarm_hex(sim, "delta"), "reason": "it lies"}

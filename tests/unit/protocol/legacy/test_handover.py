@@ -75,6 +75,7 @@ def test_the_creator_never_hands_over_without_a_quorum(sim: SimFederation) -> No
     assert waits_for(sim, "alpha") == "waiting for beta, gamma to be ready"
 
 
+@pytest.mark.long
 def test_members_wait_for_an_absent_creator_and_name_the_remedy(sim: SimFederation) -> None:
     start(sim, READY, "beta", "gamma")
     for name in ("beta", "gamma"):

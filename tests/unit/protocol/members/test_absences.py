@@ -50,7 +50,7 @@ def test_status_warns_only_while_exactly_a_quorum_runs(size: int, needed: int) -
     assert not warned(sim)
 
 
-@pytest.mark.matrix
+@pytest.mark.long
 @pytest.mark.parametrize(("days", "warns"), [(29, True), (31, False)])
 def test_vote_that_expires_soon_does_not_count_as_spare(days: int, warns: bool) -> None:
     assert ("beta" in warned(sim_of(3, lives_ms={"beta": days * DAY_MS}))) == warns
@@ -121,6 +121,7 @@ def test_a_suspension_stops_decisions_only_until_the_missing_voter_has_run_once(
     assert decides(sim)
 
 
+@pytest.mark.long
 def test_federation_without_a_quorum_is_not_warned_about_one_more_loss() -> None:
     sim = settled(4)
     sim.world.partition([sim["beta"]], [sim["gamma"]])

@@ -141,6 +141,7 @@ def test_ticket_for_another_federation_is_refused(sim: SimFederation) -> None:
             bob.end.hear(replace(bob.send(), status=PairStatus.ADMITTED, ticket=ticket))
 
 
+@pytest.mark.long
 def test_pairing_attempts_are_listed_and_limited(sim: SimFederation) -> None:
     for number in range(100, 140):  # these learn nothing, and take no place
         silent = Guest(sim, number=number)

@@ -168,6 +168,7 @@ def test_neither_tasks_nor_restarts_write_to_the_replicated_state(world):
     assert sim.node("gamma").context.replica.root() == root
 
 
+@pytest.mark.long
 def test_only_a_large_change_of_free_memory_is_announced_early(sim):
     tell_beta(sim, FreeMemory(size=8 * GIB))
     sim.world.run(5 * SECOND)
@@ -199,6 +200,7 @@ def test_machine_load_includes_other_programs(sim):
         assert beta(sim, "gamma")["load"] == shown
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("permille", "chosen"), [(250, "beta"), (750, "gamma")])
 def test_a_lender_that_announces_no_workers_counts_as_half_loaded(permille, chosen):
     sim, _ = sim_of({name: (pool(),) for name in ("beta", "gamma")})
@@ -229,6 +231,7 @@ def test_read_policy_hides_the_holders_but_not_the_pools(governed):
     assert (row["answer"], row["agents"], len(row["pools"])) == ("refused", None, 2)
 
 
+@pytest.mark.long
 def test_a_task_of_a_forbidden_type_names_the_policy_and_runs_once_that_is_lifted(governed):
     sim, _ = governed
     set_policy(sim, allowed_types=["secret"])

@@ -143,6 +143,7 @@ def arrive_with(anchor: Anchor) -> SimFederation:
     return sim
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("anchor", "why"),
     [

@@ -195,6 +195,7 @@ def test_the_next_attempt_starts_from_the_lost_one(end: Row) -> None:
     assert_goes_on(agents)
 
 
+@pytest.mark.long
 def test_a_turn_that_used_up_its_tokens_can_be_continued() -> None:
     sim, agents, task = in_a_turn(max_tokens=10)
     agents.ends = lambda run: {"value": None, "error": "no", "out_of_tokens": True} if run is agents.runs[0] else {}
@@ -216,7 +217,7 @@ def test_timed_out_turn_fails_once_and_can_be_continued(terms: Row, fields: Row)
     assert_goes_on(agents)
 
 
-@pytest.mark.matrix
+@pytest.mark.long
 @pytest.mark.parametrize("terms", [{}, PRIVATE[0]], ids=["public", "private"])
 def test_a_lender_that_was_killed_recovers_the_work(terms: Row) -> None:
     sim, agents, task = in_a_turn(coder(count=2, **terms))
@@ -363,7 +364,7 @@ def test_plain_program_accepts_no_state_from_a_borrower() -> None:
 # histories at the lender
 
 
-@pytest.mark.matrix
+@pytest.mark.long
 @pytest.mark.parametrize("terms", PRIVATE, ids=["knows", "move_to"])
 def test_a_private_history_stays_with_its_lender(terms: Row) -> None:
     sim, agents, task = in_a_turn(coder(**terms), coder())

@@ -82,6 +82,7 @@ def test_overbooked_time_spans_are_found() -> None:
     assert [fuller_than(most, uses) for most in range(4)] == [[(0, 30)], [(5, 20)], [(5, 10)], []]
 
 
+@pytest.mark.long
 def test_a_busy_lender_offers_a_window_and_says_when_to_try_again() -> None:
     sim, _ = sim_of({"beta": (pool(cost_milli=5000),)})
     ask(sim, "gamma", RequestAgents(type="indexer", duration_s=HOUR_S))
@@ -116,6 +117,7 @@ def test_a_window_lies_within_the_hours_of_its_pool() -> None:
     )
 
 
+@pytest.mark.long
 def test_pool_hours_follow_daylight_saving_time() -> None:
     sim, _ = sim_of({"beta": (pool(available="13:00-14:30"),)})  # it is 08:00
     tell(sim, "beta", LocalTime(utc_offset_s=0, shifts=((clock_ms(sim) // 1000 + 18 * HOUR_S, HOUR_S),)))
@@ -235,6 +237,7 @@ def test_a_window_opens_at_the_borrowers_time_whatever_the_lenders_clock_says(sk
     assert promised(sim)[0]["state"] == "open"
 
 
+@pytest.mark.long
 def test_borrower_adjusts_when_the_lenders_clock_is_changed() -> None:
     sim, _ = sim_of({"beta": (pool(),)})
     book(sim, HOUR_S)
@@ -301,6 +304,7 @@ def test_out_of_range_requests_are_refused_with_a_reason() -> None:
     assert "bookings require zenmesh 0.5" in refused(sim, "alpha", order(sim, 60)).message
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("leaver", ["gamma", "beta"])
 def test_a_booking_ends_with_the_membership_of_either_side(leaver: str) -> None:
     sim, _ = sim_of({"beta": (pool(),)})

@@ -84,7 +84,7 @@ def test_crashed_lender_cannot_report_its_spending():
     assert agents.runs[1].order.max_tokens == 500
 
 
-@pytest.mark.matrix
+@pytest.mark.long
 @pytest.mark.parametrize("away_s", [1, 60])
 @pytest.mark.parametrize("lent", [METERED, coder(model_api="anthropic")], ids=["a program", "a coding agent"])
 def test_a_clean_restart_of_a_lender_costs_only_what_was_spent(lent, away_s):
@@ -165,6 +165,7 @@ def test_a_rewind_does_not_refill_the_budget():
     assert [run.order.max_micro_usd for run in agents.runs[1:]] == [900_000, 600_000, 300_000]
 
 
+@pytest.mark.long
 def test_restarted_conversation_keeps_its_lenders_and_remaining_budget():
     sim, agents = lenders(beta=coder(model_api="anthropic"), gamma=coder(model_api="anthropic"))
     first = submit(sim, conversation_usd=1, max_tokens=500, swarm="gamma")
@@ -176,6 +177,7 @@ def test_restarted_conversation_keeps_its_lenders_and_remaining_budget():
     assert run.order.max_micro_usd == 750_000
 
 
+@pytest.mark.long
 def test_restarted_conversation_excludes_the_budget_of_unanswered_attempts():
     sim, _ = lenders(beta=coder(model_api="anthropic"))
     first = submit(sim, conversation_usd=1)

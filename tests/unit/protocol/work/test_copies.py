@@ -73,6 +73,7 @@ def test_a_removed_conversation_is_in_no_record_of_either_node():
     assert (kept.conversations, SENT in chunks.roots, chunks.keep) == ({first["id"]}, True, (STATE,))
 
 
+@pytest.mark.long
 def test_an_error_that_quotes_a_removed_task_is_in_no_log_and_no_plan():
     sim, agents, _ = talking()
     agents.fails = lambda run: f"cannot parse {DECOY.decode()}"
@@ -230,6 +231,7 @@ def test_rejected_changes_beyond_the_quota_are_deleted_oldest_first():
     assert [draft.conversation for draft in drafts] == [task["id"] for task in tasks[2:]]
 
 
+@pytest.mark.long
 def test_pending_changes_are_kept_and_block_new_ones_until_one_is_withdrawn():
     sim = changing(6)
     first, _ = change(sim), change(sim)

@@ -102,7 +102,7 @@ def test_every_store_defines_how_it_handles_a_departure(sim):
     assert {one.name for one in stores if Departed not in one.notices()} == {*EMPTIED_BY_DELETIONS, *KEEP_THEIR_ROWS}
 
 
-@pytest.mark.matrix
+@pytest.mark.long
 @pytest.mark.parametrize("down", [False, True], ids=["lender is up", "lender is down"])
 def test_a_lender_deletes_the_work_of_a_former_member_once_and_keeps_the_rest(world, down):
     sim, agents = world

@@ -381,6 +381,7 @@ def test_a_cancelled_turn_leaves_its_work_to_the_next_and_no_review(world):
     assert agents.runs[1].order.changes
 
 
+@pytest.mark.long
 def test_a_run_name_that_is_used_again_reaches_no_other_conversation(sim):
     first = request(sim)
     drafts = sim["beta"].machine.services.find(Drafts)
@@ -453,7 +454,7 @@ def test_a_borrower_builds_only_on_its_own_changes(world):
     assert built_on(agents) == []
 
 
-@pytest.mark.matrix
+@pytest.mark.long
 @pytest.mark.parametrize(("other", "builds"), [({}, True), ({"works_on": "/web"}, False), ({"base": "old"}, False)])
 def test_a_task_builds_only_on_changes_of_its_project(other, builds):
     sim, agents = sim_of(

@@ -387,7 +387,7 @@ def test_a_conversation_goes_to_the_lender_that_has_the_new_model() -> None:
     assert agents.runs[-1].order.state is not None
 
 
-@pytest.mark.matrix
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("lent", "choice", "why"),
     [

@@ -275,6 +275,7 @@ def test_unfetched_files_are_evicted(monkeypatch: pytest.MonkeyPatch) -> None:
     assert (kept(sim.world.now), show(sim, task)["files"]) == ([], None)
 
 
+@pytest.mark.long
 def test_every_waiting_task_reports_a_reason() -> None:
     """All waiting tasks have a reason, not only the first. A denied agent is not reported as busy."""
     sim, agents = sim_of({"beta": (pool(count=8),)})
@@ -416,7 +417,7 @@ def allocate(sim: SimFederation, count: int, duration_ms: int) -> str:
     return ask(sim, "alpha", proposal)["proposal"]
 
 
-@pytest.mark.matrix
+@pytest.mark.long
 @pytest.mark.parametrize(("counts", "hours", "held"), [((4,), 2, 4), ((4, 4, 4), 2, 5), ((1,), 3, 0)])
 def test_without_a_vote_no_allocations_pass_the_default_policy(counts, hours, held) -> None:
     sim, _ = governed_sim({"beta": (pool(count=12),)})

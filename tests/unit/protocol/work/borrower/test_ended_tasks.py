@@ -221,7 +221,7 @@ def test_a_batch_waits_rather_than_lose_a_result() -> None:
     assert len(ask(sim, "alpha", batch(1, "more"))["tasks"]) == 1
 
 
-@pytest.mark.matrix
+@pytest.mark.long
 @pytest.mark.parametrize(("clocks", "kept"), [(["alpha"], ["old", "new"]), (["alpha", "beta", "gamma"], ["new"])])
 def test_old_tasks_expire_but_not_by_a_wrong_clock(clocks: list[str], kept: list[str]) -> None:
     sim, _ = sim_of({"alpha": (pool(),)})

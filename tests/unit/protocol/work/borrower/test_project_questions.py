@@ -171,6 +171,7 @@ def test_an_attached_user_is_asked_once_for_each_project():
     assert turn.ask()["state"] == "answered"
 
 
+@pytest.mark.long
 def test_a_lender_can_neither_reword_nor_close_the_question_of_the_node():
     turn = Turn(attached=True, **FILES)
     turn.ask(wait_s=0)

@@ -45,6 +45,7 @@ def test_a_question_can_be_awaited_and_cancelled_only_by_its_conversation():
         assert code_in(failure.message) == Code.UNKNOWN_TASK
 
 
+@pytest.mark.long
 def test_a_question_is_cancelled_when_its_heartbeats_stop():
     sim, agents = sim_of({"gamma": (project(),)})
     agents.takes = 100 * SECOND

@@ -96,6 +96,7 @@ def test_lender_can_report_only_lender_error_codes(error: str, sent: str, code: 
     assert (ended["error"], ended["error_code"]) == (error, code)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("demand", [{"swarm": "beta"}, {"budget": 1.0}])
 def test_move_that_violates_the_tasks_requirements_is_ignored(demand: dict) -> None:
     sim, agents = sim_of({"beta": (pool(),), "gamma": (pool(cost_milli=50_000),)})
@@ -182,6 +183,7 @@ def conversation() -> tuple[SimFederation, SimulatedAgents, dict]:
     return sim, agents, first
 
 
+@pytest.mark.long
 def test_a_turn_waits_for_the_lender_that_has_its_conversation() -> None:
     sim, agents, first = conversation()
     restart(sim)

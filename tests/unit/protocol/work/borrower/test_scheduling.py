@@ -208,7 +208,7 @@ def test_consecutive_tasks_share_a_lease_and_then_release_it() -> None:
     assert len(ask(sim, "alpha", RequestAgents(type="indexer"))["leases"]) == 1
 
 
-@pytest.mark.matrix
+@pytest.mark.long
 @pytest.mark.parametrize("better", ["alpha", "gamma"])
 def test_a_series_leaves_its_lease_for_an_own_or_cheaper_agent(better: str) -> None:
     sim, _ = sim_of({"beta": (pool(cost_milli=9),), better: (pool(),)})
@@ -275,6 +275,7 @@ def test_a_held_agent_gets_no_task_whose_budget_it_exceeds() -> None:
     assert ended_with(wait(sim, task), "lease_ended")
 
 
+@pytest.mark.long
 def test_old_lender_gets_no_new_features_and_causes_a_warning() -> None:
     sim, _ = sim_of({"beta": (pool(),), "gamma": (pool(cost_milli=1),)})
     sim.world.run(5 * SECOND)

@@ -260,6 +260,7 @@ def test_a_lender_cannot_reach_an_open_agent_not_lent_to_it() -> None:
     assert call(sim, run, TaskSubmit(type="shell", wait_s=1))["swarm"] == "alpha"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("limit", "unit"), [({"max_tokens": 10**6}, "tokens"), ({"max_usd": 1}, "micro_usd")])
 def test_parallel_subtasks_share_one_budget(limit: dict[str, float], unit: str) -> None:
     sim, agents = sim_of({"beta": (pool(count=4),)})

@@ -102,6 +102,7 @@ def test_blocking_the_founder_covers_only_its_later_guests():
     assert borrowers() == ["gamma", "delta", "epsilon"]
 
 
+@pytest.mark.long
 def test_a_block_lets_the_task_of_an_earlier_guest_finish():
     sim, _ = lenders(beta=pool())
     task = submit(sim, "gamma")

@@ -126,6 +126,7 @@ def test_what_a_cancelled_run_spends_while_it_stops_counts() -> None:
     assert ask(sim, "beta", GetUsage())["lent"][0]["input_tokens"] == 300
 
 
+@pytest.mark.long
 def test_task_limit_follows_a_moved_task_and_fails_it() -> None:
     sim, agents = lenders(beta=METERED, gamma=METERED)
     agents.ends = lambda run: {"out_of_tokens": True}

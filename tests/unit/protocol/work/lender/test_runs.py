@@ -136,6 +136,7 @@ def test_lender_continues_and_buffers_output_while_the_borrower_is_offline() -> 
     }
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("prefix", "failure"), [("notes/", ""), (None, "rejected")])
 def test_a_call_is_answered_once_over_a_broken_link(prefix: str | None, failure: str) -> None:
     sim, agents = lenders(beta=pool())
@@ -191,7 +192,7 @@ def test_no_copy_is_kept_after_a_task(end: str) -> None:
     assert needed(sim, "beta") | needed(sim, "gamma") == set()
 
 
-@pytest.mark.matrix
+@pytest.mark.long
 @pytest.mark.parametrize("is_cancelled", [False, True])
 def test_the_files_of_a_cancelled_task_do_not_count_as_arrived(
     is_cancelled: bool, monkeypatch: pytest.MonkeyPatch

@@ -139,6 +139,7 @@ def test_a_result_that_is_slow_to_combine_stalls_only_the_tasks_that_need_it(wor
     assert show(world.sim, stalled[0])["state"] == "QUEUED"
 
 
+@pytest.mark.long
 def test_a_cancel_stops_all_attempts(world):
     task = submit(world.sim, **SENT)
     world.sim.world.run(SECOND)
@@ -157,6 +158,7 @@ def test_a_message_to_a_running_best_of_becomes_the_winners_next_turn(world):
     assert (last.input, last.changes.hex()) == (b"later", winner["files"])
 
 
+@pytest.mark.long
 def test_a_deadline_ends_only_the_slow_attempts(world):
     task = submit(world.sim, deadline_s=4, **SENT)
     world.sim.world.run(SECOND)

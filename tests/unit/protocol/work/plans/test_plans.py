@@ -163,7 +163,7 @@ def coders():
     return sim, agents
 
 
-@pytest.mark.matrix
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("change", "named"),
     [
