@@ -16,7 +16,7 @@ from zenmesh.client.memory import Memory
 from zenmesh.client.messages import Subscription, publish
 from zenmesh.client.packing_ahead import PackingAhead
 from zenmesh.client.projects import at_project, find_project, projects_in
-from zenmesh.client.session import POLL_S, RECONNECT_S, Restrictions, Session, without_none
+from zenmesh.client.session import RECONNECT_S, Restrictions, Session, without_none
 from zenmesh.client.submission import (
     TaskOptions,
     apply_id_of,
@@ -667,7 +667,8 @@ class Client:
         """
         deadline = Deadline(timeout, f"proposal {proposal[:8]} was not decided")
         while True:
-            fields = {"proposal": proposal, "wait_s": max(0.001, min(POLL_S, deadline.left_s))}  # 0 does not wait
+            wait_s = max(0.001, self._session.poll_duration(deadline))  # 0 does not wait
+            fields = {"proposal": proposal, "wait_s": wait_s}
             with suppress(NoQuorum):  # the proposal is still open
                 return cast("results.ProvenDecision", self._session.retry("decisions", fields, deadline))
             deadline.pause()

@@ -14,7 +14,7 @@ from zenmesh.codes import Code, Coded, coded
 from zenmesh.common.old_sentences import recognise
 from zenmesh.common.version import node_too_old
 from zenmesh.common.waiting import Deadline, resolve
-from zenmesh.errors import BY_CODE, Busy, NotRunning, OperationFailed, UsageError, ZenmeshError
+from zenmesh.errors import BY_CODE, Busy, NotMember, NotRunning, OperationFailed, UsageError, ZenmeshError
 
 if TYPE_CHECKING:
     from zenmesh.files import NodeChunks
@@ -25,6 +25,7 @@ LONG_POLLS = 128  # maximum concurrent long polls per client, so that it cannot 
 _RETRY_S = 0.2
 _MAX_DIGITS = 4300  # Python's limit for parsing an integer
 _LAST_SECOND_S = 0.05  # the node waits in whole seconds, so the final second is polled at this interval
+_KEPT_BY_SWITCH = ("task/", "conversation/", "plan/", "review/")  # their data survives a switch of federations
 
 T = TypeVar("T")
 Fields = Mapping[str, object]
@@ -66,7 +67,14 @@ class Session:
 
     def retry(self, operation: str, fields: Fields | None = None, deadline: Deadline | None = None) -> dict[str, Any]:
         """Send an idempotent operation and return its result, retrying while the node restarts."""
-        return self._reconnecting(lambda: self.call(operation, fields), deadline or Deadline())
+        return self._reconnecting(lambda: self.call(operation, fields), deadline or Deadline(), operation)
+
+    def poll_duration(self, deadline: Deadline, most_s: float = POLL_S) -> float:
+        """Return how many seconds the next long poll may wait.
+
+        A session's first request does not wait, because requests are retried only once the node has responded.
+        """
+        return min(most_s, deadline.left_s) if self._reached else 0
 
     def poll(
         self, operation: str, fields: Callable[[], Fields], deadline: Deadline, most_s: float = POLL_S
@@ -79,13 +87,14 @@ class Session:
         def ask() -> dict[str, Any]:
             held = self._long_polls.acquire(timeout=min(1.0, deadline.left_s))
             try:
-                return self.call(operation, {**fields(), "wait_s": int(min(most_s, deadline.left_s)) if held else 0})
+                wait_s = int(self.poll_duration(deadline, most_s)) if held else 0
+                return self.call(operation, {**fields(), "wait_s": wait_s})
             finally:
                 if held:
                     self._long_polls.release()
 
         while True:
-            yield self._reconnecting(ask, deadline)
+            yield self._reconnecting(ask, deadline, operation)
             deadline.pause(_LAST_SECOND_S if deadline.left_s < 1 else 0)
 
     def follow(
@@ -131,7 +140,7 @@ class Session:
         self._reached = True
         return answer
 
-    def _reconnecting(self, attempt: Callable[[], T], deadline: Deadline) -> T:
+    def _reconnecting(self, attempt: Callable[[], T], deadline: Deadline, operation: str = "") -> T:
         """Retry `attempt` while the node is down or busy. Fail immediately if the node has never responded."""
         outage: Deadline | None = None
         while True:
@@ -142,6 +151,10 @@ class Session:
                     outage = Deadline(self._reconnect_s)
                     self.warn(Coded(Code.RECONNECTING, f"{error}; retrying for up to {self._reconnect_s:g} s"))
                 if outage is None or not outage.left_s:
+                    raise
+                deadline.pause(_RETRY_S)
+            except NotMember:  # a node that switches federations restarts as a non-member
+                if outage is None or not outage.left_s or not operation.startswith(_KEPT_BY_SWITCH):
                     raise
                 deadline.pause(_RETRY_S)
 

@@ -153,6 +153,37 @@ def test_client_waits_only_for_a_node_that_has_answered_before(tmp_path: Path) -
             node.status()
 
 
+def restarting(*answers: Any) -> zenmesh.Client:
+    """Return a client whose node stops during the first long poll, and otherwise gives these answers in order."""
+    remaining, stops = iter(answers), [zenmesh.NotRunning("stopped")]
+
+    def answer(_: str, fields: dict[str, Any]) -> Any:
+        if fields.get("wait_s", 0) >= 1 and stops:
+            raise stops.pop()
+        return next(remaining)
+
+    return zenmesh.Client(Scripted(answer))
+
+
+def test_a_new_client_waits_for_decisions_across_a_restart() -> None:
+    decided = {"status": "APPROVED"}
+    pages = {"decisions": [], "next": 0}, {"decisions": [decided], "next": 1}
+    assert next(restarting(*pages).follow_decisions()) == decided
+    assert restarting(Failure(kind=FailureKind.NO_QUORUM, message="open"), decided).decision("0a") == decided
+
+
+def test_tasks_are_awaited_across_a_switch_of_federations_but_decisions_are_not() -> None:
+    joining = Failure(kind=FailureKind.NOT_MEMBER, message="requesting to join")
+    running, done = ({"id": "0a", "state": state} for state in ("RUNNING", "DONE"))
+    task = restarting(running, joining, done).task("0a")
+    task.wait()
+    assert task.info["state"] == "DONE"
+    with pytest.raises(zenmesh.NotMember):
+        next(restarting({"decisions": [], "next": 9}, joining).follow_decisions())
+    with pytest.raises(zenmesh.NotMember):
+        restarting(joining).task("0a")
+
+
 def test_the_socket_of_a_long_home_is_found_while_it_is_private(tmp_path: Path) -> None:
     home = tmp_path / ("long" * 30)
     home.mkdir()
