@@ -382,6 +382,9 @@ class ReceivedOffers:
         matching = self.matching(want)
         if not matching or any(not offer.paused or offer.resumes_ms for _, offer in matching):
             return ""
+        pending = [peer for peer, types in self._away.items() if want.type in types and peer not in self._offers]
+        if self._away_with(want) or any(map(self._direct.reaches, pending)):
+            return ""  # another lender is offline, or has reconnected and not sent its offers yet
         reasons = [f"{self._context.name_of_peer(peer)}: {offer.paused}" for peer, offer in matching[:NAMED_AT_MOST]]
         return f"no agent of type {want.type} can run this task: {'; '.join(reasons)}"
 

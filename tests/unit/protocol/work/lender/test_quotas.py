@@ -179,6 +179,18 @@ def test_a_task_outlives_a_permanent_error_if_another_lender_is_only_paused() ->
     assert (ended(sim, submit(sim))["state"], len(agents.runs)) == ("DONE", 3)
 
 
+def test_a_task_outlives_a_permanent_error_if_another_lender_is_restarting() -> None:
+    sim, agents = lenders(beta=METERED, gamma=METERED)
+    agents.ends = lambda run: {"trouble": True, "never_passes": True, "error": "no such model"}
+    sim.world.stop(sim["gamma"])
+    task = submit(sim)
+    sim.world.run(40 * SECOND)
+    assert (shown(sim, task)["state"], len(agents.runs)) == ("QUEUED", 1)
+    agents.ends = lambda run: {}
+    sim.world.start(sim["gamma"])
+    assert ended(sim, task)["state"] == "DONE"
+
+
 def test_a_snapshot_holds_all_that_the_journal_did() -> None:
     sim, agents = lenders(beta=METERED)
     agents.ends = lambda run: {"state": bytes(32)}
