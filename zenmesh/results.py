@@ -1760,6 +1760,8 @@ class Decision(_Decided):
     """The name of the swarm that made the proposal."""
     certificate: Hex | None
     """The quorum certificate of the block, in hex; null if this node skipped that block."""
+    custom_proposal: NotRequired[Hex]
+    """The ID of the custom proposal that was rejected or expired together with this rules upgrade."""
 
 
 class Decisions(TypedDict):

@@ -78,9 +78,18 @@ def ballot_text(ballot: Result, names: Names) -> str:
 def details_of_row(row: Result, names: Names, short: bool) -> str:
     """Format the details of a proposal or decision. Details of a custom action are opaque, and are shown as JSON."""
     if row.get("subject") != CUSTOM:
-        return details_text(row["details"], names, short)
+        return details_text(row["details"], names, short) + _custom_proposal_note(row, short)
     text = json.dumps(row["details"], ensure_ascii=False)
     return shortened(text, 2 * _SHOWN) if short else text
+
+
+def _custom_proposal_note(row: Result, short: bool) -> str:
+    """Name the custom proposal that failed together with a rules upgrade. Return "" for any other row."""
+    if row.get("status") not in ("REJECTED", "EXPIRED") or row["action"] != "set_protocol_version":
+        return ""
+    from mesh.protocol.governance.deferred import failed_with  # a proof has no `custom_proposal` field
+
+    return f", for custom proposal {shown_id(custom, short)}" if (custom := failed_with(row)) else ""
 
 
 def details_text(details: Mapping[str, object], names: Names, short: bool) -> str:

@@ -84,6 +84,7 @@ function decided(decisions) {
         h("strong", {}, row.action),
         " ",
         h("span.muted", { title: details(row) }, details(row)),
+        Boolean(row.custom_proposal) && muted(`, for custom proposal ${shortId(row.custom_proposal)}`),
         Boolean(row.void) && h("p.problem", {}, `No effect: ${row.void}`),
         reasons(row.votes),
     ];

@@ -173,12 +173,15 @@ def _open_votes(context: Context, entry: OpenProposal) -> list[results.Ballot]:
 
 def outcome_row(context: Context, outcome: Decision) -> results.Decision:
     ballots, opened = cast_on(context.chain, outcome.proposal.id, outcome.height)
-    return {
+    row: results.Decision = {
         "proposer": proofs.name_of(context.chain, outcome.proposal.proposer),
         **proofs.proposal_facts(outcome.proposal),
         **proofs.outcome_facts(context.chain, outcome),
         "votes": None if opened is None else [_vote_row(context, ballot) for ballot in ballots],
     }
+    if custom := deferred.failed_with(row):
+        row["custom_proposal"] = custom
+    return row
 
 
 def _vote_row(context: Context, ballot: BallotBody) -> results.Ballot:

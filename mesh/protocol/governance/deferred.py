@@ -10,6 +10,9 @@ A deferred proposal's ID ends with `ID_SUFFIX`, and the adoption's ID is the bit
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+from typing import Any
+
 from msgspec.structs import replace
 
 from consensus.governance.actions import SetProtocolVersion, read_details
@@ -50,6 +53,13 @@ def is_adoption(proposal: Proposal) -> bool:
 def public_id(proposal: Proposal) -> ProposalId:
     """Return the ID by which users know a proposal."""
     return paired_id(proposal.id) if is_adoption(proposal) else proposal.id
+
+
+def failed_with(decision: Mapping[str, Any]) -> str | None:
+    """If a decision in JSON form is a rejected or expired adoption, return its deferred proposal's ID in hex."""
+    id_ = paired_id(bytes.fromhex(decision["proposal"]))
+    adopts = (decision["action"], decision["details"]) == (ADOPTION, {"version": CUSTOM_ACTIONS})
+    return id_.hex() if adopts and id_.endswith(ID_SUFFIX) and decision["status"] != Status.APPROVED.value else None
 
 
 def log_entry(deferred: ProposalId, raw: bytes | None) -> OwnEntryWanted:

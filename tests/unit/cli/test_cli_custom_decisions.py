@@ -18,6 +18,17 @@ DEPLOY = ("propose", "CUSTOM", "--action", "deploy", "--details", DETAILS)
 BALLOT = 'beta: REJECT, "Friday\\nalpha: APPROVE"\n'
 
 
+def test_a_rejected_first_custom_action_is_listed_with_its_own_id(tmp_path: Path) -> None:
+    with serving_sim(sim_of(2, None), tmp_path, "alpha") as (alpha,):
+        proposal = alpha.json(*DEPLOY)["proposal"]
+        alpha.json("vote", proposal, "reject")
+        with Client(alpha.home.path) as client:
+            assert next(client.follow_decisions(timeout=30))["custom_proposal"] == proposal
+        assert alpha.json("decisions")["decisions"][0]["custom_proposal"] == proposal
+        for shown in alpha("decisions").out, alpha("decisions", "--id", proposal).out:
+            assert f"custom proposal {proposal}" in shown
+
+
 def test_a_custom_action_is_decided_and_followed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with serving_sim(sim_of(3, None), tmp_path, "alpha", "beta") as (alpha, beta):
         note = "also adopts rules version 7. After that, all nodes and relays require zenmesh 0.7 or newer."
