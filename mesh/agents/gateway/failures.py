@@ -54,6 +54,11 @@ DAILY_QUOTA = UpstreamError(
     retry_after_s=LONGEST_WAIT_S,
     remedy="wait until the vendor resets the daily quota, or select another model with --model",
 )
+OVER_TOKEN_LIMIT = UpstreamError(
+    reason="this request alone exceeds the token rate limit of the lender's key: send less, or use another lender",
+    retry_after_s=REPAIR_S,  # ends the run immediately, because the agent would retry the same request
+    of_task=True,
+)
 NO_CREDIT = UpstreamError(
     reason="the lender's account with the model vendor is out of credit",
     retry_after_s=REPAIR_S,
@@ -130,10 +135,13 @@ _NO_CREDIT = re.compile(
 )
 _NO_BUDGET = re.compile(r"Budget has been exceeded|ExceededBudget:")  # LiteLLM's Anthropic API drops the type
 _NO_MODEL = re.compile(r"[\w ]+ not allowed to access model")  # LiteLLM's message
+_NO_MODEL_CODES = frozenset({"model_not_found", "model_decommissioned"})
+_NO_ROUTE = re.compile(r"\S+ is not a valid model ID|No endpoints found (for |that support tool use)")  # OpenRouter's
 # Any other 404 may be temporary: a router returns it while its server restarts, and vendors for a missing part of a
 # request.
 _OF_A_MODEL = re.compile(r"\bmodel|DeploymentNotFound", re.IGNORECASE)
 _NO_QUOTA = re.compile(r"^\* Quota exceeded for metric: \S+ limit: 0\b", re.MULTILINE)  # Google's message
+_OVER_TOKEN_LIMIT = re.compile(r"Request too large for ")  # OpenAI's message
 _NO_HEADER = re.compile(r"anthropic-workspace-id\b|OpenAI-(Organization|Project) header")
 _TOO_OLD = re.compile(r"The \S+ model requires a newer version of ")  # OpenAI's message
 _TOO_LONG = re.compile(r"too (long|large)|context.(size|length|window)|maximum number of tokens", re.IGNORECASE)
@@ -170,12 +178,13 @@ def upstream_error_of(status: int, error: Mapping[str, Any], headers: Mapping[st
         return TOO_OLD
     if _NO_HEADER.search(message):
         return NO_HEADER
-    if status in (404, 405) or 300 <= status < 400 or "model_not_found" in codes or _NO_MODEL.match(message):
+    is_missing = bool(codes & _NO_MODEL_CODES or _NO_MODEL.match(message) or _NO_ROUTE.match(message))
+    if is_missing or status in (404, 405, 410) or 300 <= status < 400:
         return UpstreamError(
             reason=f"the lender's model server does not have this model or API (HTTP {status})",
             retry_after_s=REPAIR_S,
             of_one_model=True,
-            never_passes=status >= 400 and _OF_A_MODEL.search(f"{code} {message}") is not None,
+            never_passes=status >= 400 and (is_missing or _OF_A_MODEL.search(f"{code} {message}") is not None),
             remedy=(
                 "use --model to select a model that the key has access to, and check --model-url and --model-api; or"
                 " install this model on the server and run `zenmesh reload`"
@@ -188,6 +197,8 @@ def upstream_error_of(status: int, error: Mapping[str, Any], headers: Mapping[st
         return NO_QUOTA
     if status == 429 and any("PerDay" in str(detail.get("violations")) for detail in details):
         return DAILY_QUOTA
+    if status == 429 and _OVER_TOKEN_LIMIT.match(message):
+        return OVER_TOKEN_LIMIT
     wait = _seconds(headers.get("retry-after"), *(detail.get("retryDelay") for detail in details))
     if status == 429:
         return UpstreamError(
@@ -196,7 +207,8 @@ def upstream_error_of(status: int, error: Mapping[str, Any], headers: Mapping[st
             retry_after_s=wait,
             remedy="this is temporary; if it happens often, lower --count or ask the vendor for a higher rate limit",
         )
-    if status >= 500 or status == 408:
+    # Cerebras reports some temporary server errors with status 400.
+    if status >= 500 or status == 408 or message.startswith("Encountered a server error"):
         return UpstreamError(
             reason=f"the lender's model server returned an error (HTTP {status})",
             retry_after_s=wait,

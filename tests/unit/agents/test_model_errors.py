@@ -73,6 +73,33 @@ def test_only_a_missing_model_makes_a_404_permanent(error, never_passes):
     assert judged(404, **error).never_passes == never_passes
 
 
+@pytest.mark.parametrize(
+    ("status", "error"),
+    [
+        (400, {"code": "model_decommissioned", "message": "The model `m` has been decommissioned."}),
+        (400, {"message": "vendor/m is not a valid model ID"}),
+        (404, {"message": "No endpoints found for vendor/m:free."}),
+        (404, {"message": "No endpoints found that support tool use."}),
+        (410, {"message": "The model 'm' has reached its end of life."}),
+    ],
+)
+def test_unusable_model_is_permanent_with_each_vendors_status(status, error):
+    assert judged(status, **error).never_passes
+    assert judged(400, message=f"Invalid value: {error['message']}") is None  # quoted from the request
+
+
+@pytest.mark.parametrize("status", [429, 200])
+def test_request_over_the_whole_token_limit_fails_only_its_task(status):
+    message = "Request too large for m in organization org-4711 on tokens per min (TPM): Limit 30, Requested 37."
+    failure = failure_of(status, {"code": "rate_limit_exceeded", "message": message}, {}, "")
+    assert (failure.of_task, failure.retry_after_s > PATIENCE_S, "4711" in failure.reason) == (True, True, False)
+
+
+def test_server_error_with_status_400_is_transient():
+    failure = judged(400, message="Encountered a server error, please try again")
+    assert (failure.of_task, failure.never_passes, failure.retry_after_s) == (False, False, 0)
+
+
 def test_per_minute_quota_error_is_transient():
     failure = judged(429, **quota(10, "Minute"))
     assert (failure.rate_limit, failure.retry_after_s) == (True, 8)
