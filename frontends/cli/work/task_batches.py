@@ -98,8 +98,13 @@ def _read_inputs(file: str, text: bool) -> dict[int, object]:
         content = saved_text(sys.stdin.buffer.read() if file == "-" else Path(file).read_bytes())
     except UnicodeError as error:
         raise UsageError(f"{name} is not valid UTF-8 text ({error})") from None
+    # Concatenated files can each start with a byte-order mark.
+    content = content.replace("\r", "\n").replace("\n\ufeff", "\n")
+    if "\0" in content:  # for example, UTF-16 that PowerShell's >> appended to a UTF-8 file
+        number = content.count("\n", 0, content.index("\0")) + 1
+        raise UsageError(f"line {number} of {name} contains a NUL character: use UTF-8 text with one input per line")
     # `splitlines` would also split at form feeds and Unicode separators, which can be part of an input.
-    lines = enumerate(content.replace("\r", "\n").removesuffix("\n").split("\n") if content else (), 1)
+    lines = enumerate(content.removesuffix("\n").split("\n") if content else (), 1)
     if text:
         inputs: dict[int, object] = {number: line if line.strip() else _BLANK for number, line in lines}
         if blank := [str(number) for number, line in inputs.items() if line is _BLANK]:

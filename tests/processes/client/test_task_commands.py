@@ -104,6 +104,15 @@ def test_a_batch_skips_blank_lines_and_accepts_cr_line_ends(cli: Machine, tmp_pa
     assert [task["summary"] for task in cli.json(*command)["tasks"]] == ["echo 2", "echo 4"]
 
 
+def test_a_batch_accepts_concatenated_files_unless_their_encodings_differ(cli: Machine, tmp_path: Path) -> None:
+    command = ("task", "map", "--type", "shell", "--text", str(tmp_path / "lines"))
+    (tmp_path / "lines").write_bytes("echo 1\n".encode("utf-8-sig") * 2)
+    assert cli(*command).out.split() == ["1", "1"]
+    (tmp_path / "lines").write_bytes(b"echo 1\n" + "echo 2\r\n".encode("utf-16-le"))
+    ran = cli(*command)
+    assert (ran.code, ran.out, "line 2 " in ran.err) == (2, "", True)
+
+
 def test_batch_resumes_after_ctrl_c_and_a_finished_batch_reruns(cli: Machine, alpha: Home, tmp_path: Path) -> None:
     note = f"echo x >> {tmp_path}/ran"
     (tmp_path / "lines").write_text(
