@@ -189,6 +189,18 @@ async def test_behind_a_proxy_the_system_store_has_the_gateways_ca(tmp_path: Pat
         assert [await driver.printed(compare) for _ in range(2)] == ["same"] * 2
 
 
+async def test_system_store_can_be_a_symlink_chain_that_leaves_the_sandbox(tmp_path: Path, monkeypatch) -> None:
+    (store := tmp_path / "certs" / "ca.crt").parent.mkdir()
+    store.symlink_to("../current.pem")
+    (tmp_path / "current.pem").symlink_to("real.pem")
+    (tmp_path / "real.pem").touch()
+    monkeypatch.setattr("mesh.agents.sandbox.program.SYSTEM_BUNDLES", [str(store)])
+    monkeypatch.setenv("HTTPS_PROXY", "http://127.0.0.1:9")
+    pool = shell(closed=True, allow_hosts=("packages.test",), readable=(str(store.parent),))
+    async with working(tmp_path, pool, sandbox=bubblewrap()) as driver:
+        assert await driver.printed(f'cmp "$SSL_CERT_FILE" {store} && echo same') == "same"
+
+
 async def test_a_known_project_is_a_read_only_copy_without_secrets(tmp_path: Path) -> None:
     project = tmp_path / "shop"
     await trio.run_process(["git", "init", "-q", str(project)])

@@ -40,7 +40,7 @@ from mesh.agents.sandbox.sandbox import Isolation, Mount, Sandbox, is_below, rea
 from mesh.agents.sandbox.seccomp import closed_filter
 from mesh.agents.sandbox.settings import DIRECTORY as SETTINGS_DIR
 from mesh.agents.sandbox.settings import YARNRC, settings_variables
-from mesh.agents.sandbox.system import SYSTEM, closed_path
+from mesh.agents.sandbox.system import SYSTEM, closed_path, follow_visible_links
 from mesh.agents.sandbox.tools import ToolMounts, activation_scripts, needs_of
 from mesh.agents.workspaces.workspace import Retention, Workspace
 from mesh.protocol.agent_io import Mode, Pool
@@ -290,7 +290,7 @@ class Setup:
         """
         (bundle := space.sockets / BUNDLE).touch()
         if self.image is None:
-            stores = [Path(os.path.realpath(path)) for path in SYSTEM_BUNDLES if os.path.isfile(path)]
+            stores = [follow_visible_links(path, self._readable) for path in SYSTEM_BUNDLES if os.path.isfile(path)]
         else:
             stores = list(filter(None, map(self.image.resolve_file, SYSTEM_BUNDLES)))
         return [Mount(bundle, store) for store in dict.fromkeys(stores)]

@@ -56,6 +56,18 @@ def closed_path() -> list[str]:
     return list(dict.fromkeys([*map(inside, os.get_exec_path()), "/usr/bin", "/bin"]))
 
 
+def follow_visible_links(file: str, readable: Iterable[str]) -> Path:
+    """Return the path that the existing `file` resolves to in a closed sandbox that also exposes `readable`.
+
+    Unlike `realpath`, this stops at the first path in a chain of symlinks that the sandbox does not expose.
+    """
+    shown = [os.path.realpath(top) for top in (*SYSTEM, *shown_and_hidden()[0], *readable)]
+    path = Path(file)
+    while (path := path.parent.resolve() / path.name).is_symlink() and any(map(path.is_relative_to, shown)):
+        path = path.parent / path.readlink()
+    return path
+
+
 def shown_and_hidden() -> tuple[tuple[str, ...], tuple[Path, ...]]:
     """Return (shown, hidden): the settings paths that a closed sandbox exposes, and the secrets inside them."""
     return _look(int(time.monotonic() // FRESH_S))
