@@ -80,6 +80,15 @@ def test_a_branch_that_others_share_is_the_base(repo, forge, script, expected):
     assert f"{to.branch} {to.base}" == expected
 
 
+def test_a_merged_branch_is_not_chosen_again_for_the_same_commit(repo, forge):
+    commit = sh(repo, f"git branch first; git switch -qd; {FIRST}; git log -1 --format=%h").strip()
+    (saved,) = publish([user_pull(repo, f"git switch -qc first-{commit}")])
+    forge.merge("squash")
+    to = found(repo)
+    assert to.branch != saved["branch"]
+    assert [one.url for one in to.earlier if one.merged_in] == [saved["url"]]
+
+
 def test_shared_branch_is_never_the_head(repo, forge):
     sh(repo, f"git switch -qc develop; {EVE}; git push -qu origin develop; {MINE}")
     with pytest.raises(UsageError, match="develop is shared"):

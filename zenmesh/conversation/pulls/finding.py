@@ -134,7 +134,8 @@ class Finder:
             check_branch(self._top, name)
             if not (to := self._named(name)).ended:
                 return to
-        return self._named(f"{name}-{commit}")
+        to = self._named(f"{name}-{commit}")
+        return self._named(f"{to.branch}-2") if to.ended else to  # this commit has already had a pull request
 
     def _named(self, name: str) -> Destination:
         options = replace(self._options, branch=name)
