@@ -195,8 +195,11 @@ class NodeLoop:
             deadline = self._deadline()
             while True:
                 with trio.CancelScope() as timer:  # one scope for many rounds: a scope costs as much as an event
+                    armed: Instant | None = None  # setting a deadline is costly too, so only changes are applied
                     while True:
-                        await self._wait(deadline, timer)
+                        if deadline != armed and not self._inbox:
+                            armed, timer.deadline = deadline, _trio_time(deadline)
+                        await self._wait()
                         deadline = await self._round()
                 deadline = await self._round()  # type: ignore[unreachable]  # the timer has rung
 
@@ -244,15 +247,11 @@ class NodeLoop:
             self.post(WallClock(ms=clock.wall_ms()))
             await trio.sleep(clock.until_next_second())
 
-    async def _wait(self, deadline: Instant | None, timer: trio.CancelScope) -> None:
-        """Wait until an event is queued, or until `deadline`.
-
-        The deadline is enforced by setting it on the cancel scope `timer`.
-        """
+    async def _wait(self) -> None:
+        """Wait until an event is queued."""
         if self._inbox:
             await trio.lowlevel.checkpoint()
             return
-        timer.deadline = math.inf if deadline is None else trio.current_time() + (deadline - clock.now()) / 1e6
         self._wake = trio.Event()
         await self._wake.wait()
 
@@ -273,7 +272,8 @@ class NodeLoop:
             effects += self.machine.tick(now)
             deadline = self._deadline()
         machine = self.machine
-        await self._carry_out(self._postponed.due(effects, now))
+        if due := self._postponed.due(effects, now):
+            await self._carry_out(due)
         if machine is not self.machine:
             deadline = self._deadline()
         until = self._postponed.until
@@ -389,6 +389,10 @@ class NodeLoop:
     def _refuse_waiting(self) -> None:
         for request_id in list(self._waiting):
             self._answer(request_id, Failure(kind=FailureKind.NOT_RUNNING, message="the node was stopped"))
+
+
+def _trio_time(deadline: Instant | None) -> float:
+    return math.inf if deadline is None else trio.current_time() + (deadline - clock.now()) / 1e6
 
 
 async def _let_woken_tasks_run() -> None:

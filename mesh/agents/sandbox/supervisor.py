@@ -126,6 +126,8 @@ def _receive(node: socket.socket) -> tuple[bytes, list[int]]:
 class _Tree:
     """The process tree of one agent, which consists of all descendants of this supervisor process."""
 
+    outside = 0  # how many processes at the start of `processes()` are out of the agent's reach
+
     def __init__(self, wake: int) -> None:
         self.agent = 0
         self.wake = wake  # readable when the agent may have exited
@@ -185,6 +187,7 @@ class _Tree:
 class _Sandbox(_Tree):
     """The processes of one agent in bubblewrap. The main thread reaps bubblewrap, and kills any orphans."""
 
+    outside = 1  # bubblewrap's first process stays outside the PID namespace
     lock = threading.Lock()  # without it, the main thread could take a new child for an orphan
     running: dict[int, _Sandbox] = {}  # noqa: RUF012  # `typing` would take a megabyte
 
@@ -431,7 +434,7 @@ def _watch(tree: _Tree, control: socket.socket, quota: dict[str, int]) -> tuple[
             else:
                 failure = "it was terminated"
         if is_due and not failure and activity.may_have_run():
-            failure, has_run = _excess(activity.processes, **quota), True
+            failure, has_run = _excess(activity.processes, tree.outside, **quota), True
         if is_asked and has_run:
             is_asked = has_run = False
             with contextlib.suppress(OSError):
@@ -638,15 +641,15 @@ def _listed(directory: str) -> list[str]:
 # limits
 
 
-def _excess(tree: list[int], memory: int, processes: int, disk: int) -> str:
+def _excess(tree: list[int], outside: int, memory: int, processes: int, disk: int) -> str:
     """Return a message that describes the resource limit that the agent has exceeded, if any.
 
-    A limit of 0 means unlimited.
+    The first `outside` processes are not measured. A limit of 0 means unlimited.
     """
     # Two of the processes are bubblewrap's.
     if 0 < processes < len(tree) and len(tree) - sum(map(_is_sandbox, tree[:2])) > processes:
         return f"the task ran more than {processes} processes"
-    tree = [_living_thread(process) for process in tree]
+    tree = [_living_thread(process) for process in tree[outside:]]
     in_memory, on_disk = _unnamed_files(tree) if memory or disk else (0, 0)
     if disk and on_disk > disk:  # only deleted files; the node measures the others
         return f"the task exceeded the disk limit of {disk >> 20} MiB"

@@ -269,9 +269,9 @@ class ReceivedOffers:
         context = self._context
         return (
             want.pinned_lender in ("", peer)
-            and (peer == context.me.peer or not context.is_out())
             and (want.swarm is None or swarm_named(context.chain, want.swarm) == context.swarm_of(peer))
             and (not want.swarms or context.swarm_of(peer) in want.swarms)
+            and (peer == context.me.peer or not context.is_out())
             and not self._why_unnamed(want, peer)
         )
 
@@ -496,13 +496,14 @@ class ReceivedOffers:
 
         While offers are still arriving after startup, the node assumes that a suitable lender exists.
         """
-        if len(owners := [peer for peer, offer in self.matching(want) if offer.works_on]) > 1:
+        matching = self.matching(want)
+        if len(owners := [peer for peer, offer in matching if offer.works_on]) > 1:
             message = (
                 f"the {want.type} agents of {self._names(owners)} work on different projects: choose one swarm with"
                 " --to"
             )
             return Failure(kind=FailureKind.USAGE, message=message)
-        if not self.are_complete(now) or self.matching(want._replace(budget_milli=None)):
+        if matching or not self.are_complete(now) or self.matching(want._replace(budget_milli=None)):
             return None
         if forbidden := self._why_forbidden(want) or self._why_blocked(want):
             return Failure(kind=FailureKind.REJECTED, message=forbidden)
