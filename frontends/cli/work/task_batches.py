@@ -96,8 +96,10 @@ def _read_inputs(file: str, text: bool) -> dict[int, object]:
         warn("type one input per line, then press Ctrl-D")
     try:
         content = saved_text(sys.stdin.buffer.read() if file == "-" else Path(file).read_bytes())
-    except UnicodeError as error:
-        raise UsageError(f"{name} is not valid UTF-8 text ({error})") from None
+    except UnicodeDecodeError as error:
+        before = error.object[: error.start].decode(error.encoding, "replace").replace("\r\n", "\n")
+        number = before.count("\n") + before.count("\r") + 1
+        raise UsageError(f"line {number} of {name} is not valid UTF-8 text: save it as UTF-8") from None
     # Concatenated files can each start with a byte-order mark.
     content = content.replace("\r", "\n").replace("\n\ufeff", "\n")
     if "\0" in content:  # for example, UTF-16 that PowerShell's >> appended to a UTF-8 file

@@ -108,9 +108,10 @@ def test_a_batch_accepts_concatenated_files_unless_their_encodings_differ(cli: M
     command = ("task", "map", "--type", "shell", "--text", str(tmp_path / "lines"))
     (tmp_path / "lines").write_bytes("echo 1\n".encode("utf-8-sig") * 2)
     assert cli(*command).out.split() == ["1", "1"]
-    (tmp_path / "lines").write_bytes(b"echo 1\n" + "echo 2\r\n".encode("utf-16-le"))
-    ran = cli(*command)
-    assert (ran.code, ran.out, "line 2 " in ran.err) == (2, "", True)
+    for encoding, line in {"utf-16-le": "echo 2\r\n", "cp1252": "echo café\r\n"}.items():
+        (tmp_path / "lines").write_bytes(b"echo 1\r\n" + line.encode(encoding))
+        ran = cli(*command)
+        assert (ran.code, ran.out, "line 2 " in ran.err) == (2, "", True)
 
 
 def test_batch_resumes_after_ctrl_c_and_a_finished_batch_reruns(cli: Machine, alpha: Home, tmp_path: Path) -> None:
