@@ -1,6 +1,8 @@
-"""Random scenarios break no invariant. `make test-all` runs a few seeds, and `make soak` runs many."""
+"""Random scenarios break no invariant. `make test-all` runs a few seeds, and `make soak` new ones each week."""
 
 from __future__ import annotations
+
+from datetime import date
 
 import pytest
 
@@ -8,31 +10,27 @@ from chaos.fuzzing.campaign import Plan, campaign, judge
 
 # The number of swarms, the seed, and whether the queens govern (None: the seed decides).
 SAMPLE = [(5, 101, None), (4, 4, True), (10, 1, True), (3, 2, False)]
-FULL = dict.fromkeys((3, 4, 5, 7, 10), range(1, 1_001))
-GOVERNED = {3: range(1, 1_001), 4: range(1, 1_001), 5: range(1, 1_001), 7: range(1, 501), 10: range(1, 301)}
+WEEKLY_SEEDS = 100  # per case; all cases together take about two hours of CPU time
 
 
 @pytest.mark.parametrize(("swarms", "seed", "govern"), SAMPLE)
 def test_a_sample_of_seeds_breaks_no_invariant(swarms: int, seed: int, govern: bool | None) -> None:
-    verdict = judge(Plan(swarms=swarms, govern=govern), seed)
-    option = {None: "", True: " --govern", False: " --no-govern"}[govern]
-    assert verdict.violation is None, f"zenmesh chaos fuzz{option} --swarms {swarms} --from {seed} --seeds 1"
+    verdict = judge(plan := Plan(swarms=swarms, govern=govern), seed)
+    assert verdict.violation is None, command_for(plan, seed)
     assert verdict.virtual >= 60_000_000
 
 
 @pytest.mark.soak
-@pytest.mark.parametrize("swarms", FULL)
-def test_every_seed_breaks_no_invariant(swarms: int) -> None:
-    all_hold(Plan(swarms=swarms), FULL[swarms])
+@pytest.mark.parametrize("govern", [None, True])
+@pytest.mark.parametrize("swarms", [3, 4, 5, 7, 10])
+def test_this_weeks_seeds_break_no_invariant(swarms: int, govern: bool | None) -> None:
+    first = date.today().toordinal() // 7 * WEEKLY_SEEDS
+    plan = Plan(swarms=swarms, govern=govern)
+    verdicts = list(campaign(plan, range(first, first + WEEKLY_SEEDS), jobs=2))
+    assert [command_for(plan, verdict.seed) for verdict in verdicts if verdict.violation is not None] == []
+    assert len(verdicts) == WEEKLY_SEEDS
 
 
-@pytest.mark.soak
-@pytest.mark.parametrize("swarms", GOVERNED)
-def test_every_governed_seed_breaks_no_invariant(swarms: int) -> None:
-    all_hold(Plan(swarms=swarms, govern=True), GOVERNED[swarms])
-
-
-def all_hold(plan: Plan, seeds: range) -> None:
-    verdicts = list(campaign(plan, seeds, jobs=2))
-    assert [verdict for verdict in verdicts if verdict.violation is not None] == []
-    assert len(verdicts) == len(seeds)
+def command_for(plan: Plan, seed: int) -> str:
+    option = {None: "", True: " --govern", False: " --no-govern"}[plan.govern]
+    return f"zenmesh chaos fuzz{option} --swarms {plan.swarms} --from {seed} --seeds 1"
