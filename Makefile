@@ -33,7 +33,7 @@ SHORT := $(ANY_USER) and not long
 unexport $(filter-out PYTHON,$(filter PYTHON%,$(.VARIABLES))) MYPYPATH
 
 STAGE := @$(BIN)/python -m tests.support.stages
-TOGETHER := $(MAKE) --no-print-directory --keep-going --jobs=4
+TOGETHER := $(MAKE) --no-print-directory --keep-going --jobs=5
 # A test that hangs prints its stack and fails. By default, a stage would delete the temporary files of earlier stages.
 PYTEST := $(BIN)/pytest -q -rN -o faulthandler_timeout=900 -o faulthandler_exit_on_timeout=true \
 	-o tmp_path_retention_count=8 $(HYPOTHESIS_PROFILE:%=--hypothesis-profile %)
@@ -46,8 +46,8 @@ BY_FILE := --dist loadfile --no-loadscope-reorder
 help:
 	@echo "make run        run the demo on this machine: a borrowed coding agent fixes a failing test and returns a branch"
 	@echo "make check      run the linter, type checker, import contracts and fast tests (with fewer generated examples)"
-	@echo "make test       run the linter, type checker, import contracts, unit tests and smoke tests on real nodes"
-	@echo "make test-all   run make test, long simulations and crash tests, and check the coverage of wire/, crdt/ and consensus/"
+	@echo "make test       run the unit tests, and smoke tests on real nodes"
+	@echo "make test-all   run make test, the static checks and the long tests, and check the coverage of wire/, crdt/ and consensus/"
 	@echo "make test-root  run the tests that require root (network namespaces, files owned by other users)"
 	@echo "make interop    test against other programs: coding agents, MCP, Hive Mind, LangGraph, Ray, a JavaScript peer, TLC, old nodes"
 	@echo "make bench      run the benchmarks, relative to baselines measured in the same run; fails on a regression"
@@ -91,14 +91,15 @@ test-fast: $(READY)
 	$(STAGE) fast $(PYTEST) -m "$(SHORT)" $(FAST)
 
 test: $(READY)
-	$(STAGE) "make test" $(TOGETHER) test-nodes test-unit test-protocol test-agents test-core lint test-code \
-		test-examples TRACE=$(filter test-all,$(MAKECMDGOALS))
-	@echo "Not run: long tests (make test-all), tests that require root (make test-root), interop tests (make interop)."
+	$(STAGE) "make test" $(TOGETHER) test-nodes test-unit test-protocol test-agents test-core \
+		$(if $(filter test-all,$(MAKECMDGOALS)),lint test-code TRACE=test-all) test-examples
+	@echo "Other targets: make check (static checks), make test-all (long tests), make test-root, make interop."
 
+# Each stage runs in a single process, because every xdist worker would collect all the tests again. The stages that
+# never wait for another process have a lower priority, so that they fill the idle time of those that do.
 test-nodes: $(READY)
-	$(STAGE) nodes $(PYTEST) -n $(JOBS) $(BY_FILE) -m "$(SHORT)" $(SMOKE)
+	$(STAGE) nodes $(PYTEST) -m "$(SHORT)" $(SMOKE)
 
-# The other stages each run in a single process, because every xdist worker collects all the tests again.
 test-unit: $(READY)
 	$(STAGE) unit $(PYTEST) -m "$(SHORT)" $(UNIT)
 
@@ -106,8 +107,9 @@ test-agents: $(READY)
 	$(STAGE) agents $(PYTEST) -m "$(SHORT)" $(AGENTS)
 
 test-protocol: $(READY)
-	$(STAGE) protocol $(PYTEST) -m "$(SHORT)" $(PROTOCOL)
+	$(STAGE) protocol nice $(PYTEST) -m "$(SHORT)" $(PROTOCOL)
 
+# These tests check the source and its packaging, so they run together with the linter and the type checker.
 test-code: $(READY)
 	$(STAGE) code $(PYTEST) -m "$(SHORT) and not history" tests/code
 
@@ -122,7 +124,7 @@ ifeq ($(TRACE),test-all)
 	$(STAGE) core $(BIN)/coverage run $(PYTEST) -m "$(SHORT) and not hypothesis" $(CORE)
 	$(STAGE) core $(PYTEST) -m "$(SHORT) and hypothesis" $(CORE)
 else
-	$(STAGE) core $(PYTEST) -m "$(SHORT)" $(CORE)
+	$(STAGE) core nice $(PYTEST) -m "$(SHORT)" $(CORE)
 endif
 
 test-all: test
