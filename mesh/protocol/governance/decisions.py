@@ -176,7 +176,7 @@ def outcome_row(context: Context, outcome: Decision) -> results.Decision:
     row: results.Decision = {
         "proposer": proofs.name_of(context.chain, outcome.proposal.proposer),
         **proofs.proposal_facts(outcome.proposal),
-        **proofs.outcome_facts(context.chain, outcome),
+        **proofs.outcome_facts(context.chain, outcome),  # type: ignore[typeddict-item]  # `custom_proposal` is set below
         "votes": None if opened is None else [_vote_row(context, ballot) for ballot in ballots],
     }
     if custom := deferred.failed_with(row):
