@@ -20,6 +20,7 @@ from hypothesis.internal.conjecture import providers
 
 from tests.support import forking, images, stages, surroundings, tiers
 from tests.support.needs import NEEDS, SOAK, require
+from zenmesh.common import own_files
 
 surroundings.settle()
 
@@ -74,6 +75,7 @@ def pytest_sessionstart() -> None:
     """Skip disk syncs, and collect garbage less often, because tests make many objects and few cycles."""
     gc.set_threshold(20_000)
     os.fsync = lambda descriptor: None  # in this process only: real nodes still sync
+    own_files.watch = lambda: None  # after an in-process `run`, its import hook would slow down all later tests
 
 
 def pytest_collection_finish() -> None:
