@@ -123,9 +123,8 @@ import threading
 @agent()
 async def work(task):
     def slow():
-        try: task.progress(0.5)
-        except Interrupted: pass
-        task._changes.wait(lambda: task._ended); task.say("thread ended")
+        try: task.progress(0.5); task._changes.wait(lambda: task._ended)
+        finally: task.say("thread ended")
     await aio.to_thread(slow)"""
     async with working(tmp_path, pool_of(code)) as driver:
         run = await driver.start("test-1")
