@@ -30,6 +30,7 @@ from enum import Enum, auto
 from pathlib import Path
 
 from mesh.agents.workspaces import trees
+from mesh.agents.workspaces.empty_directories import EmptyDirectories
 from mesh.agents.workspaces.interrupted import Interrupted, move_contents
 from mesh.agents.workspaces.recovery import LEFT, RUNNING
 from mesh.agents.workspaces.trash import Trash
@@ -85,6 +86,7 @@ class Workspace:
         self._scratch = scratch
         self.tmp, self.shm, self.sockets = (scratch / name for name in ("tmp", "shm", "sockets"))
         self._other_tmp = scratch / "other-tmp"
+        self._writable = EmptyDirectories((self.top, self.work, self.task, self.out, self.state, self.tmp, self.shm))
 
     # while no process runs
 
@@ -232,7 +234,7 @@ class Workspace:
     @property
     def is_clean(self) -> bool:
         """Whether the task directories are usable and empty. This is fast."""
-        return all(map(_is_untouched, self._of_task))
+        return self._writable.are_known_empty() or all(map(_is_untouched, self._of_task))
 
     @property
     def is_small(self) -> bool:
@@ -242,7 +244,7 @@ class Workspace:
         """
         if self.baseline.stamps or os.path.lexists(self._other_tmp):
             return False
-        return is_small((self.top, self.tmp, self.shm))
+        return self._writable.are_known_empty() or is_small((self.top, self.tmp, self.shm))
 
     @property
     def has_state(self) -> bool:

@@ -33,6 +33,8 @@ def pack(options: AgentOptions) -> bytes:
 
 def unpack(packed: bytes, *, memory_prefix: str | None = None, start_in: str | None = None) -> AgentOptions:
     """Decode packed options, ignoring any that only newer versions define. Raises DecodeError."""
+    if not packed and memory_prefix is None and start_in is None:
+        return NO_OPTIONS
     named = _decoded(packed) | {"memory_prefix": memory_prefix, "start_in": start_in}
     try:
         return msgspec.convert(named, AgentOptions, builtin_types=(bytes,))

@@ -27,14 +27,13 @@ from zenmesh.files.borrower import origins
 from zenmesh.files.borrower.index_entries import read_entries
 from zenmesh.files.borrower.last_walk import STAMP, Candidates, LastWalk, stamps_of
 from zenmesh.files.borrower.modes import kinds_in_git
-from zenmesh.files.trees.disk import REPLACED, Found, parent_of
+from zenmesh.files.trees.disk import RACY_NS, REPLACED, Found, parent_of
 from zenmesh.files.trees.errors import Report
 from zenmesh.files.trees.node import NodeChunks
 from zenmesh.files.trees.packer import Packer
 from zenmesh.files.trees.packing import Reader
 from zenmesh.files.trees.store import Chunks
 
-RACY_NS = 2 * 10**9  # newer files can change without a new timestamp, since some file systems have 2 s resolution
 SECTION_ENTRIES, SECTION_SIZE = 512, 16 * MIB  # a section ends after about this much
 
 Kinds = Mapping[bytes, Kind]

@@ -24,6 +24,7 @@ DIRECTORY = READ | os.O_DIRECTORY
 CREATE = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW
 UNREADABLE = "is not readable"
 REPLACED = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP, errno.ENXIO, errno.EINVAL)  # the file changed after listing
+RACY_NS = 2 * 10**9  # newer files can change without a new timestamp, since some file systems have 2 s resolution
 _LONGEST = 2 * MAX_PATH  # paths stop growing at this length, so that a very deep tree cannot exhaust memory
 _FEW = 32  # reading this many names is cheaper than switching to a thread
 
