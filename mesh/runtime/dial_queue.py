@@ -21,7 +21,9 @@ MAX_CONCURRENT_DIALS = 2
 # A dial releases its slot after this many steps of waiting for a connection (0.1 s), for the peer's first byte (0.5
 # s), or for the end of the handshake (1.5 s). Unlike a timeout, steps take longer while the node gets little CPU.
 STEPS, CONNECT_STEP_S, ANSWER_STEP_S, HANDSHAKE_STEP_S = 50, 0.002, 0.01, 0.03
-DIAL_S, CROWDED_DIAL_S = 5.0, 10.0  # timeout per address; the library allows an inbound handshake 10 s
+# The timeouts per address. The library allows an inbound handshake 10 s, counted from when a busy peer accepts the
+# connection. A queued dial waits longer, so that it does not abandon a handshake that the peer is about to complete.
+DIAL_S, CROWDED_DIAL_S = 5.0, 15.0
 
 Dial = Callable[[float], Awaitable[bool]]
 

@@ -42,6 +42,7 @@ MDNS = "mdns"  # an untrusted source: anybody on the LAN can send it
 DIALS_PER_SECOND = 2  # long-term limit, however many members are offline
 _DIALLED_PER_SECOND = 8  # how often all members together dial one that is missing
 _FEW_MISSING = 6  # this many missing members do not slow down the dials
+_MANY_MISSING = 16  # above this, a dial asks only one member to relay, because even a refusal costs both a new stream
 _TOGETHER = 8  # dials due within 1/8 of their pause are batched, so that the node wakes less often
 
 
@@ -331,9 +332,10 @@ class Dialer:
         direct = [one for one, carrier in self._linked.items() if carrier is None]
         near = [one for one in direct if one in self._wanted or one in self._backups]
         near.sort(key=lambda one: sha256(f"{one}{peer}".encode()))
-        first = contact.failures * MOST_ASKED % max(1, len(near))
+        count = 1 if len(self._missing) > _MANY_MISSING else MOST_ASKED
+        first = contact.failures * count % max(1, len(near))
         relays = sorted(self._relays, key=lambda one: sha256(f"{one}{peer}".encode()))
-        turns = sorted(relays + (near[first:] + near[:first])[:MOST_ASKED], key=lambda one: one == contact.carrier)
+        turns = sorted(relays + (near[first:] + near[:first])[:count], key=lambda one: one == contact.carrier)
         return tuple(relayed_address(one) for one in turns)
 
     def _contact(self, peer: PeerId) -> Contact:

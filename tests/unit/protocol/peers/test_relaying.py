@@ -118,6 +118,16 @@ def test_relaying_members_share_the_load_and_take_turns() -> None:
     assert asked == set(map(relayed_address, carriers))
 
 
+def test_a_dial_asks_one_member_at_a_time_while_many_are_missing() -> None:
+    machine, asked = dialer(), []
+    machine.want([*MEMBERS, *(PeerId(f"offline {number}") for number in range(50))], 0)
+    for _ in range(2):
+        now = next_dial(machine, HIDDEN)
+        asked.append(dialled(machine, HIDDEN, now))
+        machine.failed(HIDDEN, "refused", now)
+    assert sorted(asked) == [(HIDDEN, relayed_address(A)), (HIDDEN, relayed_address(B))]
+
+
 def test_another_relay_is_tried_immediately_when_a_relayed_link_breaks() -> None:
     machine = dialer()
     machine.linked(HIDDEN, relayed_address(A), inbound=False, now=0)
