@@ -35,8 +35,7 @@ _RECENT = 64  # decoded messages
 StructT = TypeVar("StructT", bound=msgspec.Struct)
 
 _INT_MIN, _INT_MAX = -(1 << 63), (1 << 64) - 1
-_ATOMS = frozenset((bytes, str, bool, type(None)))
-_ARRAYS = (list, tuple)
+_ARRAYS = (tuple, list)
 _SCALARS = (inspect.IntType, inspect.BytesType, inspect.StrType, inspect.BoolType, inspect.NoneType, inspect.EnumType)
 
 
@@ -59,16 +58,50 @@ def encode(value: object) -> bytes:
         AssertionError: `value` contains a float or another unsupported type. This is a bug, since only our own values
         are encoded.
     """
-    assert _are_plain((value,)), (
-        "only 64-bit ints, bytes, str, bool, None, lists and dicts with str keys can be encoded"
-    )
-    return cbor2.dumps(value, canonical=True)
+    parts: list[bytes] = []
+    _encode_items((value,), parts)
+    return b"".join(parts)
+
+
+def _encode_items(items: Iterable[Any], parts: list[bytes]) -> None:
+    """Append the encoding of each item to `parts`.
+
+    cbor2 accepts more types than `decode` does, so it would need a separate pass that checks them. For a record with
+    many small fields, that takes up to three times as long.
+    """
+    for item in items:
+        if item is None:
+            parts.append(b"\xf6")
+        elif (kind := type(item)) is bool:
+            parts.append(b"\xf5" if item else b"\xf4")
+        elif kind is bytes:
+            parts += _SHORT_HEADS[2][size] if (size := len(item)) < 256 else head(2, size), item
+        elif kind is str:
+            data = item.encode()
+            parts += _SHORT_HEADS[3][size] if (size := len(data)) < 256 else head(3, size), data
+        elif kind is int and 0 <= item <= _INT_MAX:
+            parts.append(_SHORT_HEADS[0][item] if item < 256 else head(0, item))
+        elif isinstance(item, _ARRAYS):
+            parts.append(_SHORT_HEADS[4][size] if (size := len(item)) < 256 else head(4, size))
+            if size:
+                _encode_items(item, parts)
+        else:
+            parts.append(_encode_uncommon(item))
+
+
+def _encode_uncommon(item: object) -> bytes:
+    """Encode a negative int, an IntEnum member or a dict."""
+    if isinstance(item, int) and _INT_MIN <= item <= _INT_MAX:
+        return head(0, item) if item >= 0 else head(1, -1 - item)
+    if isinstance(item, dict) and set(map(type, item)) <= {str}:
+        return head(5, len(item)) + b"".join(sorted(encode(key) + encode(value) for key, value in item.items()))
+    raise AssertionError("only 64-bit ints, bytes, str, bool, None, lists and dicts with str keys can be encoded")
 
 
 def head(major: int, value: int) -> bytes:
     """Encode the head of a CBOR item in its shortest form.
 
-    `major` is the major type, and `value` is the item's value or length, which must fit in 32 bits.
+    `major` is the major type, and `value` is the item's value or length, which must fit in 64 bits.
     """
     lead = major << 5
     if value < 24:
@@ -76,8 +109,13 @@ def head(major: int, value: int) -> bytes:
     if value < 1 << 8:
         return bytes((lead | 24, value))
     if value < 1 << 16:
-        return bytes((lead | 25,)) + value.to_bytes(2, "big")
-    return bytes((lead | 26,)) + value.to_bytes(4, "big")
+        return ((lead | 25) << 16 | value).to_bytes(3)
+    if value < 1 << 32:
+        return ((lead | 26) << 32 | value).to_bytes(5)
+    return ((lead | 27) << 64 | value).to_bytes(9)
+
+
+_SHORT_HEADS = [[head(major, value) for value in range(256)] for major in range(5)]
 
 
 def join(encoded: Sequence[bytes]) -> bytes:
@@ -175,20 +213,3 @@ def convert(value: object, kind: type[StructT]) -> StructT:
         return msgspec.convert(value, kind, builtin_types=(bytes,))
     except msgspec.ValidationError as error:
         raise DecodeError(f"not a {kind.__name__}: {error}") from error
-
-
-def _are_plain(items: Iterable[Any]) -> bool:
-    """Return True if the items consist only of types that this codec supports."""
-    for item in items:
-        kind = type(item)
-        if kind in _ATOMS or (kind is int and 0 <= item <= _INT_MAX):  # the usual items
-            continue
-        if isinstance(item, int):  # includes IntEnum members
-            is_plain = _INT_MIN <= item <= _INT_MAX
-        elif isinstance(item, _ARRAYS):
-            is_plain = not item or _are_plain(item)
-        else:
-            is_plain = isinstance(item, dict) and set(map(type, item)) <= {str} and _are_plain(item.values())
-        if not is_plain:
-            return False
-    return True

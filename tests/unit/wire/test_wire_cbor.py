@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from enum import IntEnum, StrEnum
+from http import HTTPStatus
 from typing import Annotated, Any
 
 import cbor2
@@ -44,6 +45,14 @@ def test_each_value_has_its_documented_encoding(value: Any, spelling: str) -> No
     decoded = cbor.decode(bytes.fromhex(spelling))
     assert decoded == value
     assert type(decoded) is type(value)
+
+
+@pytest.mark.parametrize("size", [0, 1, 23, 24, 255, 256, 65_535, 65_536])
+def test_each_length_is_encoded_as_cbor2_does(size: int) -> None:
+    numbers = [size, -1 - size, size << 16, (size << 16) - 1, -(size << 32), HTTPStatus.NOT_FOUND]
+    keys = {"z": 1, "ü": [], "a" * size: None, "b" * 23: {}} | {str(key): key for key in range(min(size, 300))}
+    value = [numbers, keys, bytes(size), "x" * size, "ü" * (size // 2), (True,) * size]
+    assert cbor.encode(value) == cbor2.dumps(value, canonical=True)
 
 
 def test_a_tuple_is_an_array() -> None:
