@@ -42,9 +42,13 @@ class Usage(Struct, frozen=True, array_like=True):
         return max(0, self.total - self.priced_tokens)
 
     def __add__(self, other: Usage) -> Usage:
+        if self == other == NO_USAGE:
+            return self
         return Usage(*(min(MAX_TOKENS, a + b) for a, b in zip(astuple(self), astuple(other), strict=True)))
 
     def __sub__(self, other: Usage) -> Usage:
+        if self == other:
+            return NO_USAGE
         return Usage(*(max(0, a - b) for a, b in zip(astuple(self), astuple(other), strict=True)))
 
     def tokens_shown(self) -> results.Tokens:

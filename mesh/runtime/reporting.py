@@ -97,14 +97,14 @@ class TextFormatter(logging.Formatter):
     Tracebacks are indented, so that they cannot be mistaken for records.
     """
 
-    def __init__(self) -> None:
-        super().__init__("%(asctime)s %(levelname)-7s %(name)s: %(message)s")
-
     def formatTime(self, record: logging.LogRecord, datefmt: str | None = None) -> str:
         return f"{_local_time(int(record.created))},{int(record.msecs):03d}"
 
+    def usesTime(self) -> bool:
+        return True
+
     def formatMessage(self, record: logging.LogRecord) -> str:
-        return clean(super().formatMessage(record), escape)
+        return clean(f"{record.asctime} {record.levelname:7} {record.name}: {record.message}", escape)
 
     def formatException(self, ei: object) -> str:
         return self._indented(super().formatException(ei))  # type: ignore[arg-type]
@@ -191,13 +191,14 @@ class Reporting:
 
     def trace(self, record: TraceRecord, now: int) -> None:
         """Send a record to the log, the trace file and the console."""
+        kind = str(record.kind)
         level = logging.DEBUG if _repeats_a_task(record) else LEVELS[record.kind]
         if LOGGER.isEnabledFor(level):
-            text = " ".join(f"{name}={value}" for name, value in record.fields.items())
-            entry = logging.LogRecord(LOGGER.name, level, "", 0, f"{record.kind.value} {text}", None, None)
+            text = " ".join([f"{name}={value}" for name, value in record.fields.items()])
+            entry = logging.LogRecord(LOGGER.name, level, "", 0, f"{kind} {text}", None, None)
             entry.trace = record
             LOGGER.handle(entry)  # `log` would search the stack for its caller
-        self.write_line(now, record.kind.value, record.fields)
+        self.write_line(now, kind, record.fields)
         if self._show is not None:
             self._show(record)
 

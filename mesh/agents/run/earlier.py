@@ -20,9 +20,11 @@ MAX_NOTE = 40_000  # characters of all answers and diffs in a prompt
 
 def write(after: After | None, sockets: Path) -> None:
     """Write this task's `$ZENMESH_AFTER` file, or remove the previous task's. Raises OSError."""
-    (sockets / AFTER_FILE).unlink(missing_ok=True)
+    path = f"{sockets}/{AFTER_FILE}"  # this runs for every task, and joining Paths costs more than the system call
+    if os.access(path, os.F_OK, follow_symlinks=False):
+        os.unlink(path)
     if after is not None:
-        (sockets / AFTER_FILE).write_bytes(
+        Path(path).write_bytes(
             msgspec.json.encode([msgspec.structs.asdict(one) for one in after.earlier], enc_hook=plain)
         )
 

@@ -129,7 +129,8 @@ class RunFiles:
     async def receive(self) -> None:
         """Fill the directories with the borrower's files, the earlier changes and the cached workspace."""
         order, space = self._order, self._space
-        await self._context.host.warm.recall(self._workspace)
+        if self._has_workspace:
+            await self._context.host.warm.recall(self._workspace)
         if order.files is not None or self.continues_conversation:
             await in_thread(self.check_room, order.files, order.state, order.changes)
             await self._receive_sent()

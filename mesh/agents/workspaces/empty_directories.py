@@ -1,6 +1,6 @@
 """Checks quickly that an agent has not written any files.
 
-A lender inspects an agent's directories after every task. For a short task, listing them takes a tenth of the lender's
+A lender inspects an agent's directories after every task. For a short task, listing them takes a tenth of its
 CPU time. Adding an entry to a directory changes its ctime, which an agent cannot set, so the directories are listed
 again only when a ctime has changed.
 """

@@ -29,5 +29,5 @@ class Transitions(Generic[State]):
     def step(self, id_: str, was: State | None, state: State, out: Outbox, **fields: str | int | None) -> State:
         """Check one transition, trace it, and return the new state."""
         assert state in self.allowed.get(was, ()), f"{self.kind} {id_} cannot go from {was} to {state}"
-        out.trace(self.kind, id=id_, was=None if was is None else was.value, state=state.value, **fields)
+        out.trace(self.kind, id=id_, was=None if was is None else str(was), state=str(state), **fields)
         return state
