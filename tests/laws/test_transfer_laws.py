@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import PurePath
 
 import pytest
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from mesh.protocol.work import transfers
@@ -20,6 +20,7 @@ seeds = st.integers(0, 1 << 32)
 
 
 @given(seeds, st.integers(0, 60), st.sampled_from([0.0, 0.1]), st.integers(0, 6))
+@example(seed=0, chunks=55, loss=0.1, faults=2)
 def test_transfer_survives_loss_disconnects_and_restarts(seed: int, chunks: int, loss: float, faults: int) -> None:
     nodes = Nodes(seed)
     sender, receiver = nodes["sender"], nodes["receiver"]

@@ -120,6 +120,7 @@ class Nodes:
         self.rng = Rng(seed)
         self.now: Instant = SECOND
         self.loss = 0.0  # the share of chunk requests that are lost
+        self._lost_last = False
         self.takes = 10  # the milliseconds that sending one chunk takes
         self.sent: Counter[str] = Counter()  # the number of chunks with data that each node has sent
         self.arrived: Counter[str] = Counter()
@@ -141,12 +142,17 @@ class Nodes:
     def later(self, milliseconds: int, call: Callable[[], None]) -> None:
         heapq.heappush(self._heap, (self.now + milliseconds * MILLISECOND, next(self._numbers), call))
 
+    def _loses_request(self) -> bool:
+        """Never lose two requests in a row, because a transfer may time out after repeating a request twice."""
+        self._lost_last = self.rng.random() < self.loss and not self._lost_last
+        return self._lost_last
+
     def send(self, sender: Machine, effect: Send) -> None:
         """Deliver messages in order on each channel. Those in flight are lost when the link breaks."""
         code, payload = unpack_message(effect.message)
         body = cbor.decode_as(payload, BODIES[MessageType(code)])
         pair = frozenset((sender.peer, effect.peer))
-        if pair in self._cut or (isinstance(body, ChunkRequest) and self.rng.random() < self.loss):
+        if pair in self._cut or (isinstance(body, ChunkRequest) and self._loses_request()):
             return
         if isinstance(body, Chunk) and body.data is not None:
             self.sent[sender.peer] += 1
