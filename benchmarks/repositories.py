@@ -30,7 +30,7 @@ from zenmesh import files
 AIMS = {5_000: ("", "under 1 s"), 30_000: ("2 × rsync", "2 × rsync")}  # the first time, and after an edit
 LIMIT = 6  # as a multiple of rsync's time
 FIRST_LIMIT = {5_000: 8, 30_000: LIMIT}
-EDITS = 3  # turns after the first; the median is reported
+EDITS = 5  # turns after the first; the median is reported
 MEAN_SIZE = 6_000  # bytes of a file
 PAUSE_S = 3.0  # between turns, to simulate a user reading the answer
 
