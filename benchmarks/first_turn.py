@@ -13,6 +13,7 @@ import time
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
+from statistics import mean
 from typing import NamedTuple
 
 import psutil
@@ -29,8 +30,8 @@ from tests.support.terminal import Terminal
 
 RELEASE = earlier.BEFORE_FLEETS
 TYPING_S = 10.0
-# Ratios to the release's time. Only one turn of each is measured, so the limit allows for noise.
-AIM, LIMIT = 0.5, 0.9
+AIM, LIMIT = 0.5, 0.9  # ratios to the release's time
+ROUNDS = 3  # the two versions alternate, because a shared machine's speed can halve between two turns
 
 
 class _Spent(NamedTuple):
@@ -45,8 +46,11 @@ def run() -> Iterator[Figure]:
     with tempfile.TemporaryDirectory() as name, ScriptedModel(KEY) as model:
         top = Path(name)
         repo, release = make_repository(top / "repo", FILES), earlier.build(top / "release", RELEASE)
-        before = _lent(model, repo, top / "before", release.launch, ("env", f"PYTHONPATH={release.packages}"))
-        now = _lent(model, repo, top / "now", subprocess.Popen, ())
+        old, new, within = [], [], ("env", f"PYTHONPATH={release.packages}")
+        for number in range(ROUNDS):
+            old.append(_lent(model, repo, top / f"old{number}", release.launch, within))
+            new.append(_lent(model, repo, top / f"new{number}", subprocess.Popen, ()))
+        before, now = _mean(old), _mean(new)
         with local_editor(model, repo, top / "home") as editor:
             home = editor.take(Turn(model, repo)).to_model_s
     yield Figure(name="locally, the model gets the first prompt", value=f"{home:.2f} s")
@@ -59,6 +63,10 @@ def run() -> Iterator[Figure]:
             aim=f"{AIM} of {RELEASE}",
             broken=over(took / base, LIMIT, f"of {RELEASE}"),
         )
+
+
+def _mean(turns: list[_Spent]) -> _Spent:
+    return _Spent(mean(turn.wall_s for turn in turns), mean(turn.cpu_s for turn in turns))
 
 
 def _lent(model: ScriptedModel, repo: Path, directory: Path, launch: Launch, within: tuple[str, ...]) -> _Spent:
