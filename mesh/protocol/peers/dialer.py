@@ -332,11 +332,23 @@ class Dialer:
         direct = [one for one, carrier in self._linked.items() if carrier is None]
         near = [one for one in direct if one in self._wanted or one in self._backups]
         near.sort(key=lambda one: sha256(f"{one}{peer}".encode()))
-        count = 1 if len(self._missing) > _MANY_MISSING else MOST_ASKED
-        first = contact.failures * count % max(1, len(near))
+        members = self._choose_members(near, contact.failures)
         relays = sorted(self._relays, key=lambda one: sha256(f"{one}{peer}".encode()))
-        turns = sorted(relays + (near[first:] + near[:first])[:count], key=lambda one: one == contact.carrier)
+        turns = sorted(relays + members, key=lambda one: one == contact.carrier)
         return tuple(relayed_address(one) for one in turns)
+
+    def _choose_members(self, near: list[PeerId], attempt: int) -> list[PeerId]:
+        """Return the members of `near` to ask to relay in this attempt.
+
+        Often only a few members are reachable from both sides of a firewall, and asking the members one at a time
+        would take minutes to find them. So every second attempt asks a member that has already relayed a link.
+        """
+        if len(self._missing) <= _MANY_MISSING:
+            return _take_turn(near, attempt, MOST_ASKED)
+        used = {contact.carrier for contact in self._book.values()}
+        if proven := [one for one in near if one in used]:
+            return _take_turn(near if attempt % 2 else proven, attempt // 2, 1)
+        return _take_turn(near, attempt, 1)
 
     def _contact(self, peer: PeerId) -> Contact:
         contact = self._book.get(peer)
@@ -404,3 +416,9 @@ class Dialer:
         if (victim := next((peer for peer in self._book if peer not in self._wanted), None)) is not None:
             del self._book[victim]
             self._reindex(victim)
+
+
+def _take_turn(peers: list[PeerId], turn: int, count: int) -> list[PeerId]:
+    """Return up to `count` of `peers`. Successive turns select them in round-robin order."""
+    first = turn * count % max(1, len(peers))
+    return (peers[first:] + peers[:first])[:count]

@@ -128,6 +128,21 @@ def test_a_dial_asks_one_member_at_a_time_while_many_are_missing() -> None:
     assert sorted(asked) == [(HIDDEN, relayed_address(A)), (HIDDEN, relayed_address(B))]
 
 
+def test_a_member_that_already_relays_is_preferred_while_many_are_missing() -> None:
+    machine, asked = dialer(), []
+    local = [PeerId(f"local {number}") for number in range(10)]
+    machine.want([*MEMBERS, *local, *(PeerId(f"offline {number}") for number in range(50))], 0)
+    for peer in local:
+        machine.linked(peer, peer, inbound=True, now=0)
+    machine.linked(C, relayed_address(A), inbound=True, now=0)
+    for _ in range(24):
+        _, route = dialled(machine, HIDDEN, now := next_dial(machine, HIDDEN))
+        asked.append(carrier_of(route))
+        machine.failed(HIDDEN, "refused", now)
+    assert set(asked[::2]) == {A}
+    assert set(asked[1::2]) == {A, B, *local}
+
+
 def test_another_relay_is_tried_immediately_when_a_relayed_link_breaks() -> None:
     machine = dialer()
     machine.linked(HIDDEN, relayed_address(A), inbound=False, now=0)
