@@ -92,7 +92,7 @@ def _encode_items(items: Iterable[Any], parts: list[bytes]) -> None:
 def _encode_uncommon(item: object) -> bytes:
     """Encode a negative int, an IntEnum member or a dict."""
     if isinstance(item, int) and _INT_MIN <= item <= _INT_MAX:
-        return head(0, item) if item >= 0 else head(1, -1 - item)
+        return head(0, int(item)) if item >= 0 else head(1, -1 - item)
     if isinstance(item, dict) and set(map(type, item)) <= {str}:
         return head(5, len(item)) + b"".join(sorted(encode(key) + encode(value) for key, value in item.items()))
     raise AssertionError("only 64-bit ints, bytes, str, bool, None, lists and dicts with str keys can be encoded")

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from enum import IntEnum, StrEnum
+from enum import CONFORM, IntEnum, IntFlag, StrEnum
 from http import HTTPStatus
 from typing import Annotated, Any
 
@@ -53,6 +53,13 @@ def test_each_length_is_encoded_as_cbor2_does(size: int) -> None:
     keys = {"z": 1, "ü": [], "a" * size: None, "b" * 23: {}} | {str(key): key for key in range(min(size, 300))}
     value = [numbers, keys, bytes(size), "x" * size, "ü" * (size // 2), (True,) * size]
     assert cbor.encode(value) == cbor2.dumps(value, canonical=True)
+
+
+def test_a_flag_is_encoded_as_its_value() -> None:
+    class Bits(IntFlag, boundary=CONFORM):  # its `|` discards unknown bits
+        HIGH = 1024
+
+    assert cbor.encode(Bits.HIGH) == cbor.encode(1024)
 
 
 def test_a_tuple_is_an_array() -> None:
