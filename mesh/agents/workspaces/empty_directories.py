@@ -14,6 +14,8 @@ from pathlib import Path
 
 from zenmesh.files.trees.disk import RACY_NS, opened
 
+_MAX_BLOCKS = 128  # 64 KiB. On ext4, an emptied directory keeps its size, which counts towards the disk limit
+
 
 class EmptyDirectories:
     """Tracks whether a set of directories contain nothing but each other."""
@@ -38,5 +40,7 @@ class EmptyDirectories:
 
     def _is_empty(self, path: str) -> bool:
         with opened(Path(path)) as handle, os.scandir(handle) as entries:
-            is_accessible = os.fstat(handle).st_mode & 0o700 == 0o700
-            return is_accessible and all(os.path.join(path, entry.name) in self._paths for entry in entries)
+            status = os.fstat(handle)
+            if status.st_mode & 0o700 != 0o700 or status.st_blocks > _MAX_BLOCKS:
+                return False
+            return all(os.path.join(path, entry.name) in self._paths for entry in entries)

@@ -46,3 +46,13 @@ def test_a_change_is_noticed_immediately_and_later(tmp_path, monkeypatch, change
 def test_a_recent_timestamp_is_not_trusted(tmp_path, monkeypatch):
     monkeypatch.setattr(time, "time_ns", lambda: tmp_path.stat().st_ctime_ns + 10**9)
     assert not EmptyDirectories([tmp_path]).are_known_empty()
+
+
+def test_an_emptied_directory_that_still_uses_disk_space_is_not_skipped(tmp_path, monkeypatch):
+    monkeypatch.setattr(empty_directories, "RACY_NS", 0)
+    for number in range(400):
+        (tmp_path / f"{number:0200}").touch()
+    for file in list(tmp_path.iterdir()):
+        file.unlink()
+    has_shrunk = 512 * tmp_path.stat().st_blocks <= 64 << 10  # depends on the file system
+    assert EmptyDirectories([tmp_path]).are_known_empty() == has_shrunk
