@@ -6,7 +6,7 @@ import os
 import stat
 from pathlib import Path
 
-from zenmesh.client.transport import TIMEOUT_S, SocketTransport, Transport
+from zenmesh.client.transport import TIMEOUT_S, SocketTransport, TaskSocketTransport, Transport
 from zenmesh.common.sockets import MAX_ADDRESS
 from zenmesh.errors import NotRunning, UsageError
 
@@ -28,7 +28,7 @@ def open_transport(
 ) -> Transport:
     """Create the transport for `target`, without connecting. Raises UsageError."""
     if socket := _task_socket(target):
-        return SocketTransport(lambda: _existing_task_socket(Path(socket)), task_timeout_s)
+        return TaskSocketTransport(lambda: _existing_task_socket(Path(socket)), task_timeout_s)
     named = _named(target)
     if _is_url(named):
         credentials = credentials or os.environ.get("ZENMESH_CREDENTIALS")

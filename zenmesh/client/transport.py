@@ -106,7 +106,7 @@ class SocketTransport:
             keep = self._keep_alive and status == 200 and not self._idle
             return status, body
         except TimeoutError as error:
-            raise Busy(f"the node is running, but did not respond within {self._timeout_s:.0f} s", 5.0) from error
+            raise Busy(self._describe_timeout(), 5.0) from error
         except (OSError, ValueError) as error:
             raise NotRunning(f"the node closed the connection without responding ({error})") from error
         finally:
@@ -114,6 +114,9 @@ class SocketTransport:
                 self._idle.append(_Idle(sock, time.time(), os.getpid()))
             else:
                 sock.close()
+
+    def _describe_timeout(self) -> str:
+        return f"the node is running, but did not respond within {self._timeout_s:.0f} s"
 
     def _reuse(self) -> socket.socket | None:
         try:
@@ -159,6 +162,13 @@ class SocketTransport:
                     f"the node is suspended, possibly by Ctrl-Z: run `kill -CONT {suspended}` to resume it", 5.0
                 )
         raise TimeoutError
+
+
+class TaskSocketTransport(SocketTransport):
+    """Sends requests over a task's socket. The lender accepts them even while the borrower's node is offline."""
+
+    def _describe_timeout(self) -> str:
+        return f"the borrower's node did not respond within {self._timeout_s:.0f} s, and may be offline"
 
 
 def _close_all(idle: list[_Idle]) -> None:

@@ -90,7 +90,7 @@ def call_node(operation: str, fields: Json) -> Json:
     try:
         return Session(open_transport(None, None, ANSWER_S), 0, lambda _: None, None).call(operation, fields)
     except Busy as error:
-        if isinstance(error.__cause__, TimeoutError):  # the transport's message describes the lender's node
+        if isinstance(error.__cause__, TimeoutError):  # the model knows the borrower as the user
             raise Busy(f"the user's node did not respond within {ANSWER_S:.0f} s, and may be offline") from None
         raise
 

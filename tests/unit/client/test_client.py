@@ -5,6 +5,7 @@ from __future__ import annotations
 import inspect
 import itertools
 import json
+import socket
 import subprocess
 import sys
 import threading
@@ -25,6 +26,7 @@ from tests.support.outcomes import raises
 from zenmesh.client.async_client import in_thread
 from zenmesh.client.batch import AHEAD, GROUP
 from zenmesh.client.session import Session
+from zenmesh.client.target import open_transport
 from zenmesh.errors import code_of
 
 
@@ -205,6 +207,16 @@ def test_an_agent_never_falls_back_to_its_lenders_home(tmp_path: Path, monkeypat
         pytest.raises(zenmesh.UsageError, match=r"--memory-prefix.*memory_prefix="),
     ):
         zenmesh.connect().status()
+
+
+def test_a_task_socket_timeout_names_the_borrower(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("ZENMESH_SOCKET", "task.sock")
+    with socket.socket(socket.AF_UNIX) as lender:
+        lender.bind("task.sock")
+        lender.listen()
+        with pytest.raises(zenmesh.Busy, match=r"the borrower's node did not respond .* may be offline"):
+            zenmesh.Client(open_transport(None, None, 0.05)).memory.incr("job/lines")
 
 
 async def test_callers_beyond_the_limit_of_connections_wait_their_turn(tmp_path: Path) -> None:
