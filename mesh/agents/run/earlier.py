@@ -20,11 +20,9 @@ MAX_NOTE = 40_000  # characters of all answers and diffs in a prompt
 
 def write(after: After | None, sockets: Path) -> None:
     """Write this task's `$ZENMESH_AFTER` file, or remove the previous task's. Raises OSError."""
-    path = f"{sockets}/{AFTER_FILE}"  # this runs for every task, and joining Paths costs more than the system call
-    if os.access(path, os.F_OK, follow_symlinks=False):
-        os.unlink(path)
+    (sockets / AFTER_FILE).unlink(missing_ok=True)
     if after is not None:
-        Path(path).write_bytes(
+        (sockets / AFTER_FILE).write_bytes(
             msgspec.json.encode([msgspec.structs.asdict(one) for one in after.earlier], enc_hook=plain)
         )
 

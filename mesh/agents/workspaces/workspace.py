@@ -242,7 +242,7 @@ class Workspace:
 
         If the workspace contains files from the borrower, return False without checking.
         """
-        if self.baseline.stamps or os.access(self._other_tmp, os.F_OK, follow_symlinks=False):
+        if self.baseline.stamps or os.path.lexists(self._other_tmp):
             return False
         return self._writable.are_known_empty() or is_small((self.top, self.tmp, self.shm))
 

@@ -42,7 +42,7 @@ MDNS = "mdns"  # an untrusted source: anybody on the LAN can send it
 DIALS_PER_SECOND = 2  # long-term limit, however many members are offline
 _DIALLED_PER_SECOND = 8  # how often all members together dial one that is missing
 _FEW_MISSING = 6  # this many missing members do not slow down the dials
-_MANY_MISSING = 16  # above this, a dial asks only one member to relay, because even a refusal costs both a new stream
+_MANY_MISSING = 16  # above this, a dial asks only one member to relay, because each request opens a new stream
 _TOGETHER = 8  # dials due within 1/8 of their pause are batched, so that the node wakes less often
 
 
