@@ -200,7 +200,7 @@ class Chat:
         add("<bracketed-paste>", filter=typing)(self._paste)
         add("c-d", filter=empty)(lambda _: self._leave())
         add("c-z")(lambda event: event.app.suspend_to_background())
-        add("c-g", filter=typing)(lambda _: buffer.open_in_editor())
+        add("c-g", filter=typing)(lambda _: self._screen.edit_input())
         add("s-tab", filter=typing & Condition(lambda: buffer.complete_state is None))(lambda _: self._toggle_plan())
         add("up", filter=choosing)(lambda _: choices[-1].move(-1))
         add("down", filter=choosing)(lambda _: choices[-1].move(1))

@@ -6,9 +6,11 @@ rewrap lines when they are resized.
 
 from __future__ import annotations
 
+import asyncio
+import signal
 import sys
-from collections.abc import AsyncIterator, Callable, Iterable, Sequence
-from contextlib import asynccontextmanager, suppress
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
+from contextlib import asynccontextmanager, contextmanager, suppress
 
 from prompt_toolkit.application import Application, in_terminal
 from prompt_toolkit.buffer import Buffer
@@ -128,9 +130,33 @@ class Screen:
         async with in_terminal():
             self.finish()
             try:
-                yield
+                with self._ignore_interrupts():
+                    yield
             finally:  # print a row of spaces, which wraps only if the program's last line has no newline
                 self._output.write_raw(f"{' ' * self._output.get_size().columns}\r\x1b[K")
+
+    async def edit_input(self) -> None:
+        """Open the input field in the user's editor."""
+        with self._ignore_interrupts():
+            await self.input.open_in_editor()
+
+    @contextmanager
+    def _ignore_interrupts(self) -> Iterator[None]:
+        """Leave the keyboard's signals to the program that has the terminal, so that Ctrl-C does not stop the turn.
+
+        Unlike SIG_IGN, a handler is not inherited, so it can be installed before the program starts.
+        """
+        loop = asyncio.get_running_loop()
+        for number in (signal.SIGINT, signal.SIGQUIT):
+            loop.add_signal_handler(number, lambda: None)
+        try:
+            yield
+        finally:
+            loop.remove_signal_handler(signal.SIGQUIT)
+            if self.application.is_running:
+                loop.add_signal_handler(signal.SIGINT, self.application.key_processor.send_sigint)
+            else:
+                loop.remove_signal_handler(signal.SIGINT)
 
     def finish(self) -> None:
         """Write any pending output. Call this only while the application is not drawing."""

@@ -9,12 +9,11 @@ from __future__ import annotations
 
 import os
 import select
-import signal
 import subprocess
 import sys
 import tempfile
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, suppress
 from pathlib import Path
 
 from frontends.chat.talk import ChatController
@@ -51,9 +50,8 @@ class Shell:
         directory = talk.directory or talk.options.directory
         async with talk.view.screen.handed_over():
             process = _start(command, directory, captures)
-            with _ignored(signal.SIGINT), _ignored(signal.SIGQUIT):  # Ctrl-C interrupts the command, not the turn
-                output = await in_thread(lambda: _copy_output(process))
-                status = await in_thread(process.wait)
+            output = await in_thread(lambda: _copy_output(process))
+            status = await in_thread(process.wait)
         ending = f"exit status {status}" if status >= 0 else f"killed by signal {-status}"
         if status:
             talk.view.tell(ending, "yellow")
@@ -120,12 +118,3 @@ def _written_by(process: subprocess.Popen[bytes]) -> Iterator[bytes]:
                 if not (data := os.read(pipe.fileno(), KEPT)):
                     return
                 yield data
-
-
-@contextmanager
-def _ignored(number: signal.Signals) -> Iterator[None]:
-    before = signal.signal(number, signal.SIG_IGN)
-    try:
-        yield
-    finally:
-        signal.signal(number, before)

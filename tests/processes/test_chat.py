@@ -233,8 +233,13 @@ def test_the_agent_is_steered_interrupted_and_answered(bob: Home, shop: Path) ->
 
 
 def test_shell_and_status_commands_do_not_affect_the_running_turn(bob: Home, shop: Path) -> None:
-    with Terminal(bob, shop / "src", "chat", "then wait", columns=80) as chat:
+    editor = """EDITOR=sh -c 'trap "" INT; kill -INT 0; echo "!kill -QUIT \\$PPID; exit 3" > $0'"""
+    with Terminal(bob, shop / "src", "chat", "then wait", columns=80, within=["env", editor]) as chat:
         chat.shows("waiting\n")
+        chat.press("\x07")  # Ctrl-G
+        chat.shows("exit 3")
+        chat.enter("")
+        chat.shows("exit status 3")
         chat.enter("!printf 'in %s, name? ' ${PWD##*/}; read name; echo got $name; exec cat")
         chat.shows("in shop, name?")
         chat.press("Bob\r")
