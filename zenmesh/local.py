@@ -7,6 +7,7 @@ import logging
 import os
 import subprocess
 from collections.abc import Mapping, Sequence
+from contextlib import closing
 from pathlib import Path
 from typing import IO, TYPE_CHECKING, Any, Self, TypeVar, cast
 
@@ -18,6 +19,8 @@ if TYPE_CHECKING:
     from zenmesh.client.async_client import AsyncClient
     from zenmesh.client.client import Client
     from zenmesh.client.target import StrPath
+
+_NEEDS_RESTART = "the node is already running: to apply the new config, call stop_node() and start it again"
 
 _ClientT = TypeVar("_ClientT")
 
@@ -151,6 +154,7 @@ def start_node(
     listen: str | Sequence[str] = (),
     mdns: bool | None = None,
     autopilot: bool | None = None,
+    config: Mapping[str, object] | None = None,
 ) -> Client:
     """Start a node in the background unless it is already running, and return a client for it.
 
@@ -161,19 +165,28 @@ def start_node(
     To make a new node join a federation, pass a `ticket`, a member's `bootstrap` multiaddr, or a `secret_file`.
     Otherwise, the node creates a federation. If the node has not been admitted after 30 seconds, a warning is logged
     and the node keeps trying. Warnings and the pairing code are logged to the "zenmesh" logger.
+
+    `config` contains fields to save in config.toml, as for `LocalFederation`. Other fields keep their values. If the
+    node is already running, a warning is logged, and changes take effect at its next start.
     """
     from zenmesh.client.client import Client
+    from zenmesh.client.submission import as_list
 
     check_not_importing()
     options = {"home": home, "swarm": swarm, "project": project, "secret-file": secret_file, "expect": expect}
     options |= {"federation": federation, "join": None if ticket is None else "-"}  # keeps the ticket out of `ps`
     arguments = [f"--{name}={value}" for name, value in options.items() if value is not None]
     for name, values in {"bootstrap": bootstrap, "listen": listen}.items():
-        arguments += [f"--{name}={value}" for value in ([values] if isinstance(values, str) else values)]
+        arguments += [f"--{name}={value}" for value in as_list(values)]
     if mdns is not None:
         arguments.append("--mdns" if mdns else "--no-mdns")
     if autopilot is not None:
         arguments.append("--autopilot" if autopilot else "--no-autopilot")
+    if config:
+        with closing(Helper()) as helper:
+            new_home = {"swarm": swarm, "project": project, "listen": as_list(listen), "mdns": mdns}
+            if helper.call("configure", home=home, config=dict(config), **new_home)["needs_restart"]:
+                logging.getLogger("zenmesh").warning(_NEEDS_RESTART)
     return Client(_run_command("up", "--background", *arguments, input=ticket or "")["home"])
 
 

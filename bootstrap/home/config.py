@@ -940,7 +940,7 @@ def _where(error: str, text: str) -> str:
 
 def check_config(values: Mapping[str, object]) -> Config:
     """Validate `values`, as parsed from TOML. Raises ConfigError for an unknown, missing or invalid field."""
-    given = _flatten(values)
+    given = flatten_tables(values)
     for name in given:
         if name not in FIELDS:
             raise _no_such_field(name, given[name], name, FIELDS)
@@ -997,7 +997,7 @@ def render_config(values: Mapping[str, object]) -> str:
 
     Fields that are not in `values` are set to their defaults.
     """
-    given = _flatten(values)
+    given = flatten_tables(values)
     lines, table = [], ""
     pools = given.pop("agents", ())
     for name, spec in FIELDS.items():
@@ -1021,7 +1021,7 @@ def _toml(value: object) -> str:
     return json.dumps(value)
 
 
-def _flatten(values: Mapping[str, object]) -> dict[str, object]:
+def flatten_tables(values: Mapping[str, object]) -> dict[str, object]:
     """Flatten nested tables to dotted names, such as `limits.max_links`. `agents` is not flattened."""
     flat: dict[str, object] = {}
     for name, value in values.items():

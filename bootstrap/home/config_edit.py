@@ -65,12 +65,22 @@ class ConfigFile:
         self._text = "".join(line for line in document.as_string().splitlines(True) if _REMOVED not in line)
 
     def set_field(self, name: str, value: object) -> None:
-        """Set a top-level field. None removes it."""
+        """Set a field, such as `mdns` or `voting.default`. None removes it."""
         document = tomlkit.parse(self._text)
+        section, _, key = name.rpartition(".")
+        if section and section not in document:
+            document[section] = tomlkit.table()
+        table: Any = document[section] if section else document
         if value is None:
-            document.pop(name, None)
+            table.pop(key, None)
+        elif isinstance(value, dict):
+            if key not in table:
+                table[key] = tomlkit.inline_table()  # a table header cannot follow dotted keys
+            for stale in table[key].keys() - value.keys():
+                del table[key][stale]
+            table[key].update(value)
         else:
-            document[name] = value
+            table[key] = value
         self._text = document.as_string()
 
     def checked(self) -> Config:

@@ -6,6 +6,7 @@ import os
 import signal
 import subprocess
 import sys
+import tomllib
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
@@ -207,19 +208,27 @@ def test_no_process_outlives_the_program(project: Path, tmp_path: Path, how: sig
     assert not directory.exists()
 
 
-def test_a_started_node_joins_with_a_ticket_and_runs_until_stopped(project: Path, tmp_path: Path) -> None:
+def test_a_started_node_joins_with_a_ticket_and_runs_until_stopped(project: Path, tmp_path: Path, caplog) -> None:
     home, options = tmp_path / "home", {"swarm": "server", "listen": "/ip4/127.0.0.1/tcp/0", "mdns": False}
     with zenmesh.LocalFederation("shop") as mesh:
         try:
             with pytest.raises(zenmesh.UsageError, match="ticket"):
                 zenmesh.start_node(home, ticket="mistyped", **options)
+            for config in ({"voting": {"default": "maybe"}}, {"mdns": True}, {"agents": []}):
+                with pytest.raises(zenmesh.ZenmeshError, match=next(iter(config))):
+                    zenmesh.start_node(home, config=config, **options)
+            assert not home.exists()
+            options["config"] = {"voting": {"default": "approve"}}
             with zenmesh.start_node(home, ticket=mesh["shop"].call("invite")["ticket"], **options) as node:
                 node.lend("version", "workers:version", closed=False)
                 pid = node.status()["pid"]
             assert any(mesh["shop"].agents()["offers"] for _ in patiently(60))
             assert mesh["shop"].submit("version").result(60) == "v1"
-            with zenmesh.start_node(home) as node:
-                assert node.status()["pid"] == pid
+            for config, is_new in (options["config"], False), ({"limits": {"max_links": 77}}, True):
+                with zenmesh.start_node(home, config=config) as node:
+                    assert (node.status()["pid"], "stop_node()" in caplog.text) == (pid, is_new)
+            saved = tomllib.loads((home / "config.toml").read_text())
+            assert (saved["voting"]["default"], saved["limits"]["max_links"]) == ("approve", 77)
         finally:
             stopped = home.exists() and zenmesh.stop_node(home)
     assert stopped

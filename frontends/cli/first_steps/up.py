@@ -139,7 +139,7 @@ def up(
         service.check_possible(home)
     ticket = None if join is None else parse_ticket(typed_ticket(join))
     tell: Tell = (lambda _: None) if as_json else say
-    found = _home(home, swarm, project, listen or [], mdns, tell)
+    found = open_or_create_home(home, swarm, project, listen or [], mdns, tell)
     git_variables.save(found.path, from_shell=True)
     if relays:
         keep_relays(found, relays)
@@ -191,7 +191,7 @@ def up(
 
 def up_for_chat(home: str | None, listen: list[str] | None, swarm: str | None = None) -> None:
     """Run the steps of `up --background`, without printing the join command for teammates."""
-    found = _home(home, swarm, None, listen or [], None, say)
+    found = open_or_create_home(home, swarm, None, listen or [], None, say)
     git_variables.save(found.path, from_shell=True)
     _pair_or_found(found, None, listen, None, as_json=False)
     up_in_background(found, {"listen": listen}, as_json=False)
@@ -271,7 +271,7 @@ def default_swarm_name() -> str:
     return name_from(host if user == "root" or user.lower() in host.lower() else f"{user}-{host}", "swarm")
 
 
-def _home(
+def open_or_create_home(
     option: str | None, swarm: str | None, project: str | None, listen: list[str], mdns: bool | None, tell: Tell
 ) -> Home:
     """Open the home, creating it if necessary.

@@ -17,6 +17,17 @@ if TYPE_CHECKING:
     from frontends.cli.lending.lend_change import Lent
 
 _PATHS = ("key_file", "knows", "works_on")
+_START_ARGUMENTS = (
+    "swarm",
+    "project",
+    "federation",
+    "bootstrap",
+    "secret_file",
+    "expect",
+    "listen",
+    "mdns",
+    "autopilot",
+)
 
 
 class Operations:
@@ -48,6 +59,22 @@ class Operations:
     def test(self, method: str, arguments: dict[str, Any]) -> dict[str, object]:
         """Call a method of the federation's `Controller`, for example to inject a fault."""
         return {"value": getattr(self._controller, method)(**arguments)}
+
+    def configure(self, home: str | None, config: dict[str, Any], **new_home: Any) -> dict[str, bool]:
+        """Save `config` in a home's config.toml. A missing home is created with the options `new_home`."""
+        from bootstrap.home.config import check_config, flatten_tables
+        from bootstrap.home.format import holder_of
+        from frontends.cli.first_steps.up import open_or_create_home
+        from frontends.cli.maintenance.service import save_options
+        from wire.errors import UsageError
+
+        for name in config:
+            if name in (*_START_ARGUMENTS, "agents"):
+                instead = "lend()" if name == "agents" else f"start_node({name}=...)"
+                raise UsageError(f"config: {name} cannot be set here: use {instead}")
+        check_config({"swarm": "any", "project": "any", **config})
+        found = open_or_create_home(home, **new_home, tell=lambda _: None)
+        return {"needs_restart": save_options(found, flatten_tables(config)) and holder_of(found.path) is not None}
 
     def lend(self, home: str, type_: str, given: dict[str, Any], cwd: str, search: list[str]) -> Lent:
         """Add or update a pool. This is equivalent to running `zenmesh lend` in the directory `cwd`."""
