@@ -19,8 +19,6 @@ from mesh.protocol.agent_io import AnswerCall, RunCall
 from mesh.protocol.commands import Failure, FailureKind, Outcome, Success
 from zenmesh.codes import Coded
 
-ANSWER_S = 120.0  # longer than the longest poll
-
 Call = Callable[[str, bytes], Awaitable[Outcome]]
 
 
@@ -78,10 +76,7 @@ class TaskSocket:
         self._waiting[number], answers = trio.open_memory_channel[AnswerCall](1)
         self._report(RunCall(run=self._run, call=number, operation=operation, body=body or b"{}"))
         try:
-            with trio.fail_after(ANSWER_S):
-                return _outcome(await answers.receive())
-        except trio.TooSlowError:
-            return Failure(kind=FailureKind.BUSY, message=f"the borrower did not answer within {ANSWER_S:.0f} s")
+            return _outcome(await answers.receive())  # the borrower may be offline until the task's time limit
         finally:
             self._waiting.pop(number, None)
 

@@ -120,7 +120,7 @@ class Batch:
         with suppress(ZenmeshError):  # the caller needs the error that ended the batch, not this one
             while self._pending:  # newest first, or each cancel would let the next task start
                 with suppress(Rejected):
-                    self._session.call("task/cancel", {"task": self._pending.pop()})
+                    self._deadline.run(lambda: self._session.call("task/cancel", {"task": self._pending.pop()}))
 
     def _warn_once(self, warning: str) -> None:
         if not self._warned:

@@ -145,7 +145,7 @@ class Session:
         outage: Deadline | None = None
         while True:
             try:
-                return attempt()
+                return deadline.run(attempt)
             except (NotRunning, Busy) as error:
                 if outage is None and self._reached and self._reconnect_s:
                     outage = Deadline(self._reconnect_s)

@@ -6,7 +6,7 @@ import os
 import stat
 from pathlib import Path
 
-from zenmesh.client.transport import TIMEOUT_S, SocketTransport, TaskSocketTransport, Transport
+from zenmesh.client.transport import SocketTransport, TaskSocketTransport, Transport
 from zenmesh.common.sockets import MAX_ADDRESS
 from zenmesh.errors import NotRunning, UsageError
 
@@ -23,12 +23,10 @@ def home_named(target: StrPath | None) -> Path:
     return Path(os.path.expanduser(_named(target))).resolve()
 
 
-def open_transport(
-    target: StrPath | None, credentials: StrPath | None, task_timeout_s: float = TIMEOUT_S
-) -> Transport:
+def open_transport(target: StrPath | None, credentials: StrPath | None) -> Transport:
     """Create the transport for `target`, without connecting. Raises UsageError."""
     if socket := _task_socket(target):
-        return TaskSocketTransport(lambda: _existing_task_socket(Path(socket)), task_timeout_s)
+        return TaskSocketTransport(lambda: _existing_task_socket(Path(socket)))
     named = _named(target)
     if _is_url(named):
         credentials = credentials or os.environ.get("ZENMESH_CREDENTIALS")

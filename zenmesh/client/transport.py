@@ -12,10 +12,11 @@ from pathlib import Path
 from typing import NamedTuple, Protocol
 
 from zenmesh.common import sockets
-from zenmesh.common.waiting import Deadline, pause
-from zenmesh.errors import Busy, NotRunning
+from zenmesh.common.waiting import Deadline, caller_deadline, pause
+from zenmesh.errors import Busy, NotRunning, WaitTimeout
 
 TIMEOUT_S = 75.0  # longer than the server waits for the node
+_BORROWER_S = 10.0  # how long the borrower has to answer a task's call, even if the caller's timeout is shorter
 MAX_ANSWER = 256 * 1024 * 1024
 _MAX_HEAD = 64 * 1024
 _LOOK_S = 1.0  # after this long without a response, check whether the node is suspended
@@ -82,16 +83,16 @@ class SocketTransport:
         head = f"{method} {target} HTTP/1.1\r\nHost: zenmesh\r\n"
         head += "" if self._keep_alive else "Connection: close\r\n"
         head += f"Content-Type: application/json\r\nContent-Length: {len(body)}\r\n\r\n"
-        deadline, pause_s = Deadline(self._timeout_s), _FULL_PAUSE_S
+        waited_s, pause_s = 0.0, _FULL_PAUSE_S
         while True:
             with suppress(_Full):
                 return self._exchange(head.encode() + body)
-            if not deadline.left_s:
+            if not self._keeps_waiting(waited_s):
                 raise Busy(
                     f"the node is running, but has been at its connection limit for {self._timeout_s:.0f} s", 5.0
                 )
             pause(pause_s)
-            pause_s = min(2 * pause_s, _LOOK_S)
+            waited_s, pause_s = waited_s + pause_s, min(2 * pause_s, _LOOK_S)
 
     def close(self) -> None:
         _close_all(self._idle)
@@ -105,8 +106,10 @@ class SocketTransport:
             status, body = _read_answer(sock)
             keep = self._keep_alive and status == 200 and not self._idle
             return status, body
+        except WaitTimeout:
+            raise
         except TimeoutError as error:
-            raise Busy(self._describe_timeout(), 5.0) from error
+            raise Busy(f"the node is running, but did not respond within {self._timeout_s:.0f} s", 5.0) from error
         except (OSError, ValueError) as error:
             raise NotRunning(f"the node closed the connection without responding ({error})") from error
         finally:
@@ -115,8 +118,8 @@ class SocketTransport:
             else:
                 sock.close()
 
-    def _describe_timeout(self) -> str:
-        return f"the node is running, but did not respond within {self._timeout_s:.0f} s"
+    def _keeps_waiting(self, waited_s: float) -> bool:
+        return waited_s < self._timeout_s
 
     def _reuse(self) -> socket.socket | None:
         try:
@@ -147,10 +150,10 @@ class SocketTransport:
 
         Raises TimeoutError if it does not arrive in time, and Busy if the node's process is suspended.
         """
-        left = self._timeout_s  # count down, since the clock keeps running while this process is suspended
-        while left > 0:
-            sock.settimeout(min(_LOOK_S, left))
-            left -= _LOOK_S
+        waited_s = 0.0  # summed, since the clock keeps running while this process is suspended
+        while self._keeps_waiting(waited_s):
+            sock.settimeout(step_s := min(_LOOK_S, self._timeout_s))
+            waited_s += step_s
             with suppress(TimeoutError):
                 sock.recv(1, socket.MSG_PEEK)
                 sock.settimeout(self._timeout_s)
@@ -165,10 +168,15 @@ class SocketTransport:
 
 
 class TaskSocketTransport(SocketTransport):
-    """Sends requests over a task's socket. The lender accepts them even while the borrower's node is offline."""
+    """Sends requests over a task's socket, and waits for as long as the borrower's node is offline.
 
-    def _describe_timeout(self) -> str:
-        return f"the borrower's node did not respond within {self._timeout_s:.0f} s, and may be offline"
+    Raises WaitTimeout if the caller's own timeout expires first.
+    """
+
+    def _keeps_waiting(self, waited_s: float) -> bool:
+        if waited_s >= _BORROWER_S:
+            caller_deadline.get(Deadline()).pause()
+        return True
 
 
 def _close_all(idle: list[_Idle]) -> None:

@@ -14,6 +14,7 @@ from zenmesh.errors import WaitTimeout
 
 abandoned: ContextVar[threading.Event] = ContextVar("abandoned")
 run_in_loop: ContextVar[Callable[[Awaitable[Any]], Any]] = ContextVar("run_in_loop")
+caller_deadline: ContextVar[Deadline] = ContextVar("caller_deadline")
 _NEVER = threading.Event()
 
 T = TypeVar("T")
@@ -72,6 +73,14 @@ class Deadline:
     @property
     def left_s(self) -> float:
         return max(0.0, self._end - _now())
+
+    def run(self, work: Callable[[], T]) -> T:
+        """Run `work` with this deadline as `caller_deadline`, for transports that would otherwise wait forever."""
+        token = caller_deadline.set(self)
+        try:
+            return work()
+        finally:
+            caller_deadline.reset(token)
 
     def pause(self, seconds: float = 0) -> None:
         """Sleep, but not past the deadline. Raises WaitTimeout if the deadline has already passed."""

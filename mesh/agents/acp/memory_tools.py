@@ -13,7 +13,8 @@ from typing import Any
 from zenmesh.client.session import Session, without_none
 from zenmesh.client.target import open_transport
 from zenmesh.common.quoting import quoted
-from zenmesh.errors import Busy
+from zenmesh.common.waiting import Deadline
+from zenmesh.errors import Busy, WaitTimeout
 
 PAGE = 100  # keys
 ANSWER_S = 50.0  # the borrower's node may be offline, and some agents time out a tool after 60 s
@@ -87,12 +88,11 @@ def _write(key: str, value: str) -> str:
 
 def call_node(operation: str, fields: Json) -> Json:
     """Send an operation to the borrower's node, through the task socket."""
+    session = Session(open_transport(None, None), 0, lambda _: None, None)
     try:
-        return Session(open_transport(None, None, ANSWER_S), 0, lambda _: None, None).call(operation, fields)
-    except Busy as error:
-        if isinstance(error.__cause__, TimeoutError):  # the model knows the borrower as the user
-            raise Busy(f"the user's node did not respond within {ANSWER_S:.0f} s, and may be offline") from None
-        raise
+        return Deadline(ANSWER_S).run(lambda: session.call(operation, fields))
+    except WaitTimeout:
+        raise Busy(f"the user's node did not respond within {ANSWER_S:.0f} s, and may be offline") from None
 
 
 def _text(description: str) -> Json:

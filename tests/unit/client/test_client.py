@@ -5,11 +5,11 @@ from __future__ import annotations
 import inspect
 import itertools
 import json
-import socket
 import subprocess
 import sys
 import threading
 from collections.abc import Callable
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -17,16 +17,19 @@ import pytest
 import trio
 
 import zenmesh
+from bootstrap.daemon.pools import CALL_SERVER
 from bootstrap.home.socket_path import prepare_socket, release_socket, socket_directory
+from mesh.agents.calls import TaskSocket
 from mesh.api import routes
 from mesh.api.server import Limits
+from mesh.protocol.agent_io import AnswerCall
 from mesh.protocol.commands import Failure, FailureKind, Success
 from tests.support.fakecontrol import FakeControl, serving, serving_in_thread
 from tests.support.outcomes import raises
 from zenmesh.client.async_client import in_thread
 from zenmesh.client.batch import AHEAD, GROUP
 from zenmesh.client.session import Session
-from zenmesh.client.target import open_transport
+from zenmesh.client.transport import TaskSocketTransport
 from zenmesh.errors import code_of
 
 
@@ -209,14 +212,27 @@ def test_an_agent_never_falls_back_to_its_lenders_home(tmp_path: Path, monkeypat
         zenmesh.connect().status()
 
 
-def test_a_task_socket_timeout_names_the_borrower(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.chdir(tmp_path)
-    monkeypatch.setenv("ZENMESH_SOCKET", "task.sock")
-    with socket.socket(socket.AF_UNIX) as lender:
-        lender.bind("task.sock")
-        lender.listen()
-        with pytest.raises(zenmesh.Busy, match=r"the borrower's node did not respond .* may be offline"):
-            zenmesh.Client(open_transport(None, None, 0.05)).memory.incr("job/lines")
+async def test_a_task_call_waits_for_the_borrower_unless_it_has_a_timeout(tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr("zenmesh.client.transport._BORROWER_S", 0.01)
+    calls, values = [], []
+    lender = TaskSocket("run", CALL_SERVER, calls.append)
+    lender.open(path := tmp_path / "task.sock")
+    node = zenmesh.AsyncClient(TaskSocketTransport(lambda: path, 0.01))
+
+    async def increment():
+        values.append(await node.memory.incr("job/lines"))
+        nursery.cancel_scope.cancel()
+
+    with closing(lender):
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(lender.serve)
+            nursery.start_soon(increment)
+            while not calls:
+                await trio.lowlevel.checkpoint()
+            with pytest.raises(zenmesh.WaitTimeout):
+                await anext(node.map("count", ["a b"], timeout=0.1))
+            lender.answer(AnswerCall(run="run", call=calls[0].call, result=b'{"value": 7}'))
+    assert values == [7]
 
 
 async def test_callers_beyond_the_limit_of_connections_wait_their_turn(tmp_path: Path) -> None:
