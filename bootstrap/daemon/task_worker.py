@@ -94,7 +94,8 @@ class TaskWorker:
 
     async def _call(self, call: ExecuteCall) -> None:
         try:
-            outcome = await self._execute(ForTask(run=call.run, operation=parse(call.operation, call.body)))
+            operation = parse(call.operation, call.body)
+            outcome = await self._execute(ForTask(run=call.run, operation=operation, number=call.number))
             if not isinstance(outcome, Failure):
                 self._report(
                     CallExecuted(call=call, result=msgspec.json.encode(dict(outcome.result), enc_hook=plain))

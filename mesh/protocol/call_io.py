@@ -35,6 +35,7 @@ class ForTask(ServiceOperation):
 
     run: str
     operation: Operation
+    number: int | None = None  # the same for each retransmission of a call
 
 
 class CallExecuted(Struct, frozen=True, kw_only=True):

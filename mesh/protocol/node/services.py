@@ -141,7 +141,7 @@ def make_services(
         Memory(context, signing, writer),
         CarriedEntries(context, writer),
         EarlierMembers(context),
-        *work_services(context, shared.commands(), archive, contact.may_be_replaced),
+        *work_services(context, shared, archive, contact.may_be_replaced),
         FormerMembers(context),  # after all services that store data about members
         shared,
         Publishing(context, signing, writer),

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Annotated, Any
 
 import msgspec
@@ -21,7 +21,7 @@ from consensus.governance.state import WRITE_POLICY
 from crdt.counts import id_of
 from crdt.ops import Op, OpKind, encode_op
 from crdt.shared import COUNTS, SETS, VALUES, Kind
-from mesh.protocol.commands import Failure, FailureKind, ServiceOperation, Success, operation
+from mesh.protocol.commands import Failure, FailureKind, Operation, ServiceOperation, Success, operation
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.service import OnCommand, Service
 from mesh.protocol.outbox import Outbox
@@ -108,6 +108,10 @@ class SharedRemove(ServiceOperation):
     """Wait until enough other members have stored the write, not only until it is on this node's disk."""
 
 
+class _RemoveIfPresent(SharedRemove):
+    """A removal that also succeeds if the key is missing. The control API does not expose it."""
+
+
 @operation("shared/get")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SharedGet(ServiceOperation):
@@ -175,6 +179,21 @@ class SharedMemory(Service):
 
     # writing
 
+    def is_paused(self, now: Instant) -> bool:
+        """Return True if writes are temporarily rejected, for example just after a crash."""
+        return self._writer.is_paused(now)
+
+    def repetition_of(self, operation: Operation) -> Operation:
+        """Return an operation that safely repeats `operation`, or `operation` itself if it is idempotent.
+
+        A repeated write is still a write, so that it waits for replication if the original did.
+        """
+        if isinstance(operation, SharedIncrement):
+            return replace(operation, by=0)
+        if isinstance(operation, SharedRemove):
+            return _RemoveIfPresent(key=operation.key, replicated=operation.replicated)
+        return operation
+
     def _put(self, request_id: int, operation: SharedPut, now: Instant, out: Outbox) -> None:
         canonical(operation.value)  # only validates; the original text is stored
         op = _put_of(VALUES, operation.key, operation.value)
@@ -209,6 +228,8 @@ class SharedMemory(Service):
     def _remove(self, request_id: int, operation: SharedRemove, now: Instant, out: Outbox) -> None:
         key, author = operation.key, self._context.me.author
         kind = self._shared.kind(key, self._context.latest_stamp(now))
+        if kind is None and isinstance(operation, _RemoveIfPresent):
+            kind = Kind.VALUE
         match kind:
             case None:
                 out.reply(request_id, _missing(key))

@@ -22,6 +22,7 @@ from crdt.clock_corrections import correction_op, stamp_for
 from crdt.ops import Author, Op
 from mesh.protocol.commands import Failure, FailureKind, Success
 from mesh.protocol.core.context import Context
+from mesh.protocol.core.notices import BatchWritten
 from mesh.protocol.core.service import Inbound, Service
 from mesh.protocol.effects import Publish, RecordKind, Reply
 from mesh.protocol.messages import Held
@@ -120,6 +121,10 @@ class Writer(Service):
     def pending(self) -> int:
         return len(self._pending)
 
+    def is_paused(self, now: Instant) -> bool:
+        """Return True if this node is the queen, but cannot write until it hears from other members."""
+        return self._context.queen and (not self._context.signing or self._contact.closed(now))
+
     def flush(self, now: Instant, out: Outbox) -> None:
         """Flush the pending writes if the next batch is due or full. Otherwise set a timer."""
         if self._context.ahead_ms(self._context.me.author, now) and now >= self._next_correction:
@@ -193,6 +198,7 @@ class Writer(Service):
         except UsageError as error:
             self._fall_back(writes, error, now, out)
             return
+        out.notify(BatchWritten(seq, frozenset(write.request_id for write in writes)))
         for write in writes:
             self._answer_durable(write, author, seq, now, out)
         self._disseminate(batch, now, out)

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from typing import TypeVar
 
 from mesh.protocol.archive_io import TaskArchive
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct
-from mesh.protocol.core.service import OnCommand, Service
+from mesh.protocol.core.service import Service
 from mesh.protocol.work.backups.borrowed import BorrowedWork
 from mesh.protocol.work.backups.copier import Copier, MayBeReplaced
 from mesh.protocol.work.backups.copy import Copy
@@ -41,6 +41,8 @@ from mesh.protocol.work.borrower.store import TaskStore
 from mesh.protocol.work.borrower.submission import Submission
 from mesh.protocol.work.borrower.task_socket.calls import Calls, OnCall
 from mesh.protocol.work.borrower.task_socket.deadlocks import Deadlocks
+from mesh.protocol.work.borrower.task_socket.memory import TaskMemory
+from mesh.protocol.work.borrower.task_socket.receipts import CallReceipts
 from mesh.protocol.work.borrower.tasks import Tasks
 from mesh.protocol.work.copies.deletions import Deletions
 from mesh.protocol.work.copies.quota import DiskQuota
@@ -76,14 +78,11 @@ Found = TypeVar("Found", bound=Service)
 
 def work_services(
     context: Context,
-    memory: Mapping[type, OnCommand],
+    memory: TaskMemory,
     archive: TaskArchive | None,
     may_be_replaced: MayBeReplaced = lambda since, now: False,
 ) -> list[Service]:
-    """Build all services for tasks and lending.
-
-    `memory` holds the handlers for the shared memory operations that tasks may call.
-    """
+    """Build all services for tasks and lending."""
     direct, files = Direct(context), Transfers(context)
     ledger = Ledger(context)
     parts = LenderState(context, direct, files, ledger)
@@ -138,7 +137,7 @@ def borrower_services(
     lending: Lending,
     files: Files,
     ledger: Ledger,
-    memory: Mapping[type, OnCommand],
+    memory: TaskMemory,
     archive: TaskArchive | None,
 ) -> tuple[Borrowing, *tuple[Service, ...]]:
     """Build the borrower's services, and the status service that lists both borrowed and lent leases.
@@ -171,7 +170,10 @@ def borrower_services(
         CancelQuestion: asking.cancel,
         RequestChange: requesting.request,
     }
-    calls = Calls(context, direct, store, submission, operations, deadlocks, memory, offers.why_blocked, of_projects)
+    receipts = CallReceipts(context, store, memory)
+    calls = Calls(
+        context, direct, store, submission, operations, deadlocks, memory, receipts, offers.why_blocked, of_projects
+    )
     status = WorkStatus(context, lending, offers, reservations, projects), known
     talks = ConversationList(store, answers, sent.is_unread), Rewinding(context, store, tasks, answers)
     checks = Checks(context, store, tasks)
@@ -199,6 +201,7 @@ def borrower_services(
         *of_tasks,
         StandbyRequests(context, direct, offers, borrowing, answers),
         calls,
+        receipts,
         asking,
         requesting,
         sent,

@@ -11,7 +11,7 @@ from mesh.protocol.call_io import CallExecuted, ExecuteCall, ForTask
 from mesh.protocol.commands import FailureKind, GetStatus, Invite, MemoryPut, Success
 from mesh.protocol.events import Command, Notice
 from mesh.protocol.features import Feature
-from mesh.protocol.replication.shared import SharedGet, SharedList, SharedPut, SharedRemove
+from mesh.protocol.replication.shared import SharedGet, SharedIncrement, SharedList, SharedPut, SharedRemove
 from mesh.protocol.spending import Usage
 from mesh.protocol.task_events import Plan, encode
 from mesh.protocol.work.borrower.conversations.listing import ListConversations
@@ -202,6 +202,31 @@ def test_a_call_is_executed_once_and_only_for_the_lender_of_the_run() -> None:
     sim.world.deliver(sim["alpha"], Notice(body=CallExecuted(call=orders[0], result=b"{}")))
     says(sim, "beta", MessageType.TASK_CALL, TaskCall(run, 1, "shared/increment", b"{}"))
     assert ([(order.peer, order.run) for order in orders], len(answers)) == ([(sim["beta"].peer, run)], 2)
+
+
+def test_a_call_that_is_resent_after_a_restart_is_not_applied_again() -> None:
+    sim, agents = sim_of({"beta": (pool(),)})
+    _, run = running(sim, agents, memory_prefix="job/")
+    call(sim, run, SharedPut(key="job/old", value=b"1"))
+    increment, remove = SharedIncrement(key="job/count", by=5, replicated=True), SharedRemove(key="job/old")
+    for _ in range(2):
+        assert ask(sim, "alpha", ForTask(run=run, operation=increment, number=1))["value"] == 5
+        assert ask(sim, "alpha", ForTask(run=run, operation=remove, number=2))["durable"]
+        restart(sim)
+        sim.settle()
+    assert ask(sim, "alpha", ForTask(run=run, operation=increment, number=3))["value"] == 10
+    assert "job/old" in refused(sim, "alpha", ForTask(run=run, operation=remove, number=4)).message
+
+
+def test_a_write_is_postponed_while_the_restarted_borrower_checks_its_log() -> None:
+    sim, agents = sim_of({"beta": (pool(),)})
+    _, run = running(sim, agents, memory_prefix="job/")
+    orders: list[ExecuteCall] = []
+    sim.world.instruct = lambda host, order: orders.append(order)
+    sim.node("alpha").context.signing = False  # until the end of the next step
+    for executed in (0, 1):
+        says(sim, "beta", MessageType.TASK_CALL, TaskCall(run, 1, "shared/put", b"{}"))
+        assert sum(isinstance(order, ExecuteCall) for order in orders) == executed
 
 
 def test_a_blocked_lender_gets_no_answer_even_to_a_call_that_waited() -> None:
