@@ -95,8 +95,11 @@ class Memory:
 
     def keys(self, prefix: str = "", *, swarm: str | None = None) -> list[str]:
         """Return a sorted list of the keys that start with `prefix`."""
+        return self._keys(prefix, swarm, Deadline())
+
+    def _keys(self, prefix: str, swarm: str | None, deadline: Deadline) -> list[str]:
         found = self._session.retry(
-            "memory/list" if swarm else "shared/list", without_none(prefix=prefix, swarm=swarm)
+            "memory/list" if swarm else "shared/list", without_none(prefix=prefix, swarm=swarm), deadline
         )
         return sorted(key for keys in found["keys"].values() for key in keys)
 
@@ -113,7 +116,7 @@ class Memory:
                 omitted = {key: self._get(key, _MISSING, swarm, deadline) for key in page["omitted"]}
                 yield page["values"] | omitted | dict.fromkeys(page["removed"], _MISSING), page["complete"]
         while True:
-            keys = [prefix] if exact else self.keys(prefix, swarm=swarm)
+            keys = [prefix] if exact else self._keys(prefix, swarm, deadline)
             yield {key: self._get(key, _MISSING, swarm, deadline) for key in keys}, True
             deadline.pause(interval_s)
 
@@ -122,7 +125,7 @@ class Memory:
         try:
             return self._session.retry(operation, fields, deadline)["value"]
         except OperationFailed:  # this may mean a missing key, but other failures must not be mistaken for that
-            if key not in self.keys(key, swarm=swarm):
+            if key not in self._keys(key, swarm, deadline):
                 return default
         return self._session.retry(operation, fields, deadline)["value"]
 

@@ -164,9 +164,9 @@ class Task:
     ) -> Generator[TaskEvent]:
         fields: dict[str, object] = {"typed": True}
         try:
-            first = self._session.retry("task/events", {"task": self.id, "after": after, **fields})
+            first = self._session.retry("task/events", {"task": self.id, "after": after, **fields}, deadline)
         except UsageError:  # older nodes reject the field; any other error recurs below
-            first, fields = self._session.retry("task/events", {"task": self.id, "after": after}), {}
+            first, fields = self._session.retry("task/events", {"task": self.id, "after": after}, deadline), {}
         if first["task"]["state"] not in ENDED:
             self._update(first["task"])
         if on_change:

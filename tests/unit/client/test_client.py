@@ -30,6 +30,7 @@ from zenmesh.client.async_client import in_thread
 from zenmesh.client.batch import AHEAD, GROUP
 from zenmesh.client.session import Session
 from zenmesh.client.transport import TaskSocketTransport
+from zenmesh.common.waiting import caller_deadline
 from zenmesh.errors import code_of
 
 
@@ -233,6 +234,24 @@ async def test_a_task_call_waits_for_the_borrower_unless_it_has_a_timeout(tmp_pa
                 await anext(node.map("count", ["a b"], timeout=0.1))
             lender.answer(AnswerCall(run="run", call=calls[0].call, result=b'{"value": 7}'))
     assert values == [7]
+
+
+def test_a_timeout_covers_every_request_of_a_watch_or_an_event_stream() -> None:
+    def answer(name: str, fields: dict[str, Any]) -> Any:
+        if name == "task/show":
+            return {"id": fields["task"], "state": "RUNNING"}
+        assert not caller_deadline.get().left_s, f"{name} would wait for an offline borrower"
+        if name == "memory/watch" or "typed" in fields:
+            return Failure(kind=FailureKind.USAGE, message="unsupported")
+        if name == "shared/get":
+            return Failure(kind=FailureKind.FAILED, message="missing")
+        return {"keys": {}} if name == "shared/list" else Failure(kind=FailureKind.BUSY, message="busy")
+
+    node = zenmesh.Client(Scripted(answer))
+    watch, task = node.memory.watch, node.task("a" * 32)
+    for stream in watch("job/a", timeout=0), watch(prefix="job/", timeout=0), task.typed_events(0):
+        with pytest.raises(zenmesh.WaitTimeout):
+            next(stream)
 
 
 async def test_callers_beyond_the_limit_of_connections_wait_their_turn(tmp_path: Path) -> None:
