@@ -99,6 +99,9 @@ def apply(
                 )
             before = dict(earlier.edits) if earlier else {}
             kept = {path: before.pop(path) for path in patch.left_out if path in before}  # applied by --include
+            for old, new in earlier.renames.items() if earlier and patch.applied else ():
+                if tree.get(old) is None and tree.get(new) is None:  # the user has since moved or deleted the file
+                    before.pop(old, None)
             own = Overlay(tree, Merge(Edits(before, earlier.renames), tree).writes if earlier else {})
             merge = Merge(edits, own, "the agent's" if conflicts else "", fork_on_disk(conversation, own, include))
             _settle(merge.conflicts, conflicts, report)
