@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from tests.support.git_talk import Talk
 from tests.support.trees import LINES, as_git_sees, sh, write
 from zenmesh import files
 from zenmesh.files.borrower import origins, switching
@@ -134,6 +135,28 @@ def test_undone_work_is_carried_over_only_to_another_branch(loan, command, found
     assert loan.turn("cat app.py") == found
     (told,) = loan.told
     assert ("without its changes to app.py" if found == LINES else "to branch right, along with the agent's") in told
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("landing", ["true", "git merge -q topic; git branch -qd topic"])
+def test_a_file_omitted_from_the_commit_does_not_return_on_another_branch(loan, landing):
+    sh(loan.directory, "git switch -qc topic")
+    talk = Talk(loan.directory)
+    talk.turn("echo theirs >> app.py; echo unwanted > extra")
+    talk.apply()
+    sh(loan.directory, f"rm extra; git commit -qam work; git switch -q -; {landing}")
+    assert talk.turn("tail -n1 app.py; test -e extra || echo absent") == "theirs\nabsent\n"
+    assert talk.heard("without its changes to extra, which you have reverted")
+
+
+@pytest.mark.long
+def test_applying_again_does_not_duplicate_a_file_that_was_renamed_since(loan):
+    loan.turn(WORK)
+    apply(loan)
+    sh(loan.directory, "mv renamed.py mine.py")
+    with pytest.raises(files.Conflict, match="renamed it differently"):
+        files.apply(loan.sent, loan.result, loan.store, loan.told.append)
+    assert not (loan.directory / "renamed.py").exists()
 
 
 @pytest.mark.long

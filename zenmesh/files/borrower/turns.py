@@ -26,7 +26,14 @@ from zenmesh.files.borrower.merging import Merge, Overlay
 from zenmesh.files.borrower.patch import Patch
 from zenmesh.files.borrower.pending import Pending, edits_behind
 from zenmesh.files.borrower.stored_tree import StoredTree
-from zenmesh.files.borrower.switching import Switch, branch_text, switch_since, uncommitted, unfinished_command
+from zenmesh.files.borrower.switching import (
+    Switch,
+    branch_text,
+    omitted_from_commits,
+    switch_since,
+    uncommitted,
+    unfinished_command,
+)
 from zenmesh.files.borrower.working_tree import working_tree
 from zenmesh.files.git.rules import Rules, outermost
 from zenmesh.files.trees.blobs import Edit, Edits
@@ -110,22 +117,29 @@ def _carried(patch: Patch, switch: Switch | None, task: str, tell: Tell) -> dict
     """Return the agent's edits that the next turn receives on top of the user's files.
 
     An edit that the user applied and then reverted is normally dropped. However, if the user has also switched
-    branches, the edit is kept: the user probably reverted it only because it was on the wrong branch.
+    branches, the edit is kept: the user probably reverted it only because it was on the wrong branch. That does
+    not apply to an edit that the user omitted when committing the others.
     """
     with working_tree(patch.conversation.place) as disk:
         pending = Pending(patch, disk)
     paths = patch.edits.keys() - patch.applied - pending.reworked
-    if switch is None:
-        dropped, why = pending.taken_back, "which you have reverted"
-    else:
-        paths |= pending.taken_back
-        dropped, why = pending.reworked, "which conflict with this branch"
-        along = ", along with the agent's unapplied changes" * bool(pending.paths)
+    rejected, conflicting = pending.taken_back, set[bytes]()
+    if switch is not None:
+        rejected = rejected and rejected & _omitted(patch, switch)
+        paths |= pending.taken_back - rejected
+        conflicting = pending.reworked
+        along = ", along with the agent's unapplied changes" * bool(pending.paths - rejected)
         tell(f"the conversation is moving from {branch_text(switch.was)} to {branch_text(switch.now)}{along}")
-    if names := some(sorted(map(shown, dropped))):
-        again = f"To recover them, run `zenmesh task apply {task[:8] or 'ID'}`"
-        tell(f"the agent will continue without its changes to {names}, {why}. {again}")
+    for dropped, why in (rejected, "which you have reverted"), (conflicting, "which conflict with this branch"):
+        if names := some(sorted(map(shown, dropped))):
+            again = f"To recover them, run `zenmesh task apply {task[:8] or 'ID'}`"
+            tell(f"the agent will continue without its changes to {names}, {why}. {again}")
     return patch.only(paths).edits
+
+
+def _omitted(patch: Patch, switch: Switch) -> set[bytes]:
+    since, versions = patch.sent_commit, {path: patch.edits[path].result for path in patch.applied}
+    return omitted_from_commits(patch.conversation.place, since, switch.was, versions) if since else set()
 
 
 def _kept(conflicts: set[bytes], conversation: Conversation, rules: Rules, switch: Switch | None) -> set[bytes]:
