@@ -183,6 +183,8 @@ def start_node(
     if autopilot is not None:
         arguments.append("--autopilot" if autopilot else "--no-autopilot")
     if config:
+        if not isinstance(config, Mapping):
+            raise UsageError(f"config must be a dict, got {config!r}")
         with closing(Helper()) as helper:
             new_home = {"swarm": swarm, "project": project, "listen": as_list(listen), "mdns": mdns}
             if helper.call("configure", home=home, config=dict(config), **new_home)["needs_restart"]:

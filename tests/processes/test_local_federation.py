@@ -225,8 +225,9 @@ def test_a_started_node_joins_with_a_ticket_and_runs_until_stopped(project: Path
             assert any(mesh["shop"].agents()["offers"] for _ in patiently(60))
             assert mesh["shop"].submit("version").result(60) == "v1"
             for config, is_new in (options["config"], False), ({"limits": {"max_links": 77}}, True):
-                with zenmesh.start_node(home, config=config) as node:
+                with zenmesh.start_node(home, **options | {"config": config}) as node:
                     assert (node.status()["pid"], "stop_node()" in caplog.text) == (pid, is_new)
+            assert "no effect" not in caplog.text
             saved = tomllib.loads((home / "config.toml").read_text())
             assert (saved["voting"]["default"], saved["limits"]["max_links"]) == ("approve", 77)
         finally:

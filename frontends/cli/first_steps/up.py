@@ -170,8 +170,9 @@ def up(
             _print_join_command(status, tell)
         for warning in other_version(status):
             warn(warning)
-        has_options = listen or mdns is not None or map_port is not None or (members and not joining)
-        if has_options or (line is not None and line.differs_from(found.config())):
+        dialled = None if joining else members or None
+        is_changed = _differ(found, listen=listen or None, mdns=mdns, map_port=map_port, bootstrap=dialled)
+        if is_changed or (line is not None and line.differs_from(found.config())):
             warn(_KEEPS_OPTIONS)
         elif secret_file is not None and "fleet" not in status and not joining:
             warn(
@@ -187,6 +188,13 @@ def up(
         become_node(Order(home=str(found.path), options=line.added_to(run), log_format=None, as_json=as_json))
     tell("In another terminal, run `zenmesh invite` to add a teammate, or `zenmesh web` to open the web UI.")
     nodes.run(listen=listen, bootstrap=members, mdns=mdns, home=home, as_json=as_json, map_port=map_port)
+
+
+def _differ(home: Home, **options: object) -> bool:
+    """Return True if any of the given options differs from its value in config.toml."""
+    from bootstrap.home.config import override
+
+    return bool(without_none(**options)) and override(config := home.config(), **options) != config
 
 
 def up_for_chat(home: str | None, listen: list[str] | None, swarm: str | None = None) -> None:
