@@ -20,7 +20,7 @@ from msgspec.structs import asdict, replace
 from chaos.checkers import Violation
 from chaos.scenarios.actions import AnyAction
 from chaos.scenarios.roles import GROUPS, ROLES, SINGLE
-from chaos.scenarios.scenario import SPARES, Scenario, hosts_of
+from chaos.scenarios.scenario import HOST_LISTS, SPARES, Scenario, hosts_of
 from chaos.simulator.runner import Report, run
 
 T = TypeVar("T")
@@ -91,7 +91,10 @@ class Minimizer:
 
         If it still fails in the same way, store the changed scenario as `best` and return True.
         """
-        candidate = replace(self.best, digest=None, **changes)
+        try:
+            candidate = replace(self.best, digest=None, **changes)
+        except ValueError:  # not a valid scenario: for example, a rollout needs all of its founders
+            return False
         if candidate == replace(self.best, digest=None) or candidate in self._passed:
             return False
         report = self.execute(candidate)
@@ -182,10 +185,10 @@ def without(scenario: Scenario, number: int) -> dict[str, object]:
 
     swarms = scenario.swarms - 1
     core = None if scenario.core is None else remaining(scenario.core)
-    lists = ("late", "backups", "agents", "coders", "private", "owners", "costly", "closed")
     return {
         "swarms": swarms,
-        **{name: remaining(getattr(scenario, name)) for name in lists},
+        **{name: remaining(getattr(scenario, name)) for name in HOST_LISTS},
+        "liar": next(iter(remaining([scenario.liar] if scenario.liar else [])), None),
         "tasks_per_minute": scenario.tasks_per_minute if remaining(scenario.agents) else 0,
         "expire_s": tuple((renamed(host), seconds) for host, seconds in scenario.expire_s if host not in gone),
         "core": core if core is not None and len(core) > swarms // 2 else None,

@@ -24,6 +24,7 @@ from wire.errors import UsageError
 
 MAX_SWARMS = 2_000
 COST = 50  # per hour, for a costly agent
+HOST_LISTS = ("late", "backups", "agents", "costly", "coders", "private", "owners", "projects", "closed")
 SPARES = "bc"  # the suffixes of backup hosts' names
 LIVE_ONLY = ("pools", "check", "config", "lans")  # the fields that need real processes
 # These fields are saved only if they are set, because older versions reject them.
@@ -140,7 +141,7 @@ class Scenario(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
 
     def _named_hosts(self) -> Iterator[tuple[JsonPath, str]]:
         """Yield each host name or role in the scenario, with the path of the field that contains it."""
-        for name in ("late", "backups", "agents", "costly", "coders", "private", "owners", "projects", "closed"):
+        for name in HOST_LISTS:
             yield from (((name, place), host) for place, host in enumerate(getattr(self, name)))
         if self.liar:
             yield ("liar",), self.liar

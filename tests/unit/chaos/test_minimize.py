@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from unittest.mock import Mock
 
 import pytest
 from hypothesis import given
@@ -175,3 +176,13 @@ def test_removing_a_swarm_renumbers_every_list_of_hosts() -> None:
     after = replace(before, **without(before, 2))
     assert (after.late, after.backups, after.expire_s, after.agents) == (("s2",), hosts[:2], (("s2", 9),), hosts[:2])
     assert after.closed == hosts[:2]
+
+
+def test_minimizing_renumbers_projects_and_skips_invalid_scenarios() -> None:
+    def execute(scenario: Scenario) -> Mock:
+        violation = Mock(checker="any", at=0) if scenario.projects else None
+        return Mock(violation=violation, core=(), digest="")
+
+    search = Minimizer(Scenario(seed=1, swarms=4, govern=True, projects=("s4",), late=("s4",)), execute=execute)
+    assert search.search()
+    assert (search.best.swarms, search.best.projects, search.best.late) == (2, ("s2",), ("s2",))
