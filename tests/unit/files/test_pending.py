@@ -150,13 +150,17 @@ def test_a_file_omitted_from_the_commit_does_not_return_on_another_branch(loan, 
 
 
 @pytest.mark.long
-def test_applying_again_does_not_duplicate_a_file_that_was_renamed_since(loan):
+def test_apply_and_undo_do_not_duplicate_a_file_that_was_renamed_since(loan):
     loan.turn(WORK)
     apply(loan)
     sh(loan.directory, "mv renamed.py mine.py")
     with pytest.raises(files.Conflict, match="renamed it differently"):
         files.apply(loan.sent, loan.result, loan.store, loan.told.append)
-    assert not (loan.directory / "renamed.py").exists()
+    with pytest.raises(files.Conflict, match=r"renamed\.py"):
+        undo(loan)
+    assert sh(loan.directory, "ls *.py").split() == ["app.py", "mine.py"]
+    files.undo(loan.directory, loan.told.append, conflicts=True)
+    assert (loan.directory / "old.py").read_text() == LINES.upper()
 
 
 @pytest.mark.long

@@ -16,7 +16,7 @@ from zenmesh.files.borrower import journal, origins
 from zenmesh.files.borrower.conversation import Conversation
 from zenmesh.files.borrower.forks import fork_on_disk
 from zenmesh.files.borrower.journal import Applied, Journal
-from zenmesh.files.borrower.merging import Merge, Overlay
+from zenmesh.files.borrower.merging import Merge, Overlay, Tree
 from zenmesh.files.borrower.other_work import name_other_work
 from zenmesh.files.borrower.own_work import files_losing_user_lines
 from zenmesh.files.borrower.patch import Change, Patch, describe
@@ -99,9 +99,8 @@ def apply(
                 )
             before = dict(earlier.edits) if earlier else {}
             kept = {path: before.pop(path) for path in patch.left_out if path in before}  # applied by --include
-            for old, new in earlier.renames.items() if earlier and patch.applied else ():
-                if tree.get(old) is None and tree.get(new) is None:  # the user has since moved or deleted the file
-                    before.pop(old, None)
+            for old in _moved_since(earlier, tree) if earlier else ():
+                before.pop(old, None)
             own = Overlay(tree, Merge(Edits(before, earlier.renames), tree).writes if earlier else {})
             merge = Merge(edits, own, "the agent's" if conflicts else "", fork_on_disk(conversation, own, include))
             _settle(merge.conflicts, conflicts, report)
@@ -149,7 +148,8 @@ def undo(directory: Path | None, tell: Tell, *, conflicts: bool = False, task: s
                 raise DirectoryError("that apply was just undone by another command")
             tree.remove_staging()
             merge = Merge(last, tree, "before the apply" if conflicts else "")
-            _settle(dict.fromkeys(merge.conflicts, _CHANGED), conflicts, report, "undone")
+            changed = *merge.conflicts, *_moved_since(last, tree).values()
+            _settle(dict.fromkeys(changed, _CHANGED), conflicts, report, "undone")
             if last.applied.paths:
                 origins.note_undone(last.applied.sent, last.applied.result, place, last.applied.paths)
             else:
@@ -171,9 +171,20 @@ def check_undo(place: Path, applies: Sequence[Applied]) -> None:
         files = Overlay(tree, {})
         for applied in applies:
             if back := stack.enter_context(journal.read(journal.file_of(place, applied.task))):
-                if (merge := Merge(back, files)).conflicts:
-                    raise Conflict(dict.fromkeys(merge.conflicts, _CHANGED), "undone")
+                merge = Merge(back, files)
+                if changed := (*merge.conflicts, *_moved_since(back, files).values()):
+                    raise Conflict(dict.fromkeys(changed, _CHANGED), "undone")
                 files = Overlay(tree, files.writes | merge.writes)
+
+
+def _moved_since(back: Journal, tree: Tree) -> dict[bytes, bytes]:
+    """Return the old and new path of each file that an apply renamed, and that the user has since moved or deleted.
+
+    Restoring the old path could duplicate such a file. After an interrupted apply, however, it must be restored.
+    """
+    gone = {old: new for old, new in back.renames.items() if tree.get(old) is None and tree.get(new) is None}
+    origin = origins.recall(back.applied.sent) if gone else None
+    return {old: gone[old] for old in origin.applied_among(back.applied.result, gone)} if origin else {}
 
 
 def _lacking_among(
