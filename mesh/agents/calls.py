@@ -6,6 +6,7 @@ The lender's node neither authorizes nor executes these calls, so an agent never
 from __future__ import annotations
 
 import itertools
+import math
 import socket
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
@@ -18,6 +19,8 @@ import trio
 from mesh.protocol.agent_io import AnswerCall, RunCall
 from mesh.protocol.commands import Failure, FailureKind, Outcome, Success
 from zenmesh.codes import Coded
+
+ANSWER_S = math.inf  # the borrower may be offline, so only the task's time limit ends a call
 
 Call = Callable[[str, bytes], Awaitable[Outcome]]
 
@@ -76,7 +79,10 @@ class TaskSocket:
         self._waiting[number], answers = trio.open_memory_channel[AnswerCall](1)
         self._report(RunCall(run=self._run, call=number, operation=operation, body=body or b"{}"))
         try:
-            return _outcome(await answers.receive())  # the borrower may be offline until the task's time limit
+            with trio.fail_after(ANSWER_S):
+                return _outcome(await answers.receive())
+        except trio.TooSlowError:
+            return Failure(kind=FailureKind.BUSY, message=f"the borrower did not answer within {ANSWER_S:.0f} s")
         finally:
             self._waiting.pop(number, None)
 

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from typing import TypeVar
 
 from mesh.protocol.archive_io import TaskArchive
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct
-from mesh.protocol.core.service import Service
+from mesh.protocol.core.service import OnCommand, Service
 from mesh.protocol.work.backups.borrowed import BorrowedWork
 from mesh.protocol.work.backups.copier import Copier, MayBeReplaced
 from mesh.protocol.work.backups.copy import Copy
@@ -41,8 +41,8 @@ from mesh.protocol.work.borrower.store import TaskStore
 from mesh.protocol.work.borrower.submission import Submission
 from mesh.protocol.work.borrower.task_socket.calls import Calls, OnCall
 from mesh.protocol.work.borrower.task_socket.deadlocks import Deadlocks
-from mesh.protocol.work.borrower.task_socket.memory import TaskMemory
-from mesh.protocol.work.borrower.task_socket.receipts import CallReceipts
+from mesh.protocol.work.borrower.task_socket.write_rules import ALWAYS_WRITE
+from mesh.protocol.work.borrower.task_socket.write_rules import WriteRules as WriteRules
 from mesh.protocol.work.borrower.tasks import Tasks
 from mesh.protocol.work.copies.deletions import Deletions
 from mesh.protocol.work.copies.quota import DiskQuota
@@ -78,11 +78,15 @@ Found = TypeVar("Found", bound=Service)
 
 def work_services(
     context: Context,
-    memory: TaskMemory,
+    memory: Mapping[type, OnCommand],
     archive: TaskArchive | None,
     may_be_replaced: MayBeReplaced = lambda since, now: False,
+    writes: WriteRules = ALWAYS_WRITE,
 ) -> list[Service]:
-    """Build all services for tasks and lending."""
+    """Build all services for tasks and lending.
+
+    `memory` holds the handlers for the shared memory operations that tasks may call.
+    """
     direct, files = Direct(context), Transfers(context)
     ledger = Ledger(context)
     parts = LenderState(context, direct, files, ledger)
@@ -92,7 +96,7 @@ def work_services(
     deletions = Deletions(context, direct, parts, runs, quota)
     lending = Lending(context, direct, parts, runs)
     to_lenders = ToLenders(context, direct)
-    borrowing, *borrower = borrower_services(context, to_lenders, lending, files, ledger, memory, archive)
+    borrowing, *borrower = borrower_services(context, to_lenders, lending, files, ledger, memory, archive, writes)
     moves = Moves(context, direct, parts, lending, borrowing)
     retries = MoveRetries(context, moves, Departures(context, direct, parts))
     arrivals = Arrivals(context, direct, parts, lending, moves)
@@ -137,8 +141,9 @@ def borrower_services(
     lending: Lending,
     files: Files,
     ledger: Ledger,
-    memory: TaskMemory,
+    memory: Mapping[type, OnCommand],
     archive: TaskArchive | None,
+    writes: WriteRules = ALWAYS_WRITE,
 ) -> tuple[Borrowing, *tuple[Service, ...]]:
     """Build the borrower's services, and the status service that lists both borrowed and lent leases.
 
@@ -170,9 +175,8 @@ def borrower_services(
         CancelQuestion: asking.cancel,
         RequestChange: requesting.request,
     }
-    receipts = CallReceipts(context, store, memory)
     calls = Calls(
-        context, direct, store, submission, operations, deadlocks, memory, receipts, offers.why_blocked, of_projects
+        context, direct, store, submission, operations, deadlocks, memory, offers.why_blocked, of_projects, writes
     )
     status = WorkStatus(context, lending, offers, reservations, projects), known
     talks = ConversationList(store, answers, sent.is_unread), Rewinding(context, store, tasks, answers)
@@ -201,7 +205,7 @@ def borrower_services(
         *of_tasks,
         StandbyRequests(context, direct, offers, borrowing, answers),
         calls,
-        receipts,
+        calls.receipts,
         asking,
         requesting,
         sent,

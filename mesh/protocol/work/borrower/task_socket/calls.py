@@ -29,8 +29,8 @@ from mesh.protocol.work.borrower.store import TaskStore
 from mesh.protocol.work.borrower.submission import Submission, subtask_keys
 from mesh.protocol.work.borrower.task import Task
 from mesh.protocol.work.borrower.task_socket.deadlocks import Deadlocks
-from mesh.protocol.work.borrower.task_socket.memory import TaskMemory
 from mesh.protocol.work.borrower.task_socket.receipts import CallReceipts
+from mesh.protocol.work.borrower.task_socket.write_rules import ALWAYS_WRITE, WriteRules
 from mesh.protocol.work.commands import (
     TaskEvents,
     TaskGetOutput,
@@ -73,10 +73,10 @@ class Calls(Service):
         submission: Submission,
         operations: TaskOperations,
         deadlocks: Deadlocks,
-        memory: TaskMemory,
-        receipts: CallReceipts,
+        memory: Mapping[type, OnCommand],
         why_blocked: Callable[[Task, SwarmId | None], str] = lambda task, swarm: "",
         of_projects: Mapping[type, OnCall] = {},
+        writes: WriteRules = ALWAYS_WRITE,
     ) -> None:
         self._context = context
         self._direct = direct
@@ -86,8 +86,8 @@ class Calls(Service):
         self._on_tasks = operations.commands()
         self._deadlocks = deadlocks
         self._memory = memory
-        self._on_memory = memory.commands()
-        self._receipts = receipts
+        self._writes = writes
+        self.receipts = CallReceipts(context, store, writes)
         self._why_blocked = why_blocked
         self._of_projects = of_projects
         self._executing: dict[CallId, None] = {}
@@ -123,7 +123,7 @@ class Calls(Service):
         of_run = sum(run == call.run for _, run, _ in self._executing)
         if id_ in self._answers:
             self._send(peer, self._answers[id_], now, out)
-        elif call.operation.startswith("shared/") and call.operation not in READS and self._memory.is_paused(now):
+        elif call.operation.startswith("shared/") and call.operation not in READS and self._writes.is_paused(now):
             return  # the lender resends the call, whereas a rejection would fail the task
         elif id_ not in self._executing and len(self._executing) < MAX_CALLS and of_run < MAX_CALLS_OF_A_RUN:
             self._executing[id_] = None
@@ -185,13 +185,13 @@ class Calls(Service):
                 self._on_tasks[type(operation)](request_id, operation, now, out)
             case TaskList():
                 self._operations.list_page(request_id, replace(operation, parent=task.id), now, out, MAX_VALUE // 2)
-            case _ if type(operation) in self._on_memory:
+            case _ if type(operation) in self._memory:
                 _check_key(task, str(getattr(operation, "key", getattr(operation, "prefix", ""))))
                 if task.plan and type(operation) not in map(SERVICE_OPERATIONS.get, READS):
                     raise Refused(
                         FailureKind.REJECTED, "cannot write to the shared memory until the plan is approved"
                     )
-                self._on_memory[type(operation)](request_id, self._receipts.deduplicate(request_id, call), now, out)
+                self._memory[type(operation)](request_id, self.receipts.deduplicate(request_id, call), now, out)
             case _:
                 raise Refused(
                     FailureKind.REJECTED, "a task may only use the shared memory, projects and its own subtasks"

@@ -21,7 +21,7 @@ from mesh.protocol.effects import RecordKind
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.work.borrower.attempt import task_of
 from mesh.protocol.work.borrower.store import TaskStore
-from mesh.protocol.work.borrower.task_socket.memory import TaskMemory
+from mesh.protocol.work.borrower.task_socket.write_rules import WriteRules
 from wire import cbor
 from wire.time import Instant
 
@@ -42,10 +42,10 @@ class CallReceipts(Service):
 
     name = "receipts"
 
-    def __init__(self, context: Context, store: TaskStore, memory: TaskMemory) -> None:
+    def __init__(self, context: Context, store: TaskStore, writes: WriteRules) -> None:
         self._context = context
         self._store = store
-        self._memory = memory
+        self._writes = writes
         self._receipts: dict[str, dict[int, Receipt]] = {}  # by run and call number
         self._requests: dict[tuple[str, int], int] = {}  # the request ID of each executing call
 
@@ -64,7 +64,7 @@ class CallReceipts(Service):
 
     def deduplicate(self, request_id: int, call: ForTask) -> Operation:
         """Return the operation to execute for `call`, and keep a receipt if repeating it would be unsafe."""
-        repetition = self._memory.repetition_of(call.operation)
+        repetition = self._writes.repetition_of(call.operation)
         if call.number is not None and repetition is not call.operation:
             if self._is_written(call.run, call.number):
                 return repetition
