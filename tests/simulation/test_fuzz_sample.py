@@ -10,6 +10,7 @@ from chaos.fuzzing.campaign import Plan, campaign, judge
 
 # The number of swarms, the seed, and whether the queens govern (None: the seed decides).
 SAMPLE = [(5, 101, None), (4, 4, True), (10, 1, True), (3, 2, False)]
+SAMPLE += [(7, 10571175, True)]  # a lying owner reports a review for a task that finished without a change
 WEEKLY_SEEDS = 100  # per case; all cases together take about two hours of CPU time
 
 

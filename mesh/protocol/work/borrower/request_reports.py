@@ -96,6 +96,8 @@ class RequestReports(Service):
             self._acknowledge(peer, report, now, out)
 
     def _apply(self, task: Task, version: int, reported: ReportedReview, now: Instant, out: Outbox) -> None:
+        if task.review is None and task.state is TaskState.DONE:
+            return  # its result had no change, and later steps may already depend on that
         if task.review is None:  # this node gave up on the task while its result was in transit
             task.change.propose(task.lender, reported.proposal)
         assert task.review is not None, "the task must have a change under review"
