@@ -5,6 +5,7 @@ See `mesh.protocol.work.borrower.task_socket.calls`.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass
 
 from msgspec import Struct
@@ -36,6 +37,16 @@ class ForTask(ServiceOperation):
     run: str
     operation: Operation
     number: int | None = None  # the same for each retransmission of a call
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TaskWrite(ServiceOperation):
+    """An authorized write to shared memory, which takes effect only once for each `run` and `number`."""
+
+    run: str
+    number: int
+    operation: Operation
+    is_active: Callable[[str], bool]  # whether a run's task is unfinished, and therefore still needs its receipts
 
 
 class CallExecuted(Struct, frozen=True, kw_only=True):

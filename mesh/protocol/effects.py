@@ -70,7 +70,6 @@ class RecordKind(IntEnum):
     MOST_VOTERS = 62
     SENT_REQUEST = 80
     RECEIVED_REQUEST = 81
-    CALL_RECEIPT = 82
 
 
 class Persist(msgspec.Struct, frozen=True, kw_only=True):

@@ -132,10 +132,3 @@ class PingsDue(Struct, frozen=True):
 
 class DialsDue(Struct, frozen=True):
     """The dial timer of `Dialer` has fired."""
-
-
-class BatchWritten(Struct, frozen=True):
-    """The writes of these requests are in batch `seq` of this node's log, which the current step persists."""
-
-    seq: int
-    request_ids: frozenset[int]

@@ -16,7 +16,6 @@ from collections.abc import Iterable
 from itertools import islice
 
 from mesh.protocol.core.context import Context
-from mesh.protocol.core.notices import BatchWritten
 from mesh.protocol.core.service import Service
 from mesh.protocol.effects import Effect, Subscribe
 from mesh.protocol.events import Command, GossipReceived, InEvent, MessageReceived, Notice, culprit
@@ -92,9 +91,6 @@ class Node:
         out = Outbox()
         for service in self.services:
             service.stop(now, out)
-        for notice in out.notices:
-            if isinstance(notice, BatchWritten):  # other notices could start new work
-                self.services.notice(notice, now, out)
         return out.effects
 
     def clean_mark(self) -> bytes:

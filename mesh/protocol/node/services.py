@@ -74,7 +74,7 @@ from mesh.protocol.replication.writer import Writer
 from mesh.protocol.work.directory.known_pools import KnownPools
 from mesh.protocol.work.directory.own_agents import OwnAgents
 from mesh.protocol.work.lender.lending import Lending
-from mesh.protocol.work.services import WriteRules, work_services
+from mesh.protocol.work.services import work_services
 
 _Kind = TypeVar("_Kind", bound=Service)
 
@@ -94,7 +94,6 @@ def make_services(
     queens = QueensRule(context, driver, voting, fleet)
     authority = CreatorRule(context, queens, lambda: own_log.confirmed)
     shared, polls = SharedMemory(context, writer), LongPolls(context)
-    writes = WriteRules(shared.is_paused, shared.repetition_of)
     probes, relays = Probes(context), Relays(context)
     detector = Detector(context, driver, probes)
     tickets, clones = Tickets(context, signing, writer), Clones(context)
@@ -142,7 +141,7 @@ def make_services(
         Memory(context, signing, writer),
         CarriedEntries(context, writer),
         EarlierMembers(context),
-        *work_services(context, shared.commands(), archive, contact.may_be_replaced, writes),
+        *work_services(context, shared.commands(), archive, contact.may_be_replaced, signing.is_paused),
         FormerMembers(context),  # after all services that store data about members
         shared,
         Publishing(context, signing, writer),

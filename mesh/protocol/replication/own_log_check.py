@@ -317,6 +317,11 @@ class OwnLogCheck(Service):
             return Verdict.CONFIRMED
         return Verdict.CATCHING_UP if self._behind() else Verdict.ASKING
 
+    @property
+    def needs_recovery(self) -> bool:
+        """Whether a conflict is proven. Unlike a peer's claim, it lasts until the operator starts a new term."""
+        return bool(self._conflict)
+
     def _forget_claims(self, now: Instant) -> None:
         """Drop peers' claims about this node's own log if they are not proven in time.
 

@@ -11,7 +11,8 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
+from functools import partial
 from typing import Annotated, Any
 
 import msgspec
@@ -21,7 +22,8 @@ from consensus.governance.state import WRITE_POLICY
 from crdt.counts import id_of
 from crdt.ops import Op, OpKind, encode_op
 from crdt.shared import COUNTS, SETS, VALUES, Kind
-from mesh.protocol.commands import Failure, FailureKind, Operation, ServiceOperation, Success, operation
+from mesh.protocol.call_io import TaskWrite
+from mesh.protocol.commands import Failure, FailureKind, ServiceOperation, Success, operation
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.service import OnCommand, Service
 from mesh.protocol.outbox import Outbox
@@ -108,10 +110,6 @@ class SharedRemove(ServiceOperation):
     """Wait until enough other members have stored the write, not only until it is on this node's disk."""
 
 
-class _RemoveIfPresent(SharedRemove):
-    """A removal that also succeeds if the key is missing. The control API does not expose it."""
-
-
 @operation("shared/get")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SharedGet(ServiceOperation):
@@ -134,6 +132,9 @@ class SharedList(ServiceOperation):
     """The `next` cursor of the previous page."""
 
 
+_SharedWrite = SharedPut | SharedAdd | SharedDiscard | SharedIncrement | SharedRemove
+
+
 class SharedMemory(Service):
     """Answers the `shared/*` operations."""
 
@@ -146,11 +147,8 @@ class SharedMemory(Service):
 
     def commands(self) -> Mapping[type, OnCommand]:
         table: dict[type, OnCommand] = {
-            SharedPut: self._put,
-            SharedAdd: self._add,
-            SharedDiscard: self._discard,
-            SharedIncrement: self._increment,
-            SharedRemove: self._remove,
+            **dict.fromkeys((SharedPut, SharedAdd, SharedDiscard, SharedIncrement, SharedRemove), self._write),
+            TaskWrite: lambda request_id, call, now, out: self._write(request_id, call.operation, now, out, call),
             SharedGet: self._get,
             SharedList: self._list,
         }
@@ -179,36 +177,56 @@ class SharedMemory(Service):
 
     # writing
 
-    def is_paused(self, now: Instant) -> bool:
-        """Return True if writes are temporarily rejected, for example just after a crash."""
-        return self._writer.is_paused(now)
+    def _write(
+        self, request_id: int, operation: _SharedWrite, now: Instant, out: Outbox, call: TaskWrite | None = None
+    ) -> None:
+        """Submit a write. Raises UsageError if it is invalid, or its key already holds another kind."""
+        key = operation.key
+        write = partial(
+            Write,
+            request_id=request_id,
+            replicated=operation.replicated,
+            call=call,
+            on_written=lambda: {"value": self._count(key)} if isinstance(operation, SharedIncrement) else {},
+        )
+        if call is not None and self._writer.receipts.is_written(call):
+            self._writer.submit(write(op=_put_of(VALUES, key), repeated=True), out)  # may still wait for replication
+            return
+        current = self._shared.kind(key, self._context.latest_stamp(now))
+        if current is None and isinstance(operation, SharedRemove):
+            out.reply(request_id, _missing(key))
+            return
+        kind, op, finish = self._build_op(operation, current)
+        if self._context.chain.standing.write_limit(self._context.me.swarm):
+            out.reply(request_id, Failure(kind=FailureKind.REJECTED, message=f"cannot write: {_NO_WRITE}"))
+            return
+        encode_op(op)
+        if current not in (None, kind):
+            remedy = "remove it first with `memory rm --shared`, or use another key"
+            raise UsageError(f"cannot write: {key!r} is {_KINDS[current]}; to change its type, {remedy}")
+        self._writer.submit(write(op=op, finish=finish), out)
 
-    def repetition_of(self, operation: Operation) -> Operation:
-        """Return an operation that safely repeats `operation`, or `operation` itself if it is idempotent.
+    def _build_op(self, operation: _SharedWrite, current: Kind | None) -> tuple[Kind, Op, Finish | None]:
+        """Return the kind of value that `operation` changes, and the `op` and `finish` fields of its `Write`."""
+        key, author = operation.key, self._context.me.author
+        match operation:
+            case SharedPut():
+                canonical(operation.value)  # only validates; the original text is stored
+                return Kind.VALUE, _put_of(VALUES, key, operation.value), None
+            case SharedAdd():
+                return Kind.SET, Op(SETS, key, OpKind.ADD, canonical(operation.element), ()), None
+            case SharedDiscard():
+                return Kind.SET, self._shared.discard(author, key, canonical(operation.element)), None
+            case SharedIncrement():
+                return Kind.COUNT, _put_of(COUNTS, key), self._increment(operation)
+            case SharedRemove() if current is Kind.SET:
+                return Kind.SET, _put_of(SETS, key), self._clear(key)
+            case SharedRemove() if current is Kind.COUNT:
+                return Kind.COUNT, _put_of(COUNTS, key), self._uncount(key)
+            case SharedRemove():
+                return Kind.VALUE, self._shared.delete(author, key), None
 
-        A repeated write is still a write, so that it waits for replication if the original did.
-        """
-        if isinstance(operation, SharedIncrement):
-            return replace(operation, by=0)
-        if isinstance(operation, SharedRemove):
-            return _RemoveIfPresent(key=operation.key, replicated=operation.replicated)
-        return operation
-
-    def _put(self, request_id: int, operation: SharedPut, now: Instant, out: Outbox) -> None:
-        canonical(operation.value)  # only validates; the original text is stored
-        op = _put_of(VALUES, operation.key, operation.value)
-        self._write(Kind.VALUE, Write(op=op, request_id=request_id, replicated=operation.replicated), now, out)
-
-    def _add(self, request_id: int, operation: SharedAdd, now: Instant, out: Outbox) -> None:
-        element = canonical(operation.element)
-        op = Op(collection=SETS, key=operation.key, kind=OpKind.ADD, value=element, observed=())
-        self._write(Kind.SET, Write(op=op, request_id=request_id, replicated=operation.replicated), now, out)
-
-    def _discard(self, request_id: int, operation: SharedDiscard, now: Instant, out: Outbox) -> None:
-        op = self._shared.discard(self._context.me.author, operation.key, canonical(operation.element))
-        self._write(Kind.SET, Write(op=op, request_id=request_id, replicated=operation.replicated), now, out)
-
-    def _increment(self, request_id: int, operation: SharedIncrement, now: Instant, out: Outbox) -> None:
+    def _increment(self, operation: SharedIncrement) -> Finish:
         key, id_ = operation.key, b"" if operation.id is None else id_of(operation.id)
 
         def finish(before: Op | None, stamp: int) -> Op:
@@ -216,32 +234,7 @@ class SharedMemory(Service):
             author = self._context.me.author
             return _put_of(COUNTS, key, self._shared.add(author, key, operation.by, stamp, id_, current))
 
-        write = Write(
-            op=_put_of(COUNTS, key),
-            request_id=request_id,
-            replicated=operation.replicated,
-            finish=finish,
-            on_written=lambda: {"value": self._count(key)},
-        )
-        self._write(Kind.COUNT, write, now, out)
-
-    def _remove(self, request_id: int, operation: SharedRemove, now: Instant, out: Outbox) -> None:
-        key, author = operation.key, self._context.me.author
-        kind = self._shared.kind(key, self._context.latest_stamp(now))
-        if kind is None and isinstance(operation, _RemoveIfPresent):
-            kind = Kind.VALUE
-        match kind:
-            case None:
-                out.reply(request_id, _missing(key))
-                return
-            case Kind.VALUE:
-                op, finish = self._shared.delete(author, key), None
-            case Kind.SET:
-                op, finish = _put_of(SETS, key), self._clear
-            case Kind.COUNT:
-                op, finish = _put_of(COUNTS, key), self._uncount
-        write = Write(op=op, request_id=request_id, replicated=operation.replicated, finish=finish and finish(key))
-        self._write(kind, write, now, out)
+        return finish
 
     def _clear(self, key: str) -> Finish:
         return lambda before, stamp: _put_of(SETS, key, self._shared.clear(key))
@@ -252,23 +245,6 @@ class SharedMemory(Service):
             return _put_of(COUNTS, key, self._shared.uncount(self._context.me.author, key, current))
 
         return finish
-
-    def _write(self, kind: Kind, write: Write, now: Instant, out: Outbox) -> None:
-        """Submit `write`, which stores a value of type `kind`.
-
-        Raises UsageError if the write is invalid, or its key already holds another kind.
-        """
-        if self._context.chain.standing.write_limit(self._context.me.swarm):
-            refusal = Failure(kind=FailureKind.REJECTED, message=f"cannot write: {_NO_WRITE}")
-            out.reply(write.request_id, refusal)
-            return
-        key = write.op.key
-        encode_op(write.op)
-        current = self._shared.kind(key, self._context.latest_stamp(now))
-        if current not in (None, kind):
-            remedy = "remove it first with `memory rm --shared`, or use another key"
-            raise UsageError(f"cannot write: {key!r} is {_KINDS[current]}; to change its type, {remedy}")
-        self._writer.submit(write, out)
 
     # reading
 

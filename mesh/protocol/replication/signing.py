@@ -111,6 +111,11 @@ class Signing(Service):
             return f"read-only: {gone}"
         return self._backup_reason(now) or self._own_log.reason() or self._term_reason() or self._contact.reason(now)
 
+    def is_paused(self, now: Instant) -> bool:
+        """Return True if this node cannot write now, but expects to once it has heard from other members."""
+        can_resume = self._context.queen and not self._own_log.needs_recovery
+        return can_resume and (not self._context.signing or self._contact.closed(now))
+
     def replaced(self) -> bool:
         """Return True if this node was its swarm's queen and has been replaced."""
         member = self._context.chain.member(self._context.me.swarm)

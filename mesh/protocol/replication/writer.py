@@ -20,15 +20,16 @@ from functools import partial
 from consensus.quorum import reaches_weak_quorum
 from crdt.clock_corrections import correction_op, stamp_for
 from crdt.ops import Author, Op
+from mesh.protocol.call_io import TaskWrite
 from mesh.protocol.commands import Failure, FailureKind, Success
 from mesh.protocol.core.context import Context
-from mesh.protocol.core.notices import BatchWritten
 from mesh.protocol.core.service import Inbound, Service
 from mesh.protocol.effects import Publish, RecordKind, Reply
 from mesh.protocol.messages import Held
 from mesh.protocol.outbox import Outbox, pack
 from mesh.protocol.peers.links import Link
 from mesh.protocol.replication.batch_pace import BatchPace, Stream
+from mesh.protocol.replication.call_receipts import CallReceipts
 from mesh.protocol.replication.quorum_contact import QuorumContact
 from mesh.protocol.replication.signing import Signing
 from mesh.protocol.topics import state_topic
@@ -62,6 +63,8 @@ class Write:
     replicated: bool
     finish: Finish | None = None
     on_written: Callable[[], dict[str, object]] = dict
+    call: TaskWrite | None = None  # the call whose receipt is written with the op
+    repeated: bool = False  # the call has already taken effect, so only its receipt is written
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -87,6 +90,7 @@ class Writer(Service):
         self._waiting: list[_Waiting] = []
         self._acks: dict[SwarmId, dict[Author, int]] = {}
         self._clock = HlcClock()
+        self.receipts = CallReceipts(context)
         self.pace = BatchPace(context)
         self._next_gossip: Instant = 0
         self._next_tidy: Instant = 0
@@ -120,10 +124,6 @@ class Writer(Service):
     @property
     def pending(self) -> int:
         return len(self._pending)
-
-    def is_paused(self, now: Instant) -> bool:
-        """Return True if this node is the queen, but cannot write until it hears from other members."""
-        return self._context.queen and (not self._context.signing or self._contact.closed(now))
 
     def flush(self, now: Instant, out: Outbox) -> None:
         """Flush the pending writes if the next batch is due or full. Otherwise set a timer."""
@@ -193,12 +193,13 @@ class Writer(Service):
         newest = context.replica.shared.newest((w.op for w in writes), context.latest_stamp(now))
         stamp = self._stamp(newest, now)
         try:
-            ops = [*self._waste(author, writes, now), *_ops(writes, stamp)]
+            receipts = list(self.receipts.ops_for([write.call for write in writes if write.call]))
+            waste = self._waste(author, [*receipts, *(write.op for write in writes)], now)
+            ops = [*waste, *_ops([write for write in writes if not write.repeated], stamp), *receipts]
             batch, seq = self._sign(ops, stamp, out)
         except UsageError as error:
             self._fall_back(writes, error, now, out)
             return
-        out.notify(BatchWritten(seq, frozenset(write.request_id for write in writes)))
         for write in writes:
             self._answer_durable(write, author, seq, now, out)
         self._disseminate(batch, now, out)
@@ -242,12 +243,12 @@ class Writer(Service):
             batch, _ = self._sign([op], head.hlc + 1, out)
             self._disseminate(batch, now, out)
 
-    def _waste(self, author: Author, writes: Sequence[Write], now: Instant) -> Iterator[Op]:
+    def _waste(self, author: Author, batch: Sequence[Op], now: Instant) -> Iterator[Op]:
         """Yield ops that remove obsolete entries from a nearly full log, as many as fit in the batch."""
         config, log = self._context.config, self._context.replica.logs.get(author)
         if log is None or not log.crowded or now < self._next_tidy:
             return
-        room, size = config.flush_ops - len(writes), config.flush_bytes - sum(_weight(write.op) for write in writes)
+        room, size = config.flush_ops - len(batch), config.flush_bytes - sum(map(_weight, batch))
         for op in self._context.replica.shared.obsolete_entry_ops(author, self._context.latest_stamp(now)):
             room, size = room - 1, size - _weight(op)
             if room < 0 or size < 0:

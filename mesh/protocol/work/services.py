@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import TypeVar
 
 from mesh.protocol.archive_io import TaskArchive
@@ -41,8 +41,6 @@ from mesh.protocol.work.borrower.store import TaskStore
 from mesh.protocol.work.borrower.submission import Submission
 from mesh.protocol.work.borrower.task_socket.calls import Calls, OnCall
 from mesh.protocol.work.borrower.task_socket.deadlocks import Deadlocks
-from mesh.protocol.work.borrower.task_socket.write_rules import ALWAYS_WRITE
-from mesh.protocol.work.borrower.task_socket.write_rules import WriteRules as WriteRules
 from mesh.protocol.work.borrower.tasks import Tasks
 from mesh.protocol.work.copies.deletions import Deletions
 from mesh.protocol.work.copies.quota import DiskQuota
@@ -72,6 +70,7 @@ from mesh.protocol.work.plans.plans import Plans
 from mesh.protocol.work.status import WorkStatus
 from mesh.protocol.work.transfers import Transfers
 from mesh.protocol.work.usage import Ledger
+from wire.time import Instant
 
 Found = TypeVar("Found", bound=Service)
 
@@ -81,11 +80,12 @@ def work_services(
     memory: Mapping[type, OnCommand],
     archive: TaskArchive | None,
     may_be_replaced: MayBeReplaced = lambda since, now: False,
-    writes: WriteRules = ALWAYS_WRITE,
+    paused: Callable[[Instant], bool] = lambda now: False,
 ) -> list[Service]:
     """Build all services for tasks and lending.
 
-    `memory` holds the handlers for the shared memory operations that tasks may call.
+    `memory` holds the handlers for the shared memory operations that tasks may call. Their writes are postponed
+    while `paused` returns True.
     """
     direct, files = Direct(context), Transfers(context)
     ledger = Ledger(context)
@@ -96,7 +96,7 @@ def work_services(
     deletions = Deletions(context, direct, parts, runs, quota)
     lending = Lending(context, direct, parts, runs)
     to_lenders = ToLenders(context, direct)
-    borrowing, *borrower = borrower_services(context, to_lenders, lending, files, ledger, memory, archive, writes)
+    borrowing, *borrower = borrower_services(context, to_lenders, lending, files, ledger, memory, archive, paused)
     moves = Moves(context, direct, parts, lending, borrowing)
     retries = MoveRetries(context, moves, Departures(context, direct, parts))
     arrivals = Arrivals(context, direct, parts, lending, moves)
@@ -143,7 +143,7 @@ def borrower_services(
     ledger: Ledger,
     memory: Mapping[type, OnCommand],
     archive: TaskArchive | None,
-    writes: WriteRules = ALWAYS_WRITE,
+    paused: Callable[[Instant], bool] = lambda now: False,
 ) -> tuple[Borrowing, *tuple[Service, ...]]:
     """Build the borrower's services, and the status service that lists both borrowed and lent leases.
 
@@ -176,7 +176,7 @@ def borrower_services(
         RequestChange: requesting.request,
     }
     calls = Calls(
-        context, direct, store, submission, operations, deadlocks, memory, offers.why_blocked, of_projects, writes
+        context, direct, store, submission, operations, deadlocks, memory, offers.why_blocked, of_projects, paused
     )
     status = WorkStatus(context, lending, offers, reservations, projects), known
     talks = ConversationList(store, answers, sent.is_unread), Rewinding(context, store, tasks, answers)
@@ -205,7 +205,6 @@ def borrower_services(
         *of_tasks,
         StandbyRequests(context, direct, offers, borrowing, answers),
         calls,
-        calls.receipts,
         asking,
         requesting,
         sent,

@@ -50,7 +50,6 @@ KEEP_THEIR_ROWS = {
     "incarnation": "it has no row for a member",
     "keys": "its hashes keep a newcomer from what an agent saved under the former member's keys",
     "plans": "they are this node's, and follow its tasks",
-    "receipts": "they are this node's, and follow its tasks",
     "relays": "they belong to the federation",
     "removals": "a lender that is reinstated must still be asked",
     "shared": "it belongs to the federation",

@@ -15,7 +15,7 @@ from typing import Any
 
 from msgspec import Struct
 
-from mesh.protocol.call_io import CallExecuted, ExecuteCall, ForTask
+from mesh.protocol.call_io import CallExecuted, ExecuteCall, ForTask, TaskWrite
 from mesh.protocol.commands import SERVICE_OPERATIONS, FailureKind
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct, Heard
@@ -29,8 +29,6 @@ from mesh.protocol.work.borrower.store import TaskStore
 from mesh.protocol.work.borrower.submission import Submission, subtask_keys
 from mesh.protocol.work.borrower.task import Task
 from mesh.protocol.work.borrower.task_socket.deadlocks import Deadlocks
-from mesh.protocol.work.borrower.task_socket.receipts import CallReceipts
-from mesh.protocol.work.borrower.task_socket.write_rules import ALWAYS_WRITE, WriteRules
 from mesh.protocol.work.commands import (
     TaskEvents,
     TaskGetOutput,
@@ -76,7 +74,7 @@ class Calls(Service):
         memory: Mapping[type, OnCommand],
         why_blocked: Callable[[Task, SwarmId | None], str] = lambda task, swarm: "",
         of_projects: Mapping[type, OnCall] = {},
-        writes: WriteRules = ALWAYS_WRITE,
+        paused: Callable[[Instant], bool] = lambda now: False,
     ) -> None:
         self._context = context
         self._direct = direct
@@ -86,8 +84,7 @@ class Calls(Service):
         self._on_tasks = operations.commands()
         self._deadlocks = deadlocks
         self._memory = memory
-        self._writes = writes
-        self.receipts = CallReceipts(context, store, writes)
+        self._writes_paused = paused
         self._why_blocked = why_blocked
         self._of_projects = of_projects
         self._executing: dict[CallId, None] = {}
@@ -123,7 +120,7 @@ class Calls(Service):
         of_run = sum(run == call.run for _, run, _ in self._executing)
         if id_ in self._answers:
             self._send(peer, self._answers[id_], now, out)
-        elif call.operation.startswith("shared/") and call.operation not in READS and self._writes.is_paused(now):
+        elif call.operation.startswith("shared/") and call.operation not in READS and self._writes_paused(now):
             return  # the lender resends the call, whereas a rejection would fail the task
         elif id_ not in self._executing and len(self._executing) < MAX_CALLS and of_run < MAX_CALLS_OF_A_RUN:
             self._executing[id_] = None
@@ -186,17 +183,27 @@ class Calls(Service):
             case TaskList():
                 self._operations.list_page(request_id, replace(operation, parent=task.id), now, out, MAX_VALUE // 2)
             case _ if type(operation) in self._memory:
-                _check_key(task, str(getattr(operation, "key", getattr(operation, "prefix", ""))))
-                if task.plan and type(operation) not in map(SERVICE_OPERATIONS.get, READS):
-                    raise Refused(
-                        FailureKind.REJECTED, "cannot write to the shared memory until the plan is approved"
-                    )
-                self._memory[type(operation)](request_id, self.receipts.deduplicate(request_id, call), now, out)
+                self._use_memory(request_id, call, task, now, out)
             case _:
                 raise Refused(
                     FailureKind.REJECTED, "a task may only use the shared memory, projects and its own subtasks"
                 )
         self._deadlocks.watch(request_id, task, now)
+
+    def _use_memory(self, request_id: int, call: ForTask, task: Task, now: Instant, out: Outbox) -> None:
+        operation = call.operation
+        _check_key(task, str(getattr(operation, "key", getattr(operation, "prefix", ""))))
+        if type(operation) not in map(SERVICE_OPERATIONS.get, READS):
+            if task.plan:
+                raise Refused(FailureKind.REJECTED, "cannot write to the shared memory until the plan is approved")
+            if call.number is not None:
+                operation = TaskWrite(
+                    run=call.run, number=call.number, operation=operation, is_active=self._is_active
+                )
+        self._memory[type(operation)](request_id, operation, now, out)
+
+    def _is_active(self, run: str) -> bool:
+        return self._store.active(task_of(run)) is not None
 
     def _check_subtasks(self, parent: Task, *ids: str) -> None:
         """Raise Refused unless every ID refers to a subtask of `parent`.

@@ -11,6 +11,7 @@ from mesh.protocol.call_io import CallExecuted, ExecuteCall, ForTask
 from mesh.protocol.commands import FailureKind, GetStatus, Invite, MemoryPut, Success
 from mesh.protocol.events import Command, Notice
 from mesh.protocol.features import Feature
+from mesh.protocol.replication.own_log_check import OwnLogCheck
 from mesh.protocol.replication.shared import SharedGet, SharedIncrement, SharedList, SharedPut, SharedRemove
 from mesh.protocol.spending import Usage
 from mesh.protocol.task_events import Plan, encode
@@ -27,6 +28,7 @@ from mesh.protocol.work.commands import (
     TaskWaitMany,
 )
 from mesh.protocol.work.messages import MAX_VALUE, CallAnswer, TaskCall, TaskOrder, TaskProgress, TaskSteer
+from tests.support.backed import SPARE, backed, lose_copies, take_over
 from tests.support.borrower import (
     ask,
     batch,
@@ -216,6 +218,48 @@ def test_a_call_that_is_resent_after_a_restart_is_not_applied_again() -> None:
         sim.settle()
     assert ask(sim, "alpha", ForTask(run=run, operation=increment, number=3))["value"] == 10
     assert "job/old" in refused(sim, "alpha", ForTask(run=run, operation=remove, number=4)).message
+
+
+def test_a_backup_that_took_over_does_not_apply_a_resent_write_again() -> None:
+    sim, agents = backed()
+    _, run = running(sim, agents, memory_prefix="job/")
+    sim.world.run(SECOND)
+    lose_copies(sim)  # the backup still receives the log, but no task records
+    call(sim, run, SharedPut(key="job/removed", value=b"1"))
+    writes = SharedIncrement(key="job/count"), SharedRemove(key="job/removed"), SharedPut(key="job/put", value=b"1")
+    calls = [ForTask(run=run, operation=write, number=number) for number, write in enumerate(writes)]
+    for one in calls:
+        ask(sim, "alpha", one)
+    sim.world.run(SECOND)
+    take_over(sim)
+    for key in ("job/removed", "job/put"):
+        ask(sim, SPARE, SharedPut(key=key, value=b"2"))
+    for one in calls:
+        assert ask(sim, SPARE, one)["durable"]
+    shared = sim.node(SPARE).context.replica.shared
+    assert (shared.count("job/count"), shared.value("job/removed"), shared.value("job/put")) == (1, b"2", b"2")
+
+
+def test_receipts_of_finished_tasks_are_deleted() -> None:
+    sim, agents = sim_of({"beta": (pool(),)})
+    for _ in range(3):
+        task, run = running(sim, agents, memory_prefix="job/")
+        ask(sim, "alpha", ForTask(run=run, operation=SharedIncrement(key="job/count"), number=1))
+        ask(sim, "alpha", TaskStop(task=task["id"]))
+    context = sim.node("alpha").context
+    assert [key for key, _ in context.replica.items(context.me.swarm, "call-receipts")] == [run]
+    assert context.replica.shared.count("job/count") == 3
+
+
+def test_a_write_is_not_postponed_if_the_borrower_needs_recovery(monkeypatch) -> None:
+    sim, agents = sim_of({"beta": (pool(),)})
+    _, run = running(sim, agents, memory_prefix="job/")
+    orders: list[ExecuteCall] = []
+    sim.world.instruct = lambda host, order: orders.append(order)
+    monkeypatch.setattr(OwnLogCheck, "needs_recovery", True)
+    sim.node("alpha").context.signing = False
+    says(sim, "beta", MessageType.TASK_CALL, TaskCall(run, 1, "shared/put", b"{}"))
+    assert any(isinstance(order, ExecuteCall) for order in orders)
 
 
 def test_a_write_is_postponed_while_the_restarted_borrower_checks_its_log() -> None:

@@ -1,0 +1,49 @@
+"""Records which calls from tasks have been written to shared memory, so that each call takes effect once.
+
+A lender resends a call until it is answered, and the borrower may restart or be replaced by a backup in the meantime.
+The receipt is in the same batch as the write, so any node that has one also has the other.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from itertools import islice
+
+from crdt.ops import Op, OpKind
+from crdt.types.codec import shape
+from mesh.protocol.call_io import TaskWrite
+from mesh.protocol.core.context import Context
+from wire import cbor
+
+COLLECTION = "call-receipts"  # maps a run ID to the numbers of the run's latest writes
+MAX_RECEIPTS = 128  # per run; a lender has at most 64 unanswered calls
+MAX_DELETIONS = 64  # per batch
+
+
+class CallReceipts:
+    """Reads the receipts in this swarm's logs, and builds the ops that update them."""
+
+    def __init__(self, context: Context) -> None:
+        self._context = context
+
+    def is_written(self, call: TaskWrite) -> bool:
+        return call.number in self._numbers(call.run)
+
+    def ops_for(self, calls: Sequence[TaskWrite]) -> Iterator[Op]:
+        """Yield the ops that record `calls`. A run's first write also deletes the receipts of finished tasks."""
+        numbers = {run: self._numbers(run) for run in dict.fromkeys(call.run for call in calls)}
+        if not all(numbers.values()):
+            ended = (run for run in self._stored_runs() if run not in numbers and not calls[0].is_active(run))
+            yield from (Op(COLLECTION, run, OpKind.DEL, None, ()) for run in islice(ended, MAX_DELETIONS))
+        for call in calls:
+            numbers[call.run].append(call.number)
+        for run, written in numbers.items():
+            yield Op(COLLECTION, run, OpKind.PUT, cbor.encode(written[-MAX_RECEIPTS:]), ())
+
+    def _numbers(self, run: str) -> list[int]:
+        found = self._context.replica.get(self._context.me.swarm, COLLECTION, run)
+        return [] if found is None else shape(cbor.decode(found.value), list[int])
+
+    def _stored_runs(self) -> Iterator[str]:
+        if (log := self._context.replica.logs.get(self._context.me.author)) is not None:
+            yield from log.keys(COLLECTION).matching("", None)
