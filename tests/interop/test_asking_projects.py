@@ -9,7 +9,7 @@ import pytest
 from tests.interop.projects_story import FINISH, PROMPT, QUESTION, SHOP, Story
 from tests.support.coding import git
 from tests.support.scripted_model import Shell
-from tests.support.trees import write
+from tests.support.trees import read_files, write
 
 pytestmark = pytest.mark.processes
 
@@ -28,8 +28,7 @@ def all_sent_to(model):
 
 
 def all_stored_at(home):
-    files = (path for path in home.directory.rglob("*") if path.is_file() and not path.is_symlink())
-    return "".join(path.read_text("latin-1") for path in files)
+    return b"".join(read_files(home.directory).values()).decode("latin-1")
 
 
 def client_tests(story):

@@ -15,6 +15,7 @@ from tests.support.coding import await_adapters, await_rest, repository, typed
 from tests.support.editors import Screen, editor
 from tests.support.processes import Federation, Home
 from tests.support.terminal import Terminal
+from tests.support.trees import read_files
 
 pytestmark = [pytest.mark.processes, pytest.mark.sandbox]
 
@@ -35,9 +36,7 @@ def test_agent_starts_early_but_receives_files_only_with_the_prompt(
     with Terminal(bob, shop, "chat") as chat:
         early = await_adapters(alice, running=True)
         assert {agent["state"] for agent in alice.call("agents")["agents"]} == {"free"}
-        assert not [
-            file for file in (alice.directory / "chunks").rglob("*") if file.is_file() and file.stat().st_size
-        ]
+        assert not any(read_files(alice.directory / "chunks").values())
         (shop / "AGENTS.md").write_text("the second rule\n")
         chat.enter("$ cp AGENTS.md seen")
         chat.shows("1 file to apply")

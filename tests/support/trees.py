@@ -9,6 +9,7 @@ import random
 import stat
 import subprocess
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from hashlib import sha256
 from pathlib import Path
 
@@ -65,6 +66,16 @@ def repository(top: Path, texts: Mapping[str, str]) -> Path:
 def named(top: Path, pattern: str) -> list[Path]:
     """Find files by name where a node deletes meanwhile. `Path.rglob` fails if a directory vanishes under it."""
     return [Path(folder, name) for folder, _, names in os.walk(top) for name in fnmatch.filter(names, pattern)]
+
+
+def read_files(top: Path) -> dict[Path, bytes]:
+    """Read all regular files under `top`, skipping those that a running node deletes in the meantime."""
+    contents = {}
+    for path in named(top, "*"):
+        with suppress(FileNotFoundError):
+            if stat.S_ISREG(path.lstat().st_mode):
+                contents[path] = path.read_bytes()
+    return contents
 
 
 def exactly(top: Path) -> dict[str, tuple[int, int, bytes]]:

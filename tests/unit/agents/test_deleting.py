@@ -10,13 +10,13 @@ from mesh.protocol.chunk_io import ChunksDeleted, DeleteChunks
 from mesh.runtime.chunk_worker import ChunkWorker
 from mesh.storage.chunks import OWN_GRACE_S, QUIET_S, ChunkStore
 from tests.support.agents import eventually, speaker, working
+from tests.support.trees import named, read_files
 from tests.unit.agents.test_warm import Talk, paused, talking
 from zenmesh import files
 
 
 def holders(directory, text):
-    found = (path for path in directory.rglob("*") if path.is_file() and not path.is_symlink())
-    return [path for path in found if text.encode() in path.read_bytes()]
+    return [path for path, data in read_files(directory).items() if text.encode() in data]
 
 
 @pytest.mark.long
@@ -28,7 +28,7 @@ async def test_deleted_conversation_leaves_no_process_workspace_setup_or_log(tmp
             prompt = f"$ echo work-of-{name} | tee deps/more a"
             await Talk(driver, tmp_path).turn(prompt, conversation=name, project=project)
         assert paused()
-        assert len(holders(agents, "-of-one")) > 3
+        await eventually(lambda: len(holders(agents, "-of-one")) > 3)
         done = False
         while not done:
             driver.order(DeleteKept(borrower="bob", conversations=frozenset(["one"])))
@@ -43,7 +43,7 @@ async def test_final_output_of_a_crashed_agent_is_not_in_the_node_log(tmp_path, 
         ended = await driver.ended(await driver.start("test-1", input=b'"decoy"'))
         await eventually(lambda: "(see test-1.log)" in caplog.text)
     assert ("decoy" in ended.error, "decoy" in caplog.text) == (True, False)
-    assert "[zenmesh] " + ended.error in next(tmp_path.rglob("test-1.log")).read_text()
+    assert "[zenmesh] " + ended.error in named(tmp_path, "test-1.log")[0].read_text()
 
 
 def test_owners_lines_are_deleted_from_rotated_logs_too(tmp_path, monkeypatch):
