@@ -150,6 +150,35 @@ def test_a_file_omitted_from_the_commit_does_not_return_on_another_branch(loan, 
 
 
 @pytest.mark.long
+@pytest.mark.parametrize(
+    ("work", "on_topic", "on_main", "is_carried"),
+    [
+        ("rm app.py", "git restore old.py", "true", False),
+        ("echo a >> app.py", "git restore old.py; sed -i '1i mine' app.py old.py", "true", False),
+        ("echo a >> app.py", "git restore old.py", "sed -i '1i mine' old.py; git commit -qam other", False),
+        ("echo a >> app.py", "git commit -qam all; git restore -s HEAD^ old.py", "true", False),
+        (r"printf 'a\r\n' >> app.py", "git config core.autocrlf input; git restore old.py", "true", False),
+        ("echo a >> app.py", "git restore .; echo mine >> app.py", "true", True),
+        ("echo a >> app.py", "git commit -qam all; git revert -n HEAD", "true", True),
+        (
+            "echo disputed > new; echo a >> app.py",
+            "git restore old.py; git add .; git commit -qm a; git mv new b",
+            "true",
+            True,
+        ),
+    ],
+    ids=["deletion", "own edits", "edit on main", "later commit", "crlf", "all restored", "all reverted", "renamed"],
+)
+def test_the_commits_decide_which_reverted_edits_are_carried_over(loan, work, on_topic, on_main, is_carried):
+    sh(loan.directory, "git switch -qc topic")
+    talk = Talk(loan.directory)
+    talk.turn(f"{work}; echo disputed >> old.py")
+    talk.apply()
+    sh(loan.directory, f"{on_topic}; git commit -qam work; git switch -q -; {on_main}")
+    assert bool(talk.turn("grep -s disputed old.py new || true")) == is_carried
+
+
+@pytest.mark.long
 def test_apply_and_undo_do_not_duplicate_a_file_that_was_renamed_since(loan):
     loan.turn(WORK)
     apply(loan)

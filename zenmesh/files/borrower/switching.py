@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Mapping
 from pathlib import Path
 from typing import NamedTuple
 
@@ -85,26 +85,15 @@ def uncommitted(place: Path, known: git.ListedPaths, tree: str = "") -> set[byte
     return known.untracked.union(git.names(git.run(place, "diff", *options, tree or "HEAD", "--").stdout))
 
 
-def once_committed(place: Path, since: str, versions: Mapping[bytes, Blob]) -> set[bytes]:
-    """Return the paths whose version in `versions` appears in some commit between `since` and HEAD."""
-    return {path for path, id_ in _versions_since(place, since, versions) if id_ == git.id_of(versions.get(path))}
-
-
-def omitted_from_commits(place: Path, since: str, branch: str, versions: Mapping[bytes, Blob | None]) -> set[bytes]:
-    """If some of `versions` were committed on `branch` or HEAD after `since`, return the paths that no commit has."""
-    found = list(_versions_since(place, since, versions, *[f"refs/heads/{branch}"] * bool(branch)))
-    if any(path in versions and id_ == git.id_of(versions[path]) for path, id_ in found):
-        return versions.keys() - {path for path, _ in found}
-    return set()
-
-
-def _versions_since(place: Path, since: str, paths: Collection[bytes], *tips: str) -> Iterator[tuple[bytes, bytes]]:
-    """Yield the path and blob ID of each change to `paths` that was committed on HEAD or `tips` after `since`."""
+def once_committed(place: Path, since: str, versions: Mapping[bytes, Blob], tip: str = "HEAD") -> set[bytes]:
+    """Return the paths whose version in `versions` appears in some commit between `since` and `tip`."""
     options = "--no-show-signature", "-z", "--format=", "--raw", "--no-abbrev", "--no-renames", "--relative"
-    commits = f"{since}..HEAD", "--ignore-missing", *tips
-    for names in pathspecs(paths):
-        rows = git.names(git.run(place, "log", *options, *commits, "--", *names, codes=(0, 128)).stdout)
-        yield from ((path, row.split()[3]) for row, path in zip(rows[::2], rows[1::2], strict=True))
+    found = set[bytes]()
+    for names in pathspecs(versions):
+        rows = git.names(git.run(place, "log", *options, f"{since}..{tip}", "--", *names, codes=(0, 128)).stdout)
+        pairs = zip(rows[::2], rows[1::2], strict=True)
+        found.update(path for row, path in pairs if row.split()[3] == git.id_of(versions.get(path)))
+    return found
 
 
 def _own_directory(place: Path) -> Path:

@@ -23,17 +23,11 @@ from zenmesh.files.borrower.borrowing import note, send
 from zenmesh.files.borrower.conversation import Conversation
 from zenmesh.files.borrower.forks import fork_of_turn
 from zenmesh.files.borrower.merging import Merge, Overlay
+from zenmesh.files.borrower.omitted import omitted_from_commits
 from zenmesh.files.borrower.patch import Patch
 from zenmesh.files.borrower.pending import Pending, edits_behind
 from zenmesh.files.borrower.stored_tree import StoredTree
-from zenmesh.files.borrower.switching import (
-    Switch,
-    branch_text,
-    omitted_from_commits,
-    switch_since,
-    uncommitted,
-    unfinished_command,
-)
+from zenmesh.files.borrower.switching import Switch, branch_text, switch_since, uncommitted, unfinished_command
 from zenmesh.files.borrower.working_tree import working_tree
 from zenmesh.files.git.rules import Rules, outermost
 from zenmesh.files.trees.blobs import Edit, Edits
@@ -125,7 +119,7 @@ def _carried(patch: Patch, switch: Switch | None, task: str, tell: Tell) -> dict
     paths = patch.edits.keys() - patch.applied - pending.reworked
     rejected, conflicting = pending.taken_back, set[bytes]()
     if switch is not None:
-        rejected = rejected and rejected & _omitted(patch, switch)
+        rejected = rejected and rejected & omitted_from_commits(patch, switch.was)
         paths |= pending.taken_back - rejected
         conflicting = pending.reworked
         along = ", along with the agent's unapplied changes" * bool(pending.paths - rejected)
@@ -135,11 +129,6 @@ def _carried(patch: Patch, switch: Switch | None, task: str, tell: Tell) -> dict
             again = f"To recover them, run `zenmesh task apply {task[:8] or 'ID'}`"
             tell(f"the agent will continue without its changes to {names}, {why}. {again}")
     return patch.only(paths).edits
-
-
-def _omitted(patch: Patch, switch: Switch) -> set[bytes]:
-    since, versions = patch.sent_commit, {path: patch.edits[path].result for path in patch.applied}
-    return omitted_from_commits(patch.conversation.place, since, switch.was, versions) if since else set()
 
 
 def _kept(conflicts: set[bytes], conversation: Conversation, rules: Rules, switch: Switch | None) -> set[bytes]:
