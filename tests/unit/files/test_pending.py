@@ -222,3 +222,12 @@ def test_a_conversation_keeps_its_branch(loan):
 def test_the_caches_that_an_old_lender_names_are_not_reported(names, left):
     sentence = "new files that git ignores ({}): left out"
     assert without_caches(sentence.format(names)) == (sentence.format(left) if left else "")
+
+
+@pytest.mark.long
+def test_undo_ignores_a_rename_that_the_user_made_before_the_apply(loan):
+    loan.turn(WORK)
+    sh(loan.directory, "mv old.py renamed.py")
+    apply(loan)
+    sh(loan.directory, "mv renamed.py mine.py")
+    assert undo(loan) == ["app.py", "lib/new.py"]

@@ -182,7 +182,8 @@ def _moved_since(back: Journal, tree: Tree) -> dict[bytes, bytes]:
 
     Restoring the old path could duplicate such a file. After an interrupted apply, however, it must be restored.
     """
-    gone = {old: new for old, new in back.renames.items() if tree.get(old) is None and tree.get(new) is None}
+    made = {old: new for old, new in back.renames.items() if old in back.edits}  # the user made the others first
+    gone = {old: new for old, new in made.items() if tree.get(old) is None and tree.get(new) is None}
     origin = origins.recall(back.applied.sent) if gone else None
     return {old: gone[old] for old in origin.applied_among(back.applied.result, gone)} if origin else {}
 
