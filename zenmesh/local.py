@@ -167,7 +167,7 @@ def start_node(
     and the node keeps trying. Warnings and the pairing code are logged to the "zenmesh" logger.
 
     `config` contains fields to save in config.toml, as for `LocalFederation`. Other fields keep their values. If the
-    node is already running, a warning is logged, and changes take effect at its next start.
+    node is already running with other values, a warning is logged, and changes take effect at its next start.
     """
     from zenmesh.client.client import Client
     from zenmesh.client.submission import as_list

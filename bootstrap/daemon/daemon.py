@@ -40,6 +40,7 @@ from bootstrap.home.config import Config, override
 from bootstrap.home.format import home_option
 from bootstrap.home.home import Home
 from bootstrap.home.keyfiles import NODE, read_key
+from bootstrap.home.running_settings import record_settings, remove_settings
 from bootstrap.home.socket_path import prepare_socket, release_socket, socket_directory
 from bootstrap.home.stored import limits_of
 from bootstrap.identity.fleet import signer_of, uses_secret
@@ -159,6 +160,7 @@ def _run_once(home: Home, config: Config, reporting: Reporting, between: Between
         _raise_first(group)
     finally:
         release_socket(home.path)
+        remove_settings(home)
     return daemon.switching
 
 
@@ -256,6 +258,7 @@ class Daemon:
                     await self._map_port(network, nursery)
                 metrics = None if self._config.metrics is None else "{}:{}".format(*self._config.metrics)
                 place = partial(prepare_socket, self._home.path, socket_directory(self._home.path))
+                self._record_settings()
                 await nursery.start(serve, self, place, metrics, None, self._chunks)
                 nursery.start_soon(loop.run, birth.effects)
                 nursery.start_soon(feed_bootstrap, self._config.bootstrap, loop.post)
@@ -501,7 +504,9 @@ class Daemon:
         """
         assert self._loop is not None, "the node loop must be running to serve API requests"
         if isinstance(operation, ReloadAgents):
-            return await self._pools.reload()
+            reloaded = await self._pools.reload()
+            self._record_settings()
+            return reloaded
         if isinstance(operation, ReloadRelays):
             return self._reload_relays()
         if isinstance(operation, CheckReach) and self._network is not None:
@@ -520,12 +525,16 @@ class Daemon:
                 return Success(result={**outcome.result, **self._process_status(outcome.result)})
         return outcome
 
+    def _record_settings(self) -> None:
+        record_settings(self._home, self._pools.with_reloaded(self._config))
+
     def _reload_relays(self) -> Outcome:
         try:
             self._config = replace(self._config, relays=self._home.config().relays)
         except ZenmeshError as error:
             return Failure(kind=FailureKind.USAGE, message=error.coded_message)
         self._notice(RelaysConfigured(texts=self._config.relays))
+        self._record_settings()
         return Success(result=results.RelaysReloaded(configured=len(self._config.relays)))
 
     def metrics(self) -> Metrics:

@@ -88,6 +88,13 @@ class Pools:
     def blocked(self) -> tuple[str, ...]:
         return self._config.blocked
 
+    def with_reloaded(self, config: Config) -> Config:
+        """Return `config` with the current values of the settings that a reload updates."""
+        own = self._config
+        return replace(
+            config, agents=own.agents, notify=self.notify, blocked=own.blocked, price_table=own.price_table
+        )
+
     async def serve(self) -> None:
         """Handle `StartChecker` requests by starting the built-in pool that runs project checks locally.
 

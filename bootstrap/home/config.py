@@ -968,6 +968,20 @@ def check_config(values: Mapping[str, object]) -> Config:
     return Config(capabilities=capabilities, limits=limits, voting=voting, hook=hook, **checked)
 
 
+def check_new_config(values: Mapping[str, object]) -> Config:
+    """Validate a `config=` argument like `check_config`, but also reject an empty table with an invalid name.
+
+    Such a table is tolerated in an existing config.toml, where an error would prevent the node from starting.
+    """
+    known = dict.fromkeys(name.partition(".")[0] for name in FIELDS)
+    for name in (name for name, value in values.items() if value == {}):
+        if name in FIELDS:
+            check_field(name, {})
+        elif name not in known:
+            raise _no_such_field(name, {}, name, known)
+    return check_config(values)
+
+
 def _no_such_field(place: str, value: object, name: str, known: Iterable[str]) -> ConfigError:
     near = difflib.get_close_matches(name.lower(), known, n=1)
     last = name.rpartition(".")[2]

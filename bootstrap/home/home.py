@@ -18,6 +18,7 @@
     restored        marks a home restored from an archive, which must start in a new term
     lock            held by the running node
     control.sock    the daemon's control socket                  (bootstrap.home.socket_path)
+    control.settings  the settings that the running node uses    (bootstrap.home.running_settings)
 
 Every file but config.toml has a checksum. Errors identify the file and the fix. Directories are 0700, files 0600.
 During creation, `format` marks the home as unfinished, and a second attempt starts over. A home may be the

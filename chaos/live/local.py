@@ -12,7 +12,7 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Any
 
-from bootstrap.home.config import check_config
+from bootstrap.home.config import check_new_config
 from chaos.live.cluster import PATIENCE_S, STARTUP_POLL_S, LiveCluster, Stuck, has_its_agents
 from chaos.live.networks import DirectNetwork, LoopbackNetwork
 from chaos.live.settings import MAX_SWARMS, RESERVED
@@ -39,7 +39,7 @@ def local_cluster(
     if reserved := [name for name in config if name in (*RESERVED, "bootstrap", "map_port", "relays")]:
         raise UsageError(f"config: {reserved[0]} cannot be set, because the local federation manages it")
     for name in names:
-        check_config({"swarm": name, "project": name, **config})
+        check_new_config({"swarm": name, "project": name, **config})
         if names.count(name) > 1:
             raise UsageError(f"the swarm name {name!r} is used twice")
     with ExitStack() as stack:

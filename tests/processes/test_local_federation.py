@@ -214,7 +214,7 @@ def test_a_started_node_joins_with_a_ticket_and_runs_until_stopped(project: Path
         try:
             with pytest.raises(zenmesh.UsageError, match="ticket"):
                 zenmesh.start_node(home, ticket="mistyped", **options)
-            for config in ({"voting": {"default": "maybe"}}, {"mdns": True}, {"agents": []}):
+            for config in ({"voting": {"default": "maybe"}}, {"mdns": True}, {"agents": []}, {"votng": {}}):
                 with pytest.raises(zenmesh.ZenmeshError, match=next(iter(config))):
                     zenmesh.start_node(home, config=config, **options)
             assert not home.exists()
@@ -224,10 +224,16 @@ def test_a_started_node_joins_with_a_ticket_and_runs_until_stopped(project: Path
                 pid = node.status()["pid"]
             assert any(mesh["shop"].agents()["offers"] for _ in patiently(60))
             assert mesh["shop"].submit("version").result(60) == "v1"
-            for config, is_new in (options["config"], False), ({"limits": {"max_links": 77}}, True):
+            edited = {"limits": {"max_links": 77}}
+            for config, is_new in (options["config"], False), (edited, True), (edited, True):
+                caplog.clear()
                 with zenmesh.start_node(home, **options | {"config": config}) as node:
                     assert (node.status()["pid"], "stop_node()" in caplog.text) == (pid, is_new)
-            assert "no effect" not in caplog.text
+                assert "no effect" not in caplog.text
+            file = home / "config.toml"
+            file.write_text(file.read_text().replace("/127.0.0.1/", "/127.0.0.2/"))
+            zenmesh.start_node(home, listen="/ip4/127.0.0.2/tcp/0").close()
+            assert "no effect" in caplog.text
             saved = tomllib.loads((home / "config.toml").read_text())
             assert (saved["voting"]["default"], saved["limits"]["max_links"]) == ("approve", 77)
         finally:

@@ -117,6 +117,7 @@ def up(
 
     If the first run discovers a federation on the LAN, it offers to send a join request to one of its members.
     """
+    from bootstrap.home.running_settings import needs_restart
     from consensus.tickets import parse_ticket
     from frontends.cli.node.start_screen import follow
     from frontends.cli.node_process import Order, become_node
@@ -170,9 +171,7 @@ def up(
             _print_join_command(status, tell)
         for warning in other_version(status):
             warn(warning)
-        dialled = None if joining else members or None
-        is_changed = _differ(found, listen=listen or None, mdns=mdns, map_port=map_port, bootstrap=dialled)
-        if is_changed or (line is not None and line.differs_from(found.config())):
+        if needs_restart(found, options | {"bootstrap": None} if joining else options):
             warn(_KEEPS_OPTIONS)
         elif secret_file is not None and "fleet" not in status and not joining:
             warn(
@@ -188,13 +187,6 @@ def up(
         become_node(Order(home=str(found.path), options=line.added_to(run), log_format=None, as_json=as_json))
     tell("In another terminal, run `zenmesh invite` to add a teammate, or `zenmesh web` to open the web UI.")
     nodes.run(listen=listen, bootstrap=members, mdns=mdns, home=home, as_json=as_json, map_port=map_port)
-
-
-def _differ(home: Home, **options: object) -> bool:
-    """Return True if any of the given options differs from its value in config.toml."""
-    from bootstrap.home.config import override
-
-    return bool(without_none(**options)) and override(config := home.config(), **options) != config
 
 
 def up_for_chat(home: str | None, listen: list[str] | None, swarm: str | None = None) -> None:

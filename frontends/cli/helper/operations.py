@@ -62,8 +62,9 @@ class Operations:
 
     def configure(self, home: str | None, config: dict[str, Any], **new_home: Any) -> dict[str, bool]:
         """Save `config` in a home's config.toml. A missing home is created with the options `new_home`."""
-        from bootstrap.home.config import check_config, flatten_tables
+        from bootstrap.home.config import check_new_config, flatten_tables
         from bootstrap.home.format import holder_of
+        from bootstrap.home.running_settings import needs_restart
         from frontends.cli.first_steps.up import open_or_create_home
         from frontends.cli.maintenance.service import save_options
         from wire.errors import UsageError
@@ -72,9 +73,12 @@ class Operations:
             if name in (*_START_ARGUMENTS, "agents"):
                 instead = "lend()" if name == "agents" else f"start_node({name}=...)"
                 raise UsageError(f"config: {name} cannot be set here: use {instead}")
-        check_config({"swarm": "any", "project": "any", **config})
+        check_new_config({"swarm": "any", "project": "any", **config})
         found = open_or_create_home(home, **new_home, tell=lambda _: None)
-        return {"needs_restart": save_options(found, flatten_tables(config)) and holder_of(found.path) is not None}
+        settings = flatten_tables(config)
+        is_outdated = holder_of(found.path) is not None and needs_restart(found, settings)
+        save_options(found, settings)
+        return {"needs_restart": is_outdated}
 
     def lend(self, home: str, type_: str, given: dict[str, Any], cwd: str, search: list[str]) -> Lent:
         """Add or update a pool. This is equivalent to running `zenmesh lend` in the directory `cwd`."""

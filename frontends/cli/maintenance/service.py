@@ -113,11 +113,12 @@ def check_possible(option: str | None) -> None:
 
 def up_as_service(home: Home, options: Mapping[str, object], as_json: bool) -> None:
     """Finish `up --service`: save the given options, start the service, and wait for the node to become ready."""
+    from bootstrap.home.running_settings import needs_restart
     from frontends.cli.node.start_screen import READY, follow, refusal
 
     service = service_of(home.path)
     changed = save_options(home, {name: value for name, value in options.items() if value is not None})
-    if changed or not service.file.exists() or service.state().state != "running":
+    if changed or not service.file.exists() or service.state().state != "running" or needs_restart(home, options):
         _start(service, home)
     node = follow(lambda: _node_status(service, home), (lambda _: None) if as_json else say, until_ready=True)
     if (reason := refusal(node)) is not None:

@@ -18,7 +18,6 @@ from wire.errors import UsageError
 from wire.ids import PeerId
 
 if TYPE_CHECKING:
-    from bootstrap.home.config import Config
     from bootstrap.home.home import Home
 
 SecretOption = Annotated[
@@ -105,9 +104,6 @@ class Line:
     def settings(self) -> dict[str, Any]:
         names = "secret_file", "expect", "federation", "seed_hosts", "autopilot"
         return {name: getattr(self, name) for name in names}
-
-    def differs_from(self, config: Config) -> bool:
-        return any(value not in (None, getattr(config, name)) for name, value in self.settings().items())
 
     def added_to(self, options: RunOptions) -> RunOptions:
         return dataclasses.replace(options, **self.settings())

@@ -11,6 +11,7 @@ from bootstrap.daemon.pools import sandbox_of
 from bootstrap.daemon.secret_watch import SecretFile
 from bootstrap.home.config import override, seed_host
 from bootstrap.home.home import Home
+from bootstrap.home.running_settings import needs_restart
 from bootstrap.home.secret_file import read_secret
 from bootstrap.identity.founding import found_home, genesis_of
 from frontends.cli.main import main
@@ -122,10 +123,10 @@ def test_saved_fleet_options_differ_only_from_changed_ones(tmp_path: Path) -> No
     home, file = found_home(tmp_path / "home", "alpha", "demo", "lan", ()), tmp_path / "secret"
     main(["federation", "secret", str(file)])
     save_options(home, parse_fleet_options(home.path, file, 3, "lab", ["seed"]).settings())
-    assert not parse_fleet_options(home.path, file, 3, "lab", ["seed"]).differs_from(home.config())
-    assert not parse_fleet_options(home.path, None, None, None, []).differs_from(home.config())
-    assert parse_fleet_options(home.path, file, 1, "lab", ["seed"]).differs_from(home.config())
-    assert parse_fleet_options(home.path, file, 3, "lab", ["other"]).differs_from(home.config())
+    assert not needs_restart(home, parse_fleet_options(home.path, file, 3, "lab", ["seed"]).settings())
+    assert not needs_restart(home, parse_fleet_options(home.path, None, None, None, []).settings())
+    assert needs_restart(home, parse_fleet_options(home.path, file, 1, "lab", ["seed"]).settings())
+    assert needs_restart(home, parse_fleet_options(home.path, file, 3, "lab", ["other"]).settings())
 
 
 @pytest.mark.matrix
