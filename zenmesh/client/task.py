@@ -82,10 +82,13 @@ class Task:
         `on_change` is called with the task's state as it is updated. Raises `WaitTimeout` after `timeout` seconds, in
         which case the task keeps running.
         """
+        return self._wait(self._deadline(timeout), on_change)
+
+    def _wait(self, deadline: Deadline, on_change: Callable[[TaskInfo], None] | None = None) -> TaskInfo:
         answers = self._session.poll(
             "task/wait",
             lambda: without_none(task=self.id, seen=self.info["revision"] if on_change else None),
-            self._deadline(timeout),
+            deadline,
         )
         while self.info["state"] not in ENDED:
             self._update(next(answers))
@@ -186,7 +189,7 @@ class Task:
                 resolve(on_change(page["task"]))
             yield from page["events"]
             if page["ended"]:
-                self.wait()
+                self._wait(deadline)
                 return
             cursor["after"] = page["next"]
 
@@ -285,14 +288,15 @@ class Task:
         Raises `TaskFailed` if the task failed, and `TaskCancelled` if it was cancelled. Raises `WaitTimeout` after
         `timeout` seconds, in which case the task keeps running.
         """
-        info = self.wait(timeout)
+        deadline = self._deadline(timeout)
+        info = self._wait(deadline)
         code = field_code(info, "error")
         if info["state"] == "CANCELLED":
             raise TaskCancelled(Coded(code, f"task {self.id[:8]} was cancelled"), self.id)
         if info["state"] == "FAILED":
             message = f"task {self.id[:8]} failed: {printable(info['error'] or '')}"
             raise TaskFailed(Coded(code, message), self.id, info.get("exit_status"))
-        value = _value_of(self.output()) if info.get("output_files") else info["result"]
+        value = _value_of(b"".join(self._iter_output(deadline))) if info.get("output_files") else info["result"]
         if isinstance(value, str) and "\ufffd" in value and not info.get("output_exact", True):
             self._session.warn(
                 Coded(
@@ -325,8 +329,11 @@ class Task:
 
     def iter_output(self, timeout: float | None = None) -> Generator[bytes]:
         """Like `output`, but yield the bytes in chunks. Use this for output that may not fit in memory."""
-        self.wait(timeout)
-        found = self._session.retry("task/output", {"task": self.id})
+        yield from self._iter_output(self._deadline(timeout))
+
+    def _iter_output(self, deadline: Deadline) -> Generator[bytes]:
+        self._wait(deadline)
+        found = self._session.retry("task/output", {"task": self.id}, deadline)
         for warning in found["warnings"]:
             self._session.warn(Coded(Code.INEXACT_OUTPUT, warning))
         if found["output_files"]:

@@ -254,6 +254,23 @@ def test_a_timeout_covers_every_request_of_a_watch_or_an_event_stream() -> None:
             next(stream)
 
 
+@pytest.mark.parametrize("method", ["output", "result", "events", "typed_events"])
+def test_a_timeout_covers_the_requests_after_a_task_has_finished(method: str) -> None:
+    running, done = {"id": "0a", "state": "RUNNING"}, {"id": "0a", "state": "DONE", "output_files": "0b"}
+
+    def answer(name: str, _: dict[str, Any]) -> Any:
+        if name == "task/show":
+            return running if "events" in method else done
+        assert not caller_deadline.get().left_s, f"{name} would wait for an offline borrower"
+        if name == "task/events":
+            return {"task": done, "events": [], "next": 0, "ended": True}
+        return Failure(kind=FailureKind.BUSY, message="busy")
+
+    task = zenmesh.Client(Scripted(answer), reconnect_s=float("inf")).task("0a")
+    with pytest.raises(zenmesh.WaitTimeout):
+        list(getattr(task, method)(timeout=0))
+
+
 async def test_callers_beyond_the_limit_of_connections_wait_their_turn(tmp_path: Path) -> None:
     control, node = FakeControl(), zenmesh.AsyncClient(tmp_path)
     async with serving(control, tmp_path / "control.sock", limits=Limits(connections=3)), trio.open_nursery() as all_:
