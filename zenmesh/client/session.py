@@ -150,7 +150,13 @@ class Session:
                 if outage is None and self._reached and self._reconnect_s:
                     outage = Deadline(self._reconnect_s)
                     self.warn(Coded(Code.RECONNECTING, f"{error}; retrying for up to {self._reconnect_s:g} s"))
-                if outage is None or not outage.left_s:
+                if outage is None:
+                    raise
+                if not outage.left_s:
+                    error.add_note(  # not in the message, which the CLI also prints
+                        f"Gave up after {self._reconnect_s:g} s. To wait longer, create the client with"
+                        " zenmesh.connect(home, reconnect_s=SECONDS)."
+                    )
                     raise
                 deadline.pause(_RETRY_S)
             except NotMember:  # a node that switches federations restarts as a non-member

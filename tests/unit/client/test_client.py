@@ -152,9 +152,10 @@ def test_client_waits_only_for_a_node_that_has_answered_before(tmp_path: Path) -
     warnings: list[str] = []
     node = zenmesh.connect(tmp_path, reconnect_s=0.01, on_warning=warnings.append)
     for waited in (0, 1):
-        with pytest.raises(zenmesh.NotRunning, match="zenmesh up"):
+        with pytest.raises(zenmesh.NotRunning, match="zenmesh up") as raised:
             node.status()
         assert len(warnings) == waited
+        assert sum("reconnect_s=" in note for note in getattr(raised.value, "__notes__", ())) == waited
         with serving_in_thread(FakeControl(), tmp_path / "control.sock"):
             node.status()
 
