@@ -397,7 +397,8 @@ class Lending(Service):
         # Report the lease as alive while a result is pending, or the borrower would restart the task during the
         # transfer.
         lives |= self._runs.has_result(peer, renewal.run)
-        state = LeaseState(lease=renewal.lease, alive=lives, reason="" if lives else "this lease has ended")
+        reason = "the lender took its agent back, for example because its node restarted or the lease expired"
+        state = LeaseState(lease=renewal.lease, alive=lives, reason="" if lives else reason)
         self._direct.send(peer, MessageType.LEASE_STATE, state, now, out)
         if renewal.run:
             self._runs.report(peer, renewal.run, RESTARTED, now, out)
