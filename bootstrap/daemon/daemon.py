@@ -149,7 +149,8 @@ def _run_once(home: Home, config: Config, reporting: Reporting, between: Between
     except Rejected as refusal:
         LOGGER.warning("federation switch cancelled: %s", refusal)
     saved = home.config()
-    config = replace(config, agents=saved.agents, relays=saved.relays)  # a reload may have changed them
+    reloadable = "agents", "relays", "blocked", "notify", "price_table"  # may have changed since the process started
+    config = replace(config, **{name: getattr(saved, name) for name in reloadable})
     store, recovered = Store.open(home.state, expected=True)
     for damage in recovered.damage:
         LOGGER.error("found damaged data on disk: %s; requesting a copy from other members", damage)

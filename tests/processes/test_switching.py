@@ -53,3 +53,13 @@ def test_a_running_node_switches_and_keeps_pools_and_conversations(
         second.apply()
         assert (repo / "log").read_text().split() == ["zero", "one", "two"]
         assert bob.metrics()["node_disk_records_skipped_total"] == 0
+
+
+def test_a_block_that_was_reloaded_still_applies_after_a_switch(tmp_path: Path) -> None:
+    with Federation(tmp_path) as federation:
+        (alice,), (bob,) = federation.form("alice"), federation.form("bob")
+        config = bob.directory / "config.toml"
+        config.write_text(f'blocked = ["alice"]\n{config.read_text()}')
+        bob.call("agents/reload")
+        bob.cli("join", "--switch", alice.invite())
+        assert bob.wait_ready()["blocked"] == ["alice"]
