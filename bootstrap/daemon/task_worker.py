@@ -95,7 +95,9 @@ class TaskWorker:
     async def _call(self, call: ExecuteCall) -> None:
         try:
             operation = parse(call.operation, call.body)
-            outcome = await self._execute(ForTask(run=call.run, operation=operation, number=call.number))
+            outcome = await self._execute(
+                ForTask(run=call.run, operation=operation, number=call.number, slot=call.slot)
+            )
             if not isinstance(outcome, Failure):
                 self._report(
                     CallExecuted(call=call, result=msgspec.json.encode(dict(outcome.result), enc_hook=plain))

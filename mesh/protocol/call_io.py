@@ -25,6 +25,7 @@ class ExecuteCall(Struct, frozen=True, kw_only=True):
     number: int
     operation: str
     body: bytes
+    slot: int = 0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -37,6 +38,7 @@ class ForTask(ServiceOperation):
     run: str
     operation: Operation
     number: int | None = None  # the same for each retransmission of a call
+    slot: int = 0  # see `TaskCall`
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -45,6 +47,7 @@ class TaskWrite(ServiceOperation):
 
     run: str
     number: int
+    slot: int
     operation: Operation
     is_active: Callable[[str], bool]  # whether a run's task is unfinished, and therefore still needs its receipts
 

@@ -738,6 +738,7 @@ class TaskCall(Struct, frozen=True, array_like=True):
     number: Natural
     operation: Name
     body: Value  # JSON text
+    slot: Natural = 0  # reused only after the call is answered; 0 from an older lender
 
 
 class CallAnswer(Struct, frozen=True, array_like=True):

@@ -7,6 +7,7 @@ Calls about other projects are the exception: they fail after a few seconds, so 
 from __future__ import annotations
 
 from functools import partial
+from itertools import count
 from typing import NamedTuple
 
 from msgspec.structs import replace
@@ -68,7 +69,7 @@ class Questions:
 
     def call(self, run: Run, notice: RunCall, now: Instant, out: Outbox) -> None:
         """Forward a call to the borrower, or refuse it immediately."""
-        call = TaskCall(run.order.run, self._number(), notice.operation, notice.body)
+        call = TaskCall(run.order.run, self._number(), notice.operation, notice.body, self._free_slot(run))
         if why := self._refusal(run, call):
             failure = FailureKind.REJECTED.name.lower()
             out.add(Instruct(order=AnswerCall(run=run.name, call=notice.call, failure=failure, message=why)))
@@ -132,6 +133,11 @@ class Questions:
         restart.
         """
         return 1 + self._context.rng.randbelow(1 << 62)
+
+    def _free_slot(self, run: Run) -> int:
+        """Return the lowest slot without an unanswered call. The borrower keeps one write receipt per slot."""
+        used = {one.body.slot for one in self._open.get(run.name, {}).values() if isinstance(one.body, TaskCall)}
+        return next(slot for slot in count(1) if slot not in used)
 
     def _refusal(self, run: Run, call: TaskCall) -> str:
         if not run.order.calls:

@@ -124,7 +124,9 @@ class Calls(Service):
             return  # the lender resends the call, whereas a rejection would fail the task
         elif id_ not in self._executing and len(self._executing) < MAX_CALLS and of_run < MAX_CALLS_OF_A_RUN:
             self._executing[id_] = None
-            order = ExecuteCall(peer=peer, run=call.run, number=call.number, operation=call.operation, body=call.body)
+            order = ExecuteCall(
+                peer=peer, run=call.run, number=call.number, operation=call.operation, body=call.body, slot=call.slot
+            )
             out.add(Instruct(order=order))
 
     def _on_executed(self, executed: CallExecuted, now: Instant, out: Outbox) -> None:
@@ -198,7 +200,7 @@ class Calls(Service):
                 raise Refused(FailureKind.REJECTED, "cannot write to the shared memory until the plan is approved")
             if call.number is not None:
                 operation = TaskWrite(
-                    run=call.run, number=call.number, operation=operation, is_active=self._is_active
+                    run=call.run, number=call.number, slot=call.slot, operation=operation, is_active=self._is_active
                 )
         self._memory[type(operation)](request_id, operation, now, out)
 

@@ -6,11 +6,12 @@ import pytest
 import trio
 
 from bootstrap.daemon.task_worker import TaskWorker
-from mesh.protocol.agent_io import Mode, PoolsChanged, RunOutput
+from mesh.protocol.agent_io import Mode, PoolsChanged, RunCall, RunOutput
 from mesh.protocol.call_io import CallExecuted, ExecuteCall, ForTask
 from mesh.protocol.commands import FailureKind, GetStatus, Invite, MemoryPut, Success
 from mesh.protocol.events import Command, Notice
 from mesh.protocol.features import Feature
+from mesh.protocol.replication import call_receipts
 from mesh.protocol.replication.own_log_check import OwnLogCheck
 from mesh.protocol.replication.shared import SharedGet, SharedIncrement, SharedList, SharedPut, SharedRemove
 from mesh.protocol.spending import Usage
@@ -238,6 +239,33 @@ def test_a_backup_that_took_over_does_not_apply_a_resent_write_again() -> None:
         assert ask(sim, SPARE, one)["durable"]
     shared = sim.node(SPARE).context.replica.shared
     assert (shared.count("job/count"), shared.value("job/removed"), shared.value("job/put")) == (1, b"2", b"2")
+
+
+def test_the_receipt_of_an_unanswered_write_outlasts_any_number_of_later_writes(monkeypatch) -> None:
+    monkeypatch.setattr(call_receipts, "MAX_RECEIPTS", 2)
+    sim, agents = sim_of({"beta": (pool(),)})
+    running(sim, agents, memory_prefix="job/")
+    orders: list[ExecuteCall] = []
+    sim.world.instruct = lambda host, order: orders.append(order) if isinstance(order, ExecuteCall) else None
+
+    async def execute(operation: ForTask) -> Success:
+        return Success(result=ask(sim, "alpha", operation))
+
+    answers: list[CallExecuted] = []
+    worker = TaskWorker(None, execute, answers.append)
+    run, body = agents.runs[0].order.run, b'{"key": "job/count"}'
+    for number in range(4):
+        tell(sim, "beta", RunCall(run=run, call=number, operation="shared/increment", body=body))
+        sim.world.run_until(lambda: bool(orders))
+        trio.run(worker._call, orders.pop())
+        if number:  # the first call remains unanswered
+            tell(sim, "alpha", answers[-1])
+            sim.world.run(SECOND // 10)
+    restart(sim)
+    sim.world.run_until(lambda: bool(orders))
+    trio.run(worker._call, orders.pop())
+    assert (answers[-1].call, answers[-1].failure) == (answers[0].call, None)
+    assert ask(sim, "alpha", SharedGet(key="job/count"))["value"] == 4
 
 
 def test_receipts_of_finished_tasks_are_deleted() -> None:
