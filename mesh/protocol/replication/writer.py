@@ -14,12 +14,12 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 
 from consensus.quorum import reaches_weak_quorum
 from crdt.clock_corrections import correction_op, stamp_for
-from crdt.ops import Author, Op
+from crdt.ops import Author, Op, OpKind
 from mesh.protocol.call_io import TaskWrite
 from mesh.protocol.commands import Failure, FailureKind, Success
 from mesh.protocol.core.context import Context
@@ -257,12 +257,18 @@ class Writer(Service):
         self._next_tidy = now + TIDY_PAUSE
 
     def _fall_back(self, writes: list[Write], error: UsageError, now: Instant, out: Outbox) -> None:
-        """Retry a rejected batch one write at a time, so that only the write that exceeds a limit fails."""
-        if len(writes) > 1:
-            for write in writes:
-                self._write_batch([write], now, out)
-            return
-        out.reply(writes[0].request_id, _failure(FailureKind.REJECTED, str(error)))
+        """Retry a rejected batch in halves, so that only the write that exceeds a limit fails.
+
+        If there is no room for the receipt of a deletion, omit it, so that a task can free space in a full log.
+        """
+        first = writes[0]
+        if half := len(writes) // 2:
+            self._write_batch(writes[:half], now, out)
+            self._write_batch(writes[half:], now, out)
+        elif first.call and first.op.kind in (OpKind.DEL, OpKind.RM):
+            self._write_batch([replace(first, call=None)], now, out)
+        else:
+            out.reply(first.request_id, _failure(FailureKind.REJECTED, str(error)))
 
     def _answer_durable(self, write: Write, author: Author, seq: int, now: Instant, out: Outbox) -> None:
         key = write.op.key

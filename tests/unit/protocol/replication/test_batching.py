@@ -24,6 +24,7 @@ KEY = "k%05d"  # 6 bytes
     [
         pytest.param([10] * 8, NodeConfig(), 1, id="together"),
         pytest.param([10] * 8, NodeConfig(flush_ops=3), 3, id="by number"),
+        pytest.param([10] * 257, NodeConfig(flush_ops=257), 2, id="more ops than the protocol allows"),
         pytest.param([94] * 8, NodeConfig(flush_bytes=400), 2, id="by bytes of keys and values"),
         pytest.param([95] * 8, NodeConfig(flush_bytes=400), 3, id="one byte more"),
         pytest.param([500] * 3, NodeConfig(flush_bytes=400), 3, id="each over the bound by itself"),

@@ -6,6 +6,7 @@ import pytest
 import trio
 
 from bootstrap.daemon.task_worker import TaskWorker
+from crdt.owner_log import Limits
 from mesh.protocol.agent_io import Mode, PoolsChanged, RunCall, RunOutput
 from mesh.protocol.call_io import CallExecuted, ExecuteCall, ForTask
 from mesh.protocol.commands import FailureKind, GetStatus, Invite, MemoryPut, Success
@@ -266,6 +267,17 @@ def test_the_receipt_of_an_unanswered_write_outlasts_any_number_of_later_writes(
     trio.run(worker._call, orders.pop())
     assert (answers[-1].call, answers[-1].failure) == (answers[0].call, None)
     assert ask(sim, "alpha", SharedGet(key="job/count"))["value"] == 4
+
+
+def test_a_task_can_remove_a_value_from_a_full_log() -> None:
+    sim, agents = sim_of({"beta": (pool(),)})
+    _, run = running(sim, agents, memory_prefix="job/")
+    ask(sim, "alpha", SharedPut(key="job/a", value=b"1"))
+    context = sim.node("alpha").context
+    log = context.replica.logs[context.me.author]
+    log._limits = Limits(bytes_per_owner=log.size)
+    ask(sim, "alpha", ForTask(run=run, operation=SharedRemove(key="job/a"), number=1))
+    assert context.replica.shared.value("job/a") is None
 
 
 def test_receipts_of_finished_tasks_are_deleted() -> None:
