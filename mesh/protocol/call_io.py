@@ -5,7 +5,6 @@ See `mesh.protocol.work.borrower.task_socket.calls`.
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from dataclasses import dataclass
 
 from msgspec import Struct
@@ -39,17 +38,6 @@ class ForTask(ServiceOperation):
     operation: Operation
     number: int | None = None  # the same for each retransmission of a call
     slot: int = 0  # see `TaskCall`
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class TaskWrite(ServiceOperation):
-    """An authorized write to shared memory, which takes effect only once for each `run` and `number`."""
-
-    run: str
-    number: int
-    slot: int
-    operation: Operation
-    is_active: Callable[[str], bool]  # whether a run's task is unfinished, and therefore still needs its receipts
 
 
 class CallExecuted(Struct, frozen=True, kw_only=True):

@@ -384,3 +384,14 @@ class DropRelay(ServiceOperation):
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CheckReach(ServiceOperation):
     """Ask up to three relays or members to connect back to this node, at the address that they see."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TaskWrite(ServiceOperation):
+    """An authorized write to shared memory, which takes effect only once for each `run` and `number`."""
+
+    run: str
+    number: int
+    slot: int
+    operation: Operation
+    is_active: Callable[[str], bool]  # whether a run's task is unfinished, and therefore still needs its receipts

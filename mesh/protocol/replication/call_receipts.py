@@ -14,7 +14,7 @@ from itertools import islice
 
 from crdt.ops import Op, OpKind
 from crdt.types.codec import shape
-from mesh.protocol.call_io import TaskWrite
+from mesh.protocol.commands import TaskWrite
 from mesh.protocol.core.context import Context
 from wire import cbor
 

@@ -22,8 +22,7 @@ from consensus.governance.state import WRITE_POLICY
 from crdt.counts import id_of
 from crdt.ops import Op, OpKind, encode_op
 from crdt.shared import COUNTS, SETS, VALUES, Kind
-from mesh.protocol.call_io import TaskWrite
-from mesh.protocol.commands import Failure, FailureKind, ServiceOperation, Success, operation
+from mesh.protocol.commands import Failure, FailureKind, ServiceOperation, Success, TaskWrite, operation
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.service import OnCommand, Service
 from mesh.protocol.outbox import Outbox

@@ -20,8 +20,7 @@ from functools import partial
 from consensus.quorum import reaches_weak_quorum
 from crdt.clock_corrections import correction_op, stamp_for
 from crdt.ops import Author, Op, OpKind
-from mesh.protocol.call_io import TaskWrite
-from mesh.protocol.commands import Failure, FailureKind, Success
+from mesh.protocol.commands import Failure, FailureKind, Success, TaskWrite
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.service import Inbound, Service
 from mesh.protocol.effects import Publish, RecordKind, Reply

@@ -15,8 +15,8 @@ from typing import Any
 
 from msgspec import Struct
 
-from mesh.protocol.call_io import CallExecuted, ExecuteCall, ForTask, TaskWrite
-from mesh.protocol.commands import SERVICE_OPERATIONS, FailureKind
+from mesh.protocol.call_io import CallExecuted, ExecuteCall, ForTask
+from mesh.protocol.commands import SERVICE_OPERATIONS, FailureKind, TaskWrite
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct, Heard
 from mesh.protocol.core.service import Inbound, OnCommand, OnNotice, Service
