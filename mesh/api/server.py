@@ -161,6 +161,8 @@ async def serve_calls(listener: trio.SocketListener, call: Callable[[str, bytes]
             return refusal(404, f"{path} not found: operations are under {routes.PREFIX}")
         if method != "POST":
             return _wrong_method(method, path, ("POST",))
+        if path == f"{routes.PREFIX}files/get":
+            return refusal(400, "a task cannot download a subtask's files, or output that is larger than 1 MiB")
         return _encoded(*routes.answer(await call(path.removeprefix(routes.PREFIX), body)))
 
     await _accept(listener, _Listener(answer, Limits(connections=_TASK_CONNECTIONS)))
