@@ -19,6 +19,7 @@ import trio
 from bootstrap.daemon.pools import CALL_SERVER
 from mesh.agents.pool import Agents
 from mesh.agents.sandbox.sandbox import Sandbox
+from mesh.agents.threads import joining_threads
 from mesh.protocol.agent_io import (
     AgentReady,
     FreezeRun,
@@ -173,7 +174,7 @@ async def working(directory: Path, *pools: Pool, sandbox: Sandbox | None = None)
     chunks = ChunkStore(directory / "chunks")
     agents = Agents(pools, directory / "agents", lambda body: driver.report(body), chunks, sandbox, CALL_SERVER)
     driver = AgentDriver(agents, chunks)
-    async with trio.open_nursery() as nursery:
+    async with joining_threads(), trio.open_nursery() as nursery:
         nursery.start_soon(agents.run)
         yield driver
         nursery.cancel_scope.cancel()

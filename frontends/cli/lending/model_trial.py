@@ -30,6 +30,7 @@ from mesh.agents.gateway.scripted.answers import Raw, Request, Say, encoded, she
 from mesh.agents.gateway.scripted.server import serving
 from mesh.agents.pool import Agents
 from mesh.agents.sandbox.sandbox import Sandbox
+from mesh.agents.threads import joining_threads
 from mesh.protocol.agent_io import AgentGone, AgentReady, Engine, Mode, Pool, RunEnded, RunTask, RunUsage
 from mesh.protocol.spending import NO_USAGE, Usage, dollars
 from mesh.storage.chunks import ChunkStore
@@ -163,7 +164,7 @@ async def _take_turn(pool: Pool, sandbox: Sandbox, scratch: Path, model: str) ->
         model=model,
     )
     tried, usage, begun = Tried(problem="the agent did not start"), NO_USAGE, False
-    async with trio.open_nursery() as nursery:
+    async with joining_threads(), trio.open_nursery() as nursery:
         nursery.start_soon(agents.run)
         nursery.cancel_scope.deadline = trio.current_time() + START_S + TURN_S
         async for report in reports:

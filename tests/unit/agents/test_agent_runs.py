@@ -164,13 +164,13 @@ async def test_state_reaches_the_next_turn_and_no_other_task(tmp_path: Path, mod
 async def test_cleanup_does_not_block_the_agent(tmp_path: Path, mode: Mode, monkeypatch: pytest.MonkeyPatch) -> None:
     slow_disk = threading.Event()
     monkeypatch.setattr(Trash, "empty", lambda trash: slow_disk.wait())
-    try:
-        async with working(tmp_path, shell(mode)) as driver:
+    async with working(tmp_path, shell(mode)) as driver:
+        try:
             await driver.printed("mkdir modules; touch modules/left")
             assert await driver.printed("ls") == ""
             assert list((tmp_path / "agents" / ".private" / "trash").rglob("left"))
-    finally:
-        slow_disk.set()
+        finally:
+            slow_disk.set()
 
 
 @pytest.mark.long

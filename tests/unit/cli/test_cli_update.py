@@ -4,11 +4,16 @@ import json
 import os
 import shutil
 import sys
+import threading
+import time
 from pathlib import Path
 
 import genai_prices
 import pytest
+import trio
 
+from mesh.agents.pool import Agents
+from mesh.agents.threads import in_thread
 from tests.support import small_acp_agent
 from tests.support.commands import command, conforms, machine
 from tests.support.gateways import gateway
@@ -123,3 +128,26 @@ def test_incomplete_download_is_fetched_again(home, tmp_path):
     shutil.rmtree(tmp_path / "2.0.0")
     publish_agent(tmp_path, "2.0.0", WITH_A_SHELL)
     assert "to 2.0.0" in command("lent", "update", "--agent", "2.0.0").out
+
+
+def test_trial_directory_is_removed_only_after_background_file_operations(home, tmp_path, monkeypatch):
+    publish_agent(tmp_path, "2.0.0", "")
+    stopped, finished = threading.Event(), []
+    run_agents = Agents.run
+
+    async def run(agents):
+        def work():
+            stopped.wait()
+            time.sleep(0.2)  # a slow disk
+            finished.append(agents._host.directory.exists())
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(in_thread, work)
+            try:
+                await run_agents(agents)
+            finally:
+                stopped.set()
+
+    monkeypatch.setattr(Agents, "run", run)
+    command("lent", "update", "--agent", "2.0.0")
+    assert finished == [True]
