@@ -4,20 +4,19 @@ import json
 import os
 import shutil
 import sys
-import threading
-import time
 from pathlib import Path
 
 import genai_prices
 import pytest
 import trio
 
+from mesh.agents import threads
 from mesh.agents.pool import Agents
-from mesh.agents.threads import in_thread
 from tests.support import small_acp_agent
 from tests.support.commands import command, conforms, machine
 from tests.support.gateways import gateway
 from tests.support.outcomes import mentions
+from tests.support.processes import patiently
 from tests.support.scripted_model import ScriptedModel
 
 pytestmark = [pytest.mark.sandbox, pytest.mark.long]
@@ -132,21 +131,16 @@ def test_incomplete_download_is_fetched_again(home, tmp_path):
 
 def test_trial_directory_is_removed_only_after_background_file_operations(home, tmp_path, monkeypatch):
     publish_agent(tmp_path, "2.0.0", "")
-    stopped, finished = threading.Event(), []
-    run_agents = Agents.run
+    finished, run_agents = [], Agents.run
+
+    def work_until_joined():
+        limiter = threads._limiter.get()
+        finished.append(limiter and any(limiter.total_tokens == 1 for _ in patiently(60)))
 
     async def run(agents):
-        def work():
-            stopped.wait()
-            time.sleep(0.2)  # a slow disk
-            finished.append(agents._host.directory.exists())
-
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(in_thread, work)
-            try:
-                await run_agents(agents)
-            finally:
-                stopped.set()
+            nursery.start_soon(threads.in_thread, work_until_joined)
+            await run_agents(agents)
 
     monkeypatch.setattr(Agents, "run", run)
     command("lent", "update", "--agent", "2.0.0")
