@@ -740,6 +740,8 @@ class TaskCall(Struct, frozen=True, array_like=True):
     body: Value  # JSON text
     slot: Natural = 0  # reused only after the call is answered; 0 from an older lender
 
+    EARLIER_FIELDS = 4
+
 
 class CallAnswer(Struct, frozen=True, array_like=True):
     """The result of a call as JSON text, or the name of a `FailureKind` and an error message."""
