@@ -70,6 +70,7 @@ class RecordKind(IntEnum):
     MOST_VOTERS = 62
     SENT_REQUEST = 80
     RECEIVED_REQUEST = 81
+    # 82 is reserved: a journal may contain obsolete records of that kind, which are skipped.
 
 
 class Persist(msgspec.Struct, frozen=True, kw_only=True):

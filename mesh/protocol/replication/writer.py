@@ -19,7 +19,7 @@ from functools import partial
 
 from consensus.quorum import reaches_weak_quorum
 from crdt.clock_corrections import correction_op, stamp_for
-from crdt.ops import Author, Op, OpKind
+from crdt.ops import REMOVALS, Author, Op
 from mesh.protocol.commands import Failure, FailureKind, Success, TaskWrite
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.service import Inbound, Service
@@ -264,7 +264,7 @@ class Writer(Service):
         if half := len(writes) // 2:
             self._write_batch(writes[:half], now, out)
             self._write_batch(writes[half:], now, out)
-        elif first.call and first.op.kind in (OpKind.DEL, OpKind.RM):
+        elif first.call and first.op.kind in REMOVALS:
             self._write_batch([replace(first, call=None)], now, out)
         else:
             out.reply(first.request_id, _failure(FailureKind.REJECTED, str(error)))
