@@ -21,9 +21,25 @@ def prefer_own_packages() -> None:
         sys.path.insert(0, root)
 
 
+def reset_signals() -> None:
+    """Undo the signal settings that this process has inherited, so that it behaves the same under any parent.
+
+    For example, a blocked SIGTERM would prevent it from stopping, and an ignored SIGCHLD would hide the exit status
+    of its children. SIGHUP, SIGINT and SIGQUIT may stay ignored, as `nohup` and shells intend for background jobs.
+    """
+    import signal
+
+    for number in (signal.SIGCHLD, signal.SIGTERM, signal.SIGALRM, signal.SIGUSR1, signal.SIGUSR2):
+        signal.signal(number, signal.SIG_DFL)
+    for number in (signal.SIGPIPE, signal.SIGXFSZ):  # as at Python's startup, so that a failed write raises OSError
+        signal.signal(number, signal.SIG_IGN)
+    signal.pthread_sigmask(signal.SIG_SETMASK, ())
+
+
 def run(module: str = "frontends.cli") -> None:
     """Run a module as `python -m` does."""
     prefer_own_packages()
+    reset_signals()
     import runpy
 
     runpy.run_module(module, run_name="__main__", alter_sys=True)

@@ -10,11 +10,12 @@ import signal
 import subprocess
 import sys
 import threading
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from importlib import import_module
 from typing import Any
 
 from zenmesh.common import launch
+from zenmesh_launcher import reset_signals
 
 _PR_SET_PDEATHSIG = 1
 
@@ -51,19 +52,26 @@ def launch_node(command: Sequence[str], **options: Any) -> subprocess.Popen[byte
             os._exit(1)
         if can_fork:
             try:
-                os._exit(_run_node(given["--home"], given.get("--trace")))
+                os._exit(_run_node(given["--home"], given.get("--trace"), options.get("env")))
             finally:
                 os._exit(1)
 
     return subprocess.Popen(command, preexec_fn=in_child, **options)
 
 
-def _run_node(home: str, trace: str | None) -> int:
-    """Run the node directly in the process that `Popen` has forked, without executing a new program."""
+def _run_node(home: str, trace: str | None, environment: Mapping[str, str] | None) -> int:
+    """Run the node directly in the process that `Popen` has forked, without executing a new program.
+
+    `Popen` has prepared the process for an exec, so this first does what the exec and Python's startup would do.
+    """
     from frontends.cli.node_process import main
 
-    for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGALRM):
-        signal.signal(number, signal.SIG_DFL)
+    signal.signal(signal.SIGINT, signal.default_int_handler)
+    signal.signal(signal.SIGHUP, signal.SIG_DFL)
+    reset_signals()
+    if environment is not None:
+        os.environ.clear()
+        os.environ.update(environment)
     gc.freeze()  # objects that own the helper's file descriptors must never be finalized
     os.closerange(3, os.sysconf("SC_OPEN_MAX"))  # as after an exec, this makes `Popen` return
     gc.enable()
