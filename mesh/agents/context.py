@@ -49,7 +49,7 @@ from mesh.agents.workspaces.recovery import has_note
 from mesh.agents.workspaces.trash import Trash
 from mesh.agents.workspaces.warm import WarmWorkspaces
 from mesh.agents.workspaces.workspace import Retention, Workspace
-from mesh.protocol.agent_io import Lack, Pool, Project, RunEnded
+from mesh.protocol.agent_io import Lack, Mode, Pool, Project, RunEnded
 from mesh.storage.chunks import ChunkStore
 from wire.errors import ZenmeshError
 from zenmesh import files
@@ -225,6 +225,12 @@ class AgentContext:
         pool, is_remote = self.setup.pool, self.shared.has_remote_gateway
         return trust_variables(self.pool.index_tokens, GATEWAY_DIR, pool.indexes, pool.allow_hosts, is_remote)
 
+    @property
+    def authority(self) -> int:
+        """A number that changes with the gateway's CA certificates, which an agent may have loaded at import."""
+        gateway = self.shared.gateway
+        return 0 if gateway is None or self.pool.coding_agent else gateway.restarts
+
     async def meet_needs(self, project: Project, sent: bytes | None) -> tuple[Lack, str] | None:
         """Provide the hosts, tools and environment variables that `project` requires.
 
@@ -293,7 +299,11 @@ class AgentContext:
 
     async def start(self, prefix: tuple[str, ...] = (), **variables: str) -> Process:
         """Start the pool's command, wrapped in the command `prefix`. Raises OSError."""
-        variables |= self.trust
+        variables |= (trust := self.trust)
+        # A long-running agent may create its HTTP client at import, before any run has opened the gateway.
+        is_early = self.pool.mode is Mode.LINES and not self.pool.coding_agent and not prefix
+        if trust and is_early and self.shared.gateway is not None:
+            await self.shared.gateway.write_certificates(self.workspace.sockets)
         command = prefix and self.setup.launch(command=(*prefix, *self.pool.command)).command
         program = self.setup.program(self.workspace, {"ZENMESH_AGENT": self.name, **variables}, command)
         return await self.host.launcher.start(program)

@@ -12,13 +12,14 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
+import psutil
 import pytest
 import trio
 
 from frontends.cli.lending.lend_program import find_command
 from mesh.agents.sandbox.sandbox import Sandbox, find_sandbox
 from mesh.protocol.agent_io import AgentGone, AgentReady, Mode, Pool, RunOutput, TellRun
-from tests.support.agents import bubblewrap, shell, working
+from tests.support.agents import bubblewrap, eventually, shell, working
 from zenmesh.files import unpack
 
 pytestmark = [pytest.mark.processes, pytest.mark.sandbox]
@@ -39,6 +40,14 @@ print(json.dumps({
     "reaches": reach(asked["port"]),
     "sees": os.path.exists(f"/proc/{asked['pid']}/environ") and asked["pid"] > 50,
 }))
+"""
+
+LOADS_CERTIFICATES = """
+import os
+from zenmesh.agent import agent
+def load(): return open(os.environ["SSL_CERT_FILE"]).read()
+at_import = load()
+agent()(lambda task: [at_import, load()]).run()
 """
 
 
@@ -187,6 +196,20 @@ async def test_behind_a_proxy_the_system_store_has_the_gateways_ca(tmp_path: Pat
     async with working(tmp_path, pool, sandbox=bubblewrap()) as driver:
         compare = 'test -s "$SSL_CERT_FILE" && cmp "$SSL_CERT_FILE" /etc/ssl/certs/ca-certificates.crt && echo same'
         assert [await driver.printed(compare) for _ in range(2)] == ["same"] * 2
+
+
+async def test_certificates_loaded_at_import_match_the_gateway(tmp_path: Path, monkeypatch, caplog) -> None:
+    monkeypatch.setenv("HTTPS_PROXY", "http://127.0.0.1:9")
+    command = (sys.executable, "-c", LOADS_CERTIFICATES)
+    pool = Pool(type="test", command=command, mode=Mode.LINES, closed=True, allow_hosts=("packages.test",))
+    async with working(tmp_path, pool, sandbox=bubblewrap()) as driver:
+        at_import, in_task = await driver.result("test-1")
+        assert at_import == in_task
+        (gateway,) = (child for child in psutil.Process().children() if "mesh.agents.gateway" in child.cmdline())
+        gateway.kill()
+        await eventually(lambda: "stopped; restarting it" in caplog.text)
+        at_next_import, in_next_task = await driver.result("test-1")
+        assert at_next_import == in_next_task != in_task
 
 
 async def test_system_store_can_be_a_symlink_chain_that_leaves_the_sandbox(tmp_path: Path, monkeypatch) -> None:

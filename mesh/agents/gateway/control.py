@@ -12,7 +12,7 @@ import os
 import subprocess
 from collections.abc import AsyncIterator, Callable
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 import msgspec
@@ -108,6 +108,7 @@ class Gateway:
         # the last package that an index has refused; cleared when a later run downloads without a refusal
         self.refused_package: UpstreamError | None = None
         self.omissions = Omissions()
+        self.restarts = 0  # each gateway process has its own CA certificates
         self._pool = pool
         self._runs: dict[str, _Run] = {}
         self._expected: set[str] = set()  # runs that are not open yet
@@ -134,6 +135,7 @@ class Gateway:
                     run.error, run.trouble = _STOPPED.reason, run.trouble or _STOPPED
                     run.opened.set()
                     run.closed.set()
+            self.restarts += 1
             LOGGER.warning("the gateway for %s stopped; restarting it", self._pool.type)
             for run in working:
                 run.on_trouble(_STOPPED)
@@ -148,6 +150,12 @@ class Gateway:
         """Keep the gateway process running for at least the pool's `warm_s` seconds from now."""
         self._needed_until = max(self._needed_until, trio.current_time() + max(self._pool.warm_s, LINGER_S))
         self._need_changed.set()
+
+    async def write_certificates(self, directory: Path) -> None:
+        """Write the CA bundle to `directory`, for a process that starts before its first run. Raises OSError."""
+        name = f"certificates {os.urandom(8).hex()}"
+        await self.open(name, directory, on_trouble=lambda _: None, pool=replace(self._pool, key_file="", key_env=""))
+        await self.close(name)
 
     async def open(
         self,

@@ -9,6 +9,7 @@ import msgspec
 import trio
 
 from mesh.agents.context import Host, PoolContext
+from mesh.agents.gateway.authorities import bundle
 from mesh.agents.gateway.control import Gateway
 from mesh.agents.gateway.messages import SOCKET, Close, Failed, UpstreamError
 from mesh.agents.gateway.private.tokens import BUNDLE
@@ -33,6 +34,10 @@ class GatewayProxy(Gateway):
 
     async def serve(self) -> None:
         """Do nothing: the gateway process runs at the node."""
+
+    async def write_certificates(self, directory: Path) -> None:
+        """Write this machine's CA bundle to `directory`. `open` replaces it with the node's."""
+        (directory / BUNDLE).write_bytes(await in_thread(bundle))
 
     async def open(
         self, run: str, directory: Path, *, on_trouble: Callable[[UpstreamError], object], **_: object

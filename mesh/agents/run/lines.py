@@ -72,7 +72,7 @@ class LinesAgent:
         self._last: Run | None = None  # the ended turn whose process is paused, with its files in place
         self._uses_state = False
         self._is_slow = False  # its last task took longer than SLOW_S
-        # The latest process was stopped because the run needs a different image, environment or services.
+        # The latest process was stopped because the run needs a different image, environment, CA or services.
         self._gives_way = False
         # The open run's input, saved for a process that starts after its services.
         self._held_input: bytes | None = None
@@ -290,8 +290,9 @@ class LinesAgent:
                 self._rests_at = max(self._rests_at, trio.current_time() + FIRST_IDLE_S)
             self._proof = dialogue.ready
         dialogue.say("start", resume=self.run is not None, agent=context.name)
+        authority = context.authority
         while (run := await self._next_run(dialogue)) is not None and not run.is_arriving:
-            if await run.enter_image() and context.setup.of_project != chosen:
+            if await run.enter_image() and (context.setup.of_project != chosen or context.authority != authority):
                 self._gives_way = True
                 return
             if self._last is not None and (run.outcome or not await run.take_over(self._last)):
