@@ -82,7 +82,7 @@ class Swarm:
     def start(self) -> None:
         """Start the node in the background. Its log file is next to the home directory."""
         command = [*self.command, "--home", str(self.path), *self.arguments]
-        env = for_child_node(os.environ) | self.environment
+        env = {**for_child_node(os.environ), **self.environment}
         with self.log_file.open("ab") as log:
             self.process = self.launch(
                 command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, env=env, start_new_session=True
