@@ -443,6 +443,7 @@ class TaskOrder(Struct, frozen=True, array_like=True):
     # Like `builds_on`, but a change that is not accepted or cannot be used is skipped.
     follows: Annotated[tuple[Conversation, ...], Meta(max_length=MAX_FOLLOWS)] = ()
     continues: Conversation = ""  # the previous change request, whose agent history this request takes over
+    state: Bytes32 | None = None  # root of the state that a program saved in the previous turn
 
     EARLIER_FIELDS = 18
 
@@ -472,7 +473,9 @@ class TaskOrder(Struct, frozen=True, array_like=True):
     def brings_files(self) -> bool:
         """True if the order is not text-only: it sends files, asks for files back, or has project commands."""
         files = self.files or self.input_files or self.checkpoint or self.attachments or changes_of(self.after)
-        return bool(files or self.want_files or self.repo or self.history or self.project or self.personal)
+        return bool(
+            files or self.state or self.want_files or self.repo or self.history or self.project or self.personal
+        )
 
     def may_wait(self) -> bool:
         """Whether the order is small and simple enough to be queued at the lender, behind a running task."""
@@ -509,6 +512,7 @@ class TaskOrder(Struct, frozen=True, array_like=True):
             Feature.PROJECT_NEEDS: bool(self.project and (self.project.env or self.project.trial)),
             Feature.CHATS: self.chat is not None and self.chat.checks == "only",
             Feature.PROJECTS: self.read_only,
+            Feature.SAVED_STATE: self.state is not None and not self.resumes,
         }
         features = [feature for feature, needed in used.items() if needed]
         if self.choices is not None:

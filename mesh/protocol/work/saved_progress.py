@@ -1,6 +1,7 @@
-"""Helpers for the checkpoints of agents in `lines` mode.
+"""Helpers for the two kinds of checkpoint of agents that are not coding agents.
 
-Such a checkpoint is the agent's saved progress, and is valid only for further attempts at the same task.
+*Saved progress* is taken while an agent in `lines` mode is running, and is valid only for further attempts at the
+same task. *Saved state* is the agent's `state` directory at the end of a task, from which the next turn starts.
 """
 
 from __future__ import annotations
@@ -9,6 +10,7 @@ from mesh.protocol.work.messages import Checkpoint
 from wire.ids import sha256
 
 LINES_AGENT = "lines:"  # the prefix of `Checkpoint.coding_agent`
+PROGRAM = "program"  # the `Checkpoint.coding_agent` of saved state
 
 
 def lines_agent(version: str) -> str:
@@ -22,3 +24,7 @@ def lines_agent(version: str) -> str:
 
 def is_progress(checkpoint: Checkpoint) -> bool:
     return checkpoint.coding_agent.startswith(LINES_AGENT)
+
+
+def is_saved_state(checkpoint: Checkpoint | None) -> bool:
+    return checkpoint is not None and checkpoint.coding_agent == PROGRAM

@@ -264,7 +264,7 @@ def _check_command(task: Task) -> str:
 
 
 def _history_row(task: Task, kept: list[bytes]) -> AgentHistory | None:
-    if (saved := task.checkpoint) is None or saved.state is None or saved.state not in kept:
+    if (saved := task.checkpoint) is None or saved.state is None or saved.state not in kept or task.turn.saved_state:
         return None
     return {"coding_agent": saved.coding_agent, "root": saved.state.hex()}
 

@@ -29,6 +29,7 @@ from mesh.protocol.outbox import Outbox
 from mesh.protocol.work.borrower.task import Task
 from mesh.protocol.work.messages import TEXT_ONLY, Choices, Offer
 from mesh.protocol.work.permits import MAX_SWARMS
+from mesh.protocol.work.saved_progress import PROGRAM
 from wire.ids import PeerId, SwarmId
 from wire.time import Instant, seconds
 from zenmesh.codes import Code, Coded
@@ -207,7 +208,7 @@ class ReceivedOffers:
             self._is_named(want, peer)
             and (want.budget_milli is None or cost_milli <= want.budget_milli)
             and all(self._direct.knows(peer, feature) for feature in self._needs(want, peer))
-            and (not want.coding_agent or want.coding_agent == self.coding_agent(peer, want.type))
+            and want.coding_agent in ("", self.coding_agent(peer, want.type) or PROGRAM)
             and not self._unmet(want, peer)
             and want.works_on in (None, self.works_on(peer, want.type))
         )
@@ -451,6 +452,8 @@ class ReceivedOffers:
         if away := self._away_with(want):
             return f"no swarm with {want.type} agents is reachable: {self._names(away)}"
         if want.coding_agent and self.matching(want._replace(coding_agent="")):
+            if want.coding_agent == PROGRAM:
+                return f"the conversation was started with a program, but the {want.type} agents are coding agents"
             return (
                 f"the conversation was started with {want.coding_agent}, and no reachable agent of type {want.type}"
                 " runs that coding agent"

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from mesh.protocol.work.borrower.attempt import Attempt
 from mesh.protocol.work.borrower.task import Task
 from mesh.protocol.work.messages import TaskResult
 from zenmesh.codes import Code, Coded
@@ -11,7 +10,7 @@ from zenmesh.common.old_sentences import recognise
 OF_LENDERS = (Code.OUT_OF_TOKENS, Code.OUT_OF_DOLLARS)  # the error codes that a lender may set on a task
 
 
-def keep_result(task: Task, attempt: Attempt, result: TaskResult) -> None:
+def keep_result(task: Task, result: TaskResult) -> None:
     task.value = result.value
     task.exit_status = result.exit_status
     task.check = result.check
@@ -24,8 +23,7 @@ def keep_result(task: Task, attempt: Attempt, result: TaskResult) -> None:
         task.result_files = result.files
     if result.warning:
         task.warn(Code.LENDER_WARNING, f"the lender reports: {result.warning}")
-    if result.conversation_s:
-        task.turn.pin_to_lender(attempt.lender)
+    task.turn.keep_state(result)
 
 
 def error_of(task: Task, result: TaskResult) -> str:

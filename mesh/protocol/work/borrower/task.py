@@ -369,7 +369,7 @@ class Task(Struct, array_like=True, kw_only=True):
     @property
     def sent_roots(self) -> list[bytes]:
         """The root hashes of the directories that a lender must fetch to run this task."""
-        start = [] if self.began_with is None else self.began_with.roots
+        start = [self.turn.saved_state, *(self.began_with.roots if self.began_with else ())]
         attached = (*self.attachments, *(root for remark in self.remarks for root in remark.attachments))
         own = self.files, self.input_files, self.step.changes, self.personal, *(self.chat or Chat()).attachments
         return [root for root in (*own, *start, *attached) if root is not None]
@@ -519,7 +519,8 @@ class Task(Struct, array_like=True, kw_only=True):
             ahead=ahead,
             history=self.history,
             takes_checkpoints=True,
-            checkpoint=self.checkpoint,
+            checkpoint=None if self.turn.saved_state else self.checkpoint,
+            state=self.turn.saved_state,
             project=project,
             choices=self.choices,
             remarks=self.remarks,

@@ -948,7 +948,7 @@ class Tasks(Service):
 
     def _conclude(self, task: Task, attempt: Attempt, result: TaskResult, now: Instant, out: Outbox) -> None:
         """End the task with this result."""
-        keep_result(task, attempt, result)
+        keep_result(task, result)
         self._keep_for_user(task, attempt, result, now)
         task.value_only = not self._direct.knows(PeerId(attempt.lender), Feature.BYTES)
         if not result.is_good:

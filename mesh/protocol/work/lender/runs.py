@@ -81,7 +81,7 @@ from mesh.protocol.work.messages import (
     TaskResult,
     TaskSteer,
 )
-from mesh.protocol.work.saved_progress import LINES_AGENT, is_progress, lines_agent
+from mesh.protocol.work.saved_progress import LINES_AGENT, PROGRAM, is_progress, lines_agent
 from mesh.protocol.work.senders import Sender, guarded
 from wire.ids import PeerId, sha256
 from wire.time import SECOND, Instant
@@ -360,6 +360,8 @@ class Runs(Service):
             return None
         if (start := _coding_checkpoint(order)) and start.state:
             return start.state
+        if order.state is not None and not run.pool.coding_agent:
+            return order.state
         if order.resumes and (before := self._lender.conversations.held(run.borrower, order.conversation)):
             return before.state
         return None
@@ -372,6 +374,13 @@ class Runs(Service):
         """
         may_leave = run.pool.mode is Mode.LINES and not (run.pool.coding_agent or _is_private(run))
         return may_leave and run.order.takes_checkpoints and self._direct.knows(run.borrower, Feature.SAVED_PROGRESS)
+
+    def _saved_state(self, run: Run) -> Checkpoint | None:
+        """Return the state that a program's next turn starts from, if the borrower may have a copy of it."""
+        if run.pool.coding_agent or _is_private(run) or not self._direct.knows(run.borrower, Feature.SAVED_STATE):
+            return None
+        conversation = self._lender.conversations.held(run.borrower, run.order.conversation)
+        return None if conversation is None else Checkpoint(PROGRAM, state=conversation.state)
 
     def _open_turn(self, run: Run, now: Instant, out: Outbox) -> Turn | None:
         """Persist a record of a coding agent's run, so that its checkpoint can be delivered even after a crash.
@@ -745,6 +754,8 @@ class Runs(Service):
         kept = self._lender.conversations.turn_ended(run, state, now, out, ended.state_size)
         if kept and (turn is None or state is not None):  # otherwise the borrower may have a newer history
             result = replace(result, conversation_s=CONVERSATION_S)
+        if kept and not result.lost and (saved := self._saved_state(run)):
+            result = replace(result, checkpoint=saved)
         self._context.counters["runs_ended"] += 1
         self._over(run, outcome, now, out, result.error)
         result = self._reviewed(self._lender.drafts.of_run(run), ended, result, now, out)
@@ -904,7 +915,7 @@ def _own_limit(run: Run) -> str:
 
 def _directories(order: TaskOrder) -> list[bytes]:
     saved = [] if order.checkpoint is None else order.checkpoint.roots
-    own = order.files, order.input_files, changes_of(order.after), order.personal
+    own = order.files, order.input_files, changes_of(order.after), order.personal, order.state
     return [root for root in (*own, *saved, *order.attachments) if root is not None]
 
 

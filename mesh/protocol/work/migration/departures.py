@@ -164,7 +164,9 @@ class Departures:
             borrower=run.borrower,
             lease=replace(lent.lease, duration_s=lent.left_s(now)),
             # The copy already contains the files and the checkpoint. Steering messages must come from the borrower.
-            order=replace(order, files=None, token=b"", checkpoint=None, remarks=(), attached_s=0, after=after),
+            order=replace(
+                order, files=None, token=b"", checkpoint=None, state=None, remarks=(), attached_s=0, after=after
+            ),
             key=run.key,
             preset=run.pool.preset,
             dependencies=lent.agent.dependencies,

@@ -230,6 +230,7 @@ class Arrivals(Service):
             order.lease != request.lease.id
             or order.files
             or order.checkpoint
+            or order.state
             or (order.after and order.after.changes)
             or order.remarks
             or order.attached_s

@@ -11,7 +11,7 @@ from mesh.protocol.spending import Usage
 from mesh.protocol.work.borrower.attempt import LAST, Attempt
 from mesh.protocol.work.commands import TaskState
 from mesh.protocol.work.messages import Checkpoint, Remark, TaskResult
-from mesh.protocol.work.saved_progress import is_progress
+from mesh.protocol.work.saved_progress import is_progress, is_saved_state
 
 MAX_PROMPT = 32_000  # bytes of its input that an ended turn keeps
 
@@ -100,6 +100,12 @@ class Turn:
         checkpoint = self._task.checkpoint
         return checkpoint is not None and checkpoint.state is not None
 
+    @property
+    def saved_state(self) -> bytes | None:
+        """The root of a program's saved state: the one that this turn starts from, or else the one that it left."""
+        checkpoint = self._task.checkpoint
+        return checkpoint.state if checkpoint is not None and is_saved_state(checkpoint) else None
+
     def takes(self, lender: str, run: str, number: int) -> bool:
         """Return True if the task accepts this checkpoint.
 
@@ -135,12 +141,28 @@ class Turn:
         task.attempts[-1].checkpoint = LAST
         if not result.lost:  # the saved progress may be the cause of an error
             task.saved_progress = None
+        if task.ended:
+            self.keep_state(result)
+        if is_saved_state(result.checkpoint):  # a retry must not start from the state of a failed attempt
+            return
         if result.checkpoint is not None:
             self.keep_checkpoint(result.checkpoint, LAST, lender_has_history=result.conversation_s > 0)
         elif result.value is not None and not result.error:  # an old lender sends no checkpoint, so ours is stale
             task.checkpoint = None
-        if result.conversation_s and (result.checkpoint is not None or task.ended):
+        if result.conversation_s and result.checkpoint is not None:
             self.pin_to_lender(attempt.lender)
+
+    def keep_state(self, result: TaskResult) -> None:
+        """Record where the next turn finds the state that the task's final result left."""
+        if not result.conversation_s:
+            return
+        task, attempt = self._task, self._task.attempt_of(result.run)
+        assert attempt is not None, "the result must belong to one of the task's attempts"
+        self.pin_to_lender(attempt.lender)
+        if is_saved_state(result.checkpoint):
+            task.checkpoint = result.checkpoint
+        elif self.saved_state and not result.lost:  # only the lender has the newer state
+            task.checkpoint = None
 
     def progress_for(self, lender: str) -> Checkpoint | None:
         """Return the starting checkpoint for the next attempt, which runs at `lender`, or None if there is none.

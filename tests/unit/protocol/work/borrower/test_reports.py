@@ -176,7 +176,9 @@ def test_live_output_is_bounded() -> None:
 
 
 def conversation() -> tuple[SimFederation, SimulatedAgents, dict]:
-    sim, agents = sim_of({"beta": (pool(mode=Mode.LINES),), "gamma": (pool(mode=Mode.LINES, cost_milli=1),)})
+    """Run a first turn whose state is private, so that the borrower has no copy of it."""
+    private = {"mode": Mode.LINES, "move_to": ("beta", "gamma")}
+    sim, agents = sim_of({"beta": (pool(**private),), "gamma": (pool(**private, cost_milli=1),)})
     agents.ends = lambda run: {"state": bytes([len(agents.runs)]) * 32}
     first = submit(sim, wait_s=30)
     sim.world.run(SECOND)

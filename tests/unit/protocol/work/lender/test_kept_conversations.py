@@ -40,7 +40,8 @@ def state_of(task: Row) -> bytes:
 
 
 def after_one_turn(**terms: Any) -> tuple[SimFederation, SimulatedAgents, Row]:
-    sim, agents = lenders(beta=pool(), gamma=pool(**terms))
+    """Run a first turn whose state is private, so that the borrower has no copy of it."""
+    sim, agents = lenders(beta=pool(move_to=("beta", "gamma")), gamma=pool(**terms))
     agents.takes = 4 * SECOND
     agents.ends = lambda run: {"state": sha256(run.order.task.encode())}
     return sim, agents, ended(sim, start_at(sim, "beta"))
