@@ -36,6 +36,7 @@ from chaos.canaries.network import (
     OneStagingArea,
     ProbesBehindData,
 )
+from chaos.canaries.offers import OffersSentOnce
 from chaos.canaries.parties import AnySender, AnySteerer, NoPermit, OpenPermit
 from chaos.canaries.questions import RetryAsksAgain
 from chaos.canaries.relays import PlaceOutlivesMembership, RelayForgetsMembers
@@ -645,6 +646,13 @@ CANARIES: dict[str, Canary] = {
             name="founded-twice",
             what="a machine supports a second founder when the first is unreachable",
             rules=PledgeEndsWithTheLink,
+            swarms=5,
+            fleet=True,
+        ),
+        Canary(
+            name="offers-sent-once",
+            what="offers that arrive before the chain lists their sender are lost",
+            rules=OffersSentOnce,
             swarms=5,
             fleet=True,
         ),

@@ -58,6 +58,7 @@ from chaos.checkers.monotone import Monotone
 from chaos.checkers.monotonic_views import MonotonicViews
 from chaos.checkers.moves import Moved
 from chaos.checkers.no_false_blame import NoFalseBlame
+from chaos.checkers.offers import OffersKnown
 from chaos.checkers.once import Once
 from chaos.checkers.one_vote import OneVote
 from chaos.checkers.panel import OWN_INVARIANTS, Broken, Panel
@@ -117,6 +118,7 @@ ALL: tuple[type[Checker], ...] = (
     Progress,
     Succession,
     Convergence,
+    OffersKnown,
     Delivered,
 )
 

@@ -48,6 +48,7 @@ def founding(seed: int, swarms: int, faults_s: int = FAULTS_S) -> Scenario:
         govern=True,
         expect=expect,
         founders=founders,
+        agents=everyone,
         actions=tuple(sorted(actions, key=lambda action: action.at_ms)),
     )
 

@@ -48,6 +48,7 @@ def rollout(seed: int, swarms: int, faults_s: int = FAULTS_S) -> Scenario:
         expect=expect,
         founders=expect + 1,
         autopilot=True,
+        agents=tuple(hosts),
         rollout=tuple(rng.shuffled(list(RolloutOrder))),
         liar=liar,
         actions=tuple(sorted((one for one in actions if one.at_ms < length), key=lambda action: action.at_ms)),

@@ -18,7 +18,7 @@ from chaos.simulator.host import Host, Running
 from chaos.simulator.process import STATE, Environment, Process
 from chaos.simulator.trace import Kind
 from chaos.simulator.world import SECOND, World
-from chaos.workloads.workers import Workers
+from chaos.workloads.workers import POOL, Workers
 from consensus.certificates import YEAR_MS, make_member_cert, peek_cert
 from consensus.genesis import Params, make_genesis
 from consensus.governance.state import AUTOPILOT, NON_VOTERS
@@ -85,7 +85,7 @@ class FleetProcess(Process):
             self.world.later(SECOND, self._tell_wall)
 
     def _make_workers(self) -> Workers:
-        return Workers(self._site(), (), self._behaviour())
+        return Workers(self._site(), self._config().agents, self._behaviour())
 
     def _release(self, effect: Effect) -> None:
         if not isinstance(effect, Joined):
@@ -168,6 +168,7 @@ class FleetProcess(Process):
             profile=PROFILES[world.scenario.profile],
             secret=world.secret,
             expect=expect,
+            agents=(POOL,) if self.host.name in world.scenario.agents else (),
             voting=VotingPolicy(routine=True),
             autopilot=world.scenario.autopilot,
             replace_voter_after=REPLACE_AFTER,

@@ -24,6 +24,7 @@ from chaos.checkers.convergence import converged, forked
 from chaos.checkers.departures import undeleted
 from chaos.checkers.lending import unfinished
 from chaos.checkers.moves import moving
+from chaos.checkers.offers import OffersKnown, outdated_offers
 from chaos.checkers.one_federation import FleetPanel, OneFederation, unfinished_founding
 from chaos.checkers.progress import calm
 from chaos.checkers.requests import disagreements
@@ -115,9 +116,9 @@ def run(
 
 def _world_and_panel(scenario: Scenario, checkers: Sequence[type[Checker]]) -> tuple[type[World], Panel]:
     if scenario.rollout:
-        return RolloutWorld, FleetPanel([SafeRollout()])
+        return RolloutWorld, FleetPanel([SafeRollout(), OffersKnown()])
     if scenario.expect:
-        return FleetWorld, FleetPanel([OneFederation()])
+        return FleetWorld, FleetPanel([OneFederation(), OffersKnown()])
     return World, Panel([checker() for checker in checkers])
 
 
@@ -227,7 +228,7 @@ def _settle(world: World, panel: Panel, core: list[Host], progress: Callable[[in
     began, limit = world.now, world.now + world.scenario.settle_s * SECOND
     heal(world, core)
     world.core = core
-    while world.now < limit and not _is_settled(world, core):
+    while world.now < limit and (not _is_settled(world, core) or any(outdated_offers(world, core))):
         world.run(world.now + _LOOK)
         world.summary.leads(world.now // 1_000, leader(world))
         progress(world.now)

@@ -82,6 +82,8 @@ class Ping(Struct, frozen=True, array_like=True):
     height: Natural
     state_root: Bytes32
     quorate: bool | None = None  # whether the sender can reach a quorum; None from older versions
+    # The checksum of the declarations that the sender has received on this link; None from older versions.
+    declarations: Natural | None = None
 
 
 class Heartbeat(Struct, frozen=True, array_like=True):

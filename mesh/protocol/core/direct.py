@@ -18,6 +18,7 @@ from mesh.protocol.core.sendable import Unsendable, for_earlier_versions, sendab
 from mesh.protocol.core.service import Inbound
 from mesh.protocol.features import NEEDS, Feature
 from mesh.protocol.outbox import Outbox
+from mesh.protocol.peers.declarations import DECLARATIONS
 from mesh.protocol.peers.links import Link
 from mesh.protocol.trace import TraceKind
 from wire.ids import PeerId
@@ -26,9 +27,9 @@ from wire.types import Channel, MessageType
 
 Handle = Callable[[PeerId, Any, Instant, Outbox], None]
 
-# These are broadcast, so sending one does not imply shared work with the peer.
-_TO_ALL = (MessageType.AGENT_OFFERS, MessageType.MOVE_OFFERS)
-_WATCHED = seconds(15)  # any other message keeps its link probed this long, which exceeds the lease renewal interval
+# A message keeps its link probed this long, which exceeds the lease renewal interval. A declaration does not, because
+# it is sent to all members and implies no shared work.
+_WATCHED = seconds(15)
 _ENDS = (MessageType.TASK_RESULT, MessageType.TASK_ACK)
 # A message in `_ENDS` proves liveness for this long. Without this, pings would be half of a busy swarm's traffic.
 _PROVEN = seconds(5)
@@ -80,8 +81,10 @@ class Direct:
             self._pacing.send(link, kind, payload, now, out)
         else:
             out.send(peer, Channel.MESH, kind, payload)
-        if kind not in _TO_ALL:
+        if kind not in DECLARATIONS:
             self._context.links.watch(peer, now + _WATCHED, now)
+        elif link is not None and link.features:  # a repair would overtake the messages that `Pacing` delays
+            link.declarations.sent[kind] = payload
         return True
 
     def knows(self, peer: PeerId, feature: Feature) -> bool:

@@ -400,7 +400,7 @@ class Handshake(Service):
         context = self._context
         due, lost = context.links.due_pings(now)
         for link in due:
-            out.send(link.peer, Channel.PRIORITY, MessageType.PING, self._probe(link.ping_nonce, now))
+            out.send(link.peer, Channel.PRIORITY, MessageType.PING, self._probe(link, link.ping_nonce, now))
             if link.missed:
                 out.notify(PingMissed(link))
         for link in lost:
@@ -421,24 +421,29 @@ class Handshake(Service):
 
     def on_ping(self, link: Link, ping: Ping, now: Instant, out: Outbox) -> None:
         self._context.links.pinged(link, now)
-        out.send(link.peer, Channel.PRIORITY, MessageType.PONG, self._probe(ping.nonce, now))
-        self._compare(link, ping, out)
+        out.send(link.peer, Channel.PRIORITY, MessageType.PONG, self._probe(link, ping.nonce, now))
+        self._compare(link, ping, now, out)
         out.notify(Probed(link, ping.state_root, pong=False))
 
     def on_pong(self, link: Link, pong: Ping, now: Instant, out: Outbox) -> None:
         if not self._context.links.pong(link, pong, self._context.wall_ms(now), now):
             self._context.counters["late_pongs"] += 1  # a late response is not penalized
-        self._compare(link, pong, out)
+        self._compare(link, pong, now, out)
         out.notify(Probed(link, pong.state_root, pong=True))
 
-    def _compare(self, link: Link, probe: Ping, out: Outbox) -> None:
+    def _compare(self, link: Link, probe: Ping, now: Instant, out: Outbox) -> None:
         news = probe.height > max(link.height, self._context.chain.height)
         link.shows(probe.height, self._context.chain.height)
         link.quorate = probe.quorate
         if news:
             self.request_chain(link, out)
+        self._repair(link, probe, now, out)
 
-    def _probe(self, nonce: int, now: Instant) -> Ping:
+    def _repair(self, link: Link, probe: Ping, now: Instant, out: Outbox) -> None:
+        for kind, payload in link.declarations.repair(probe, now).items():
+            out.send(link.peer, Channel.MESH, kind, payload)
+
+    def _probe(self, link: Link, nonce: int, now: Instant) -> Ping:
         context = self._context
         return Ping(
             nonce=nonce,
@@ -446,6 +451,7 @@ class Handshake(Service):
             height=context.chain.height,
             state_root=context.replica.root(),
             quorate=quorate(context, now),
+            declarations=link.declarations.checksum(),
         )
 
     def _want_neighbours(self, now: Instant) -> None:

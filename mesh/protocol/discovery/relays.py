@@ -176,7 +176,8 @@ class Relays(Service):
 
     def _tell(self, link: Link, out: Outbox) -> None:
         if Feature.RELAYS in link.features and (shared := self._shared()):
-            out.send(link.peer, Channel.MESH, MessageType.RELAYS, relay_list(shared))
+            payload = link.declarations.sent[MessageType.RELAYS] = cbor.encode_struct(relay_list(shared))
+            out.send(link.peer, Channel.MESH, MessageType.RELAYS, payload)
 
     def _on_list(self, link: Link, announced: RelayList, now: Instant, out: Outbox) -> None:
         self._news[link.peer] = parse_relays(announced.addresses)

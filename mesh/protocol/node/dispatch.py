@@ -9,11 +9,14 @@ node at a time.
 from __future__ import annotations
 
 from mesh.protocol.core.context import Context
+from mesh.protocol.core.notices import Linked
 from mesh.protocol.node.registry import Services
 from mesh.protocol.outbox import Outbox
+from mesh.protocol.peers.declarations import DECLARATIONS
+from mesh.protocol.peers.links import Link
 from mesh.protocol.topics import state_topic
 from wire import cbor
-from wire.errors import DecodeError, Offence, ProtocolViolation
+from wire.errors import DecodeError, Offence, ProtocolViolation, RemoteError
 from wire.frame import unpack_message
 from wire.ids import PeerId
 from wire.memo import read_once
@@ -31,6 +34,7 @@ class Dispatch:
     def __init__(self, context: Context, services: Services) -> None:
         self._context = context
         self._services = services
+        services.notices[Linked].append(self._apply_declarations)
 
     def message(self, peer: PeerId, channel: Channel, message: bytes, now: Instant, out: Outbox) -> None:
         link = self._context.links.get(peer)
@@ -47,9 +51,24 @@ class Dispatch:
         if banned and channel is not Channel.PRIORITY and kind is not MessageType.TX_SUBMIT:
             self._context.counters["messages_of_banned"] += 1
             return
+        if kind in DECLARATIONS:
+            link.declarations.received[kind] = payload
         if link.swarm is None and not REGISTRY[kind].stranger:
             self._context.counters["messages_of_strangers"] += 1
             return  # not penalized: one side may learn of the membership before the other
+        if link.established or kind not in DECLARATIONS:
+            self._handle(link, kind, payload, now, out)
+
+    def _apply_declarations(self, linked: Linked, now: Instant, out: Outbox) -> None:
+        """Handle the declarations that arrived before the link was established."""
+        link = linked.link
+        for kind, payload in link.declarations.received.items() if link.established else ():
+            try:
+                self._handle(link, kind, payload, now, out)
+            except RemoteError as error:
+                out.blame(link.peer, error.offence, error.detail)
+
+    def _handle(self, link: Link, kind: MessageType, payload: bytes, now: Instant, out: Outbox) -> None:
         if inbound := self._services.messages.get(kind):
             body = payload if issubclass(inbound.body, bytes) else cbor.decode_as(payload, inbound.body)
             inbound.handle(link, body, now, out)

@@ -36,6 +36,7 @@ from itertools import takewhile
 
 from mesh.protocol.config import NodeConfig
 from mesh.protocol.messages import Hello, Ping
+from mesh.protocol.peers.declarations import Declarations
 from mesh.protocol.peers.rate_limit import RateLimit
 from mesh.protocol.peers.relaying import carrier_of
 from wire.ids import PeerId, SwarmId
@@ -76,6 +77,7 @@ class Link:
     queen: bool = False
     hello: Hello | None = None
     features: tuple[str, ...] = ()  # the features listed in its HELLO
+    declarations: Declarations = field(default_factory=Declarations)
     greeted: bool = False
     greeted_at: Instant = 0
     greeted_early: bool = False  # we sent HELLO before the peer did, so it may have missed ours

@@ -87,7 +87,7 @@ class Destinations(Service):
 
         After a failover, this is called again once both nodes know about the new queen.
         """
-        if self._own != MoveOffers(()):
+        if self._own != MoveOffers(()) or MessageType.MOVE_OFFERS in link.declarations.sent:
             self._tell(link.peer, now, out)
         if link.peer in self._heard:
             self._follow(link.peer, now, out)

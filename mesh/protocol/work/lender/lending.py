@@ -135,7 +135,10 @@ class Lending(Service):
             self.end(lent, "the borrower or the lender is no longer a member of the federation", now, out)
 
     def chain_grew(self, now: Instant, out: Outbox) -> None:
-        """End the leases that the queens have revoked, and those whose borrower is no longer a member."""
+        """End the leases that the queens have revoked, and those whose borrower is no longer a member.
+
+        The new blocks may also have changed what each member may borrow.
+        """
         for lent in list(self._roster.leases.values()):
             if lent.state is LentState.IDLE:
                 lent.borrower = self._context.successor_of(lent.borrower)
@@ -149,6 +152,7 @@ class Lending(Service):
                 revoked := self._roster.leases.get(bytes.fromhex(details.lease))
             ):
                 self.end(revoked, "the lease was revoked by a decision of the queens", now, out)
+        self._offers.publish(now, out)
 
     # reports
 

@@ -68,6 +68,9 @@ class OwnOffers:
     def linked(self, peer: PeerId, now: Instant, out: Outbox) -> None:
         """Send a member the current offers."""
         self._last_sent.pop(peer, None)
+        link = self._context.links.get(peer)
+        if link is not None and MessageType.AGENT_OFFERS in link.declarations.sent and not self.of(peer, now).offers:
+            self._direct.send(peer, MessageType.AGENT_OFFERS, AgentOffers(offers=()), now, out)  # withdraws them
         self._tell(peer, now, out)
 
     def unlinked(self, peer: PeerId) -> None:
