@@ -23,7 +23,8 @@ from consensus.membership import SILENT, MemberState
 from consensus.takeover import roots
 from consensus.validators import ValidatorSet
 from mesh.protocol.core.context import Context
-from wire.ids import SwarmId
+from mesh.protocol.peers.relaying import carrier_of
+from wire.ids import PeerId, SwarmId
 from wire.time import Instant
 
 FEW = 3  # the average number of nodes for which `is_randomly_selected` is True
@@ -174,15 +175,35 @@ def common_reach(context: Context, now: Instant) -> Reach:
 
 
 def failure_tolerance(context: Context, now: Instant) -> int:
-    """Return how many more voters can fail before the quorum is lost, or 0 if it is already lost.
+    """Return how many more members can fail before this node loses its quorum, or 0 if it is already lost.
 
-    This assumes the worst case, in which the voters with the highest weights fail first. A reachable voter counts as
-    failed if it is unable to vote, or if it reports that it cannot reach a quorum.
+    A member that fails also cuts off the voters whose connections it relays. This assumes the worst case, in which
+    the failures that cost the most weight come first. A reachable voter counts as failed if it is unable to vote, or
+    if it reports that it cannot reach a quorum.
     """
     voters, of_swarm = context.chain.validators(), context.links.of_swarm
     able = [one for one in reach(context, now).able if (link := of_swarm(one)) is None or link.quorate is not False]
-    able.sort(key=lambda swarm: voters.weight([swarm]))
-    return sum(voters.is_quorum(able[:left]) for left in range(1, len(able)))
+    lost_with: dict[PeerId, list[SwarmId]] = {}  # the voters that each node's failure would cut off
+    for swarm in able:
+        link = of_swarm(swarm) if swarm != context.me.swarm else None
+        node = context.me.peer if link is None else _relaying_member(context, swarm) or link.peer
+        lost_with.setdefault(node, []).append(swarm)
+    groups = sorted(lost_with.values(), key=voters.weight)
+    return sum(voters.is_quorum([one for group in groups[:left] for one in group]) for left in range(1, len(groups)))
+
+
+def relayed_voters(context: Context, now: Instant) -> str:
+    """Describe the voters that this node reaches only through another member. Return "" if there are none."""
+    relays = ((swarm, _relaying_member(context, swarm)) for swarm in reach(context, now).able)
+    paths = [f"{context.name_of(swarm)} only through {context.name_of_peer(peer)}" for swarm, peer in relays if peer]
+    return f"this node reaches {', and '.join(paths)}" if paths else ""
+
+
+def _relaying_member(context: Context, swarm: SwarmId) -> PeerId | None:
+    """Return the member's node that relays the link to `swarm`. A standalone relay is not a member."""
+    link = context.links.of_swarm(swarm)
+    relay = None if link is None else carrier_of(link.address)
+    return relay if relay is not None and context.swarm_of(relay) is not None else None
 
 
 def quorate(context: Context, now: Instant) -> bool:

@@ -11,7 +11,7 @@ from consensus.governance.state import AUTOPILOT
 from consensus.quorum import SMALL_FEDERATION, QuorumName, QuorumSetting
 from consensus.validators import ValidatorSet
 from mesh.protocol.core.context import Context
-from mesh.protocol.core.reachability import common_reach
+from mesh.protocol.core.reachability import common_reach, failure_tolerance, relayed_voters
 from mesh.protocol.core.service import Service
 from mesh.protocol.governance.expiry import WARNING_MS
 from wire.ids import SwarmId
@@ -47,6 +47,12 @@ def warnings(context: Context, now: Instant) -> Iterator[str]:
     takes = f"{_STOPS}: a decision requires {seen.needed} of {seen.total} voting weight"
     could_relax = membership.electorate == SMALL_FEDERATION and membership.setting is QuorumSetting.AUTO
     if _survives_a_loss(voters, seen.able):
+        if (relayed := relayed_voters(context, now)) and not failure_tolerance(context, now):
+            yield Coded(
+                Code.NO_MARGIN,
+                f"losing one more member could block all decisions: {relayed}. Allow direct connections between the"
+                " voters (see `zenmesh peers`)",
+            )
         soon_ms = context.chain_ms(now) + WARNING_MS
         ending = {m.swarm: m.name for m in membership.members() if m.swarm in seen.able and m.not_after_ms <= soon_ms}
         if not _survives_a_loss(voters, (swarm for swarm in seen.able if swarm not in ending)):

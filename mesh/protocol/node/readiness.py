@@ -5,7 +5,7 @@ requirements, so that losing a voter does not take the workers out of service.
 
 A node that has a vote, or was started with `--expect`, must also meet these conditions:
 
-- The fleet has its expected number of voters, and could tolerate losing one more.
+- The fleet has its expected number of voters, and could tolerate losing one more, even one that relays connections.
 - The node has synced the shared memory with every reachable voter.
 - No second machine is using the keys of this node or of any voter.
 
@@ -21,7 +21,7 @@ from consensus.governance.state import AUTOPILOT
 from consensus.membership import Member
 from consensus.quorum import SMALL_FEDERATION
 from mesh.protocol.core.context import Context
-from mesh.protocol.core.reachability import failure_tolerance, reach
+from mesh.protocol.core.reachability import failure_tolerance, reach, relayed_voters
 from mesh.protocol.core.service import Service
 from mesh.protocol.discovery.clones import Clones
 from mesh.protocol.lifecycle import Lifecycle
@@ -92,6 +92,7 @@ class Readiness(Service):
         # One or two voters never tolerate a failure, so waiting would not help.
         if seen.refusal or not (failure_tolerance(context, now) or (me.weight and electorate < SMALL_FEDERATION)):
             cause = f", and these voters are unavailable: {', '.join(away)}" if away else ""
+            cause += f", and {relayed}" if (relayed := relayed_voters(context, now)) else ""
             return f"no voter can be stopped: a decision requires {seen.needed} of {seen.total} voting weight{cause}"
         links = ((swarm, context.links.of_swarm(swarm)) for swarm in seen.able)
         behind = [
