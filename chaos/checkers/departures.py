@@ -1,8 +1,9 @@
 """Checks that a node retains no data for a swarm once the node's chain shows that the swarm left or was expelled.
 
 The node must end the swarm's leases immediately. Other data may remain only while the node is deleting it, and all
-deletions must finish by the end of the run. There is one exception: if the node's own swarm has left the federation,
-the node keeps the changes that are still waiting for review.
+deletions must finish by the end of the run. There are two exceptions. If the node's own swarm has left the
+federation, the node keeps the changes that are still waiting for review. It also keeps the results of an expired
+swarm's tasks.
 
 Hosts that are Byzantine, or have a lost or corrupted disk, are exempt.
 """
@@ -71,10 +72,15 @@ def kept_for_former_members(node: Node) -> Iterator[str]:
     held += [("a forwarding address", borrower) for borrower, _ in roster.forwarding]
     held += [("a borrowed lease", peer) for peer in gone if services.find(Borrowing).leases_of(peer)]
     deleting = {peer for deletion in _deletions(node) for peer in deletion.peers}
+    kept = {(RecordKind.RUN_RESULT, peer) for peer in _expired(node)}
     for store in _STORES:
         records = (record for record in services.find(store).records() if not _is_own_to_review(node, *record))
         rows = ((kind, PeerId(_BORROWER[kind](body))) for kind, body in records)
-        held += [(f"a {kind.name} record", peer) for kind, peer in rows if peer not in deleting]
+        held += [
+            (f"a {kind.name} record", peer)
+            for kind, peer in rows
+            if peer not in deleting and (kind, peer) not in kept
+        ]
     yield from (f"the node still has {what} for former member {gone[peer]}" for what, peer in held if peer in gone)
 
 
@@ -103,6 +109,11 @@ def _borrower_of(review: Review) -> str:
 def _deletions(node: Node) -> list[Deletion]:
     found = (cbor.decode_as(body, Deletion) for _, body in node.services.find(Deletions).records())
     return [deletion for deletion in found if deletion.asked is None]
+
+
+def _expired(node: Node) -> list[PeerId]:
+    membership = node.context.chain.state.membership
+    return [one.peer for one in membership.everyone.values() if membership.has_expired(one.swarm)]
 
 
 def _former(node: Node) -> dict[PeerId, str]:

@@ -33,14 +33,16 @@ class MemberGone(Struct, frozen=True):
 
 
 class Departed(Struct, frozen=True):
-    """A swarm, possibly this node's own, has left or was expelled.
+    """A swarm, possibly this node's own, has left, was expelled or has expired.
 
-    On receiving this notice, each service permanently deletes its state for that swarm.
+    On receiving this notice, each service permanently deletes its state for that swarm. An expired swarm may return,
+    so the results of its tasks are kept. The notice is sent again if that swarm can no longer return.
     """
 
     swarm: SwarmId
     name: str
     peers: tuple[PeerId, ...]  # its queens of all terms, and its backups
+    may_return: bool = False
 
 
 class QueenReplaced(Struct, frozen=True):

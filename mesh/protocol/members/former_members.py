@@ -30,6 +30,7 @@ class Handled(Struct, frozen=True, array_like=True):
 
     swarm: Bytes16
     gone: bool = True  # False: it is a member again
+    may_return: bool = False  # it had only expired
 
 
 class FormerMembers(Service):
@@ -39,11 +40,11 @@ class FormerMembers(Service):
 
     def __init__(self, context: Context) -> None:
         self._context = context
-        self._handled: set[bytes] = set()
+        self._handled: dict[bytes, Handled] = {}
         self._seen: Membership | None = None
 
     def notices(self) -> Mapping[type[Struct], OnNotice]:
-        return {Departed: lambda departed, now, out: self._save(Handled(departed.swarm), out)}
+        return {Departed: lambda one, now, out: self._save(Handled(one.swarm, may_return=one.may_return), out)}
 
     def restore(self, kind: RecordKind, body: bytes) -> bool:
         if kind is RecordKind.DEPARTED:
@@ -51,7 +52,7 @@ class FormerMembers(Service):
         return kind is RecordKind.DEPARTED
 
     def records(self) -> Iterable[tuple[RecordKind, bytes]]:
-        return [(RecordKind.DEPARTED, cbor.encode_struct(Handled(swarm))) for swarm in sorted(self._handled)]
+        return [(RecordKind.DEPARTED, cbor.encode_struct(one)) for _, one in sorted(self._handled.items())]
 
     def chain_grew(self, now: Instant, out: Outbox) -> None:
         membership, me = self._context.chain.state.membership, self._context.me
@@ -60,9 +61,11 @@ class FormerMembers(Service):
         self._seen = membership
         for swarm, member in sorted(membership.everyone.items()):
             gone = swarm != me.swarm and (self._context.is_out() or membership.member(swarm) is None)
-            if gone and swarm not in self._handled:
-                out.notify(Departed(swarm, member.name, self._context.nodes_of(member)))
-            elif swarm in self._handled and not gone:
+            may_return = membership.has_expired(swarm) and not self._context.is_out()
+            handled = self._handled.get(swarm)
+            if gone and (handled is None or (handled.may_return and not may_return)):
+                out.notify(Departed(swarm, member.name, self._context.nodes_of(member), may_return))
+            elif handled is not None and not gone:
                 self._save(Handled(swarm, gone=False), out)
 
     def _save(self, handled: Handled, out: Outbox) -> None:
@@ -70,4 +73,7 @@ class FormerMembers(Service):
         out.persist(RecordKind.DEPARTED, cbor.encode_struct(handled))
 
     def _note(self, handled: Handled) -> None:
-        (self._handled.add if handled.gone else self._handled.discard)(handled.swarm)
+        if handled.gone:
+            self._handled[handled.swarm] = handled
+        else:
+            self._handled.pop(handled.swarm, None)

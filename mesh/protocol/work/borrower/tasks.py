@@ -135,6 +135,7 @@ class Tasks(Service):
         self.on_end: Callable[[Task, Instant, Outbox], None] | None = None  # runs before a task's end is reported
         # QUEUED tasks whose last run may still be active at an unreachable lender.
         self._cut_off: dict[str, Task] = {}
+        self._has_expired = context.has_expired()
         self._unchecked: list[str] = []  # tasks that were submitted before this node had received all offers
         files.keep_found("tasks", store.roots)
 
@@ -179,7 +180,14 @@ class Tasks(Service):
                 self._enqueue(task, now, self._context.config.profile.contact_window)
 
     def chain_grew(self, now: Instant, out: Outbox) -> None:
-        """Apply the task priorities that the queens have decided."""
+        """Apply the task priorities that the queens have decided.
+
+        If this swarm has expired or was readmitted, give the lenders of abandoned runs time to reconnect.
+        """
+        if self._has_expired != self._context.has_expired():
+            self._has_expired = not self._has_expired
+            for abandoned in list(self._cut_off.values()):
+                self._enqueue(abandoned, now, self._context.config.profile.contact_window)
         for (kind, id_), named in self._context.chain.standing.priorities.items():
             task = self._store.active(id_) if kind == "task" else None
             if task is not None and task.priority != PRIORITIES.index(named):
@@ -299,6 +307,8 @@ class Tasks(Service):
         if task.budget.is_all_reserved:
             self._await_count(task, now)
             return
+        if self._has_expired and task.id in self._cut_off:  # its lender may have the result, but cannot send it yet
+            delay = max(delay, self._context.config.profile.contact_window)
         if delay > 0:
             self.queue.discard(task)
             self._context.timers.set(("queue", task.id), now + delay, again)

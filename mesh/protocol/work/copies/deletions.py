@@ -49,6 +49,7 @@ class Deletion(Struct, frozen=True, array_like=True):
     swarm: bytes
     peers: tuple[PeerId, ...]  # the swarm's nodes whose work is deleted
     asked: DeleteCopies | None = None  # None: all of their work
+    keeps_results: bool = False  # the swarm has only expired, and would run its finished tasks again without them
 
     def covers(self) -> Covers:
         if (asked := self.asked) is None:
@@ -104,7 +105,7 @@ class Deletions(Service):
         self._add(Deletion(swarm, tuple(peers)), now, out)
 
     def _on_departed(self, departed: Departed, now: Instant, out: Outbox) -> None:
-        self.delete_all(departed.swarm, departed.peers, now, out)
+        self._add(Deletion(departed.swarm, departed.peers, keeps_results=departed.may_return), now, out)
 
     def _on_request(self, peer: PeerId, asked: DeleteCopies, now: Instant, out: Outbox) -> None:
         if peer in self._context.successors():  # a replaced queen has nothing at a lender
@@ -154,7 +155,8 @@ class Deletions(Service):
             self._try_later(now, out)
             return
         roots += lender.reviews.close_all(covers, now, out) if asked is None else lender.reviews.delete(covers)
-        roots += lender.results.delete(covers) + self._quota.delete(covers)
+        roots += [] if deletion.keeps_results else lender.results.delete(covers)
+        roots += self._quota.delete(covers)
         roots += lender.drafts.delete(covers, out) + lender.conversations.delete(covers, out, forwards=asked is None)
         if not self._keeps_history(SwarmId(deletion.swarm)):
             lender.history.delete_texts(
