@@ -825,6 +825,8 @@ class Offer(_Abilities):
     """The number of agents in the pool; 0 while the lender's node is draining."""
     free: int
     """The number of agents that can be borrowed now."""
+    failing: NotRequired[int]
+    """The number of agents that have crashed or cannot start; 0 if the lender is too old to report it."""
     cost: Cost
     """The price of one agent, in resource units per hour."""
     tags: list[str]
@@ -1014,6 +1016,8 @@ class KnownPool(TypedDict):
     """The number of agents in the pool."""
     free: int | None
     """The number of agents that this swarm can borrow now; null if there is no current offer."""
+    failing: NotRequired[int]
+    """The number of agents that have crashed or cannot start; 0 if that is not known."""
     allowed: bool
     """Whether the federation's policy allows this swarm to borrow this type."""
     cost: Cost

@@ -12,6 +12,7 @@ from frontends.cli.asking import Result
 from frontends.cli.governance.decision_text import details_of_row
 from frontends.cli.node.health_text import LOST_VOTERS_HINT, POWERS, fleet_text, quorum_remedy, tolerance_text
 from frontends.cli.work.waiting import waiting_lines
+from frontends.text.offers import free_text
 from frontends.text.times import duration_text
 from wire.text import counted, shortened
 from zenmesh.codes import Code
@@ -236,7 +237,7 @@ def _terms(status: Result, activity: Activity) -> Iterator[str]:
 def _free(offer: Result) -> str:
     if offer.get("paused"):
         return f"paused ({offer['paused']})"
-    return f"{offer['free']} of {offer['total']} free" if offer["total"] else "not accepting new tasks"
+    return free_text(offer, " free") if offer["total"] else "not accepting new tasks"
 
 
 def _work(work: Result) -> str:

@@ -13,6 +13,7 @@ from frontends.cli.options import CredentialsOption, JsonOption, NodeOption, bet
 from frontends.cli.work.all_agents import show_all_agents, show_policy
 from frontends.cli.work.bookings import release_booking_by_prefix, show_bookings, show_negotiation
 from frontends.cli.work.task_options import priority_of
+from frontends.text.offers import free_text
 from frontends.text.times import duration_text
 from frontends.text.turns import commit_text
 from wire.errors import UsageError
@@ -244,7 +245,7 @@ def _free(offer: Result) -> str:
 
     An offer with no agents at all means that the lender is draining, and is described as such.
     """
-    return f"{offer['free']} of {offer['total']}" if offer["total"] else "none (draining)"
+    return free_text(offer) if offer["total"] else "none (draining)"
 
 
 def _show_leases(result: Result) -> None:

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 
 from frontends.cli.asking import Result
 from frontends.cli.console import say, table
+from frontends.text.offers import free_text
 from frontends.text.times import duration_text
 from zenmesh.common.policy import allowed_text
 from zenmesh.common.times import time_text
@@ -57,7 +58,7 @@ def _free(member: Result, pool: Result) -> str:
         return f"{pool['total']}, forbidden by policy"
     if not pool["total"]:
         return "none (draining)" if member["connected"] else "none (drained)"
-    return f"{pool['total']} when last seen" if pool["free"] is None else f"{pool['free']} of {pool['total']}"
+    return f"{pool['total']} when last seen" if pool["free"] is None else free_text(pool)
 
 
 def _held(member: Result) -> Iterator[list[str]]:

@@ -94,6 +94,12 @@ function moves(migrations) {
     ]);
 }
 
+function free(offer) {
+    if (offer.paused) return h("span", { title: offer.paused }, badge("paused"));
+    if (offer.failing && offer.failing === offer.total) return `${offer.failing} of ${offer.total} failing`;
+    return `${offer.free} of ${offer.total}${offer.failing ? `, ${offer.failing} failing` : ""}`;
+}
+
 function offers({ offers: rows, allowed_types: allowed }) {
     const policy = allowed ? ` The federation's policy lets you borrow ${allowed.join(", ") || "none"}.` : "";
     if (!rows.length) return empty(`No other swarm is offering you an agent.${policy}`);
@@ -105,12 +111,7 @@ function offers({ offers: rows, allowed_types: allowed }) {
             ["Type", (row) => [h("strong", {}, row.type), about(row)], "grow"],
             ["Swarm", (row) => row.swarm],
             ["Tags", (row) => row.tags.join(", ") || null, "wide"],
-            [
-                "Free",
-                (row) =>
-                    row.paused ? h("span", { title: row.paused }, badge("paused")) : `${row.free} of ${row.total}`,
-                "right",
-            ],
+            ["Free", free, "right"],
             ["Cost", (row) => row.cost, "wide right"],
         ],
     );

@@ -58,7 +58,7 @@ function describe(member, report, status, pools) {
     if (state === "active" && report?.status?.draining) state = "draining";
     const busy =
         offered === agents && state === "active"
-            ? agents - sum(offers, (offer) => offer.free)
+            ? agents - sum(offers, (offer) => offer.free + (offer.failing ?? 0))
             : report?.status?.agents_busy;
     return {
         name: member.swarm,

@@ -72,6 +72,7 @@ class Directory:
             "type": pool.type,
             "total": pool.total,
             "free": None if offer is None else offer.free,
+            "failing": 0 if offer is None else offer.failing,
             "allowed": member.peer == context.me.peer or allowed is None or pool.type in allowed,
             "cost": pool.cost_milli / 1000,
             "coding_agent": pool.coding_agent or None,

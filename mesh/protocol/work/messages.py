@@ -136,6 +136,7 @@ class Offer(Struct, frozen=True, array_like=True):
     images: Listing = ()  # the registries, repositories and digests that a project may take its image from
     project: ProjectName = ""  # the lender's project that they know or work on. `about` describes it
     commit: Commit = ""  # that project's commit
+    failing: Natural = 0  # how many of its agents have crashed or cannot start. The lender keeps restarting them
 
     EARLIER_FIELDS = 8
 

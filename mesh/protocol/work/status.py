@@ -45,6 +45,7 @@ class WorkStatus(Service):
                 "type": offer.type,
                 "total": offer.total,
                 "free": offer.free,
+                "failing": offer.failing,
                 "cost": offer.cost_milli / 1000,
                 "tags": list(offer.tags),
                 "paused": offer.paused or None,

@@ -32,7 +32,7 @@ const EXAMPLES = {
   },
   frame: () => {
     const { PING } = byName
-    const payload = PING.layout.encode({ nonce: 1n, wall_ms: 1800000000000n, height: 2n, state_root: ZEROS, quorate: null })
+    const payload = PING.layout.encode({ nonce: 1n, wall_ms: 1800000000000n, height: 2n, state_root: ZEROS, quorate: null, declarations: null })
     const encoded = message(PING.code, payload)
     return { payload: hex(payload), message: hex(encoded), frame: hex(frame(encoded)) }
   },

@@ -134,7 +134,8 @@ export class Links {
   }
 
   #ping (nonce) {
-    return { nonce, wall_ms: now(), height: this.chain.height, state_root: this.state.root, quorate: null }
+    const { height } = this.chain
+    return { nonce, wall_ms: now(), height, state_root: this.state.root, quorate: null, declarations: null }
   }
 
   #onPing (peer, ping) {

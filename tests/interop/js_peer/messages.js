@@ -12,8 +12,9 @@ const BlockRecord = record([
   ['block', bytes(1, 1024 * KIB)], ['certificate', bytes(1, 65536)], ['state', nullable(bytes(0, 2048 * KIB))]
 ], { defaults: [null] })
 const Ping = record([
-  ['nonce', uint], ['wall_ms', uint], ['height', uint], ['state_root', hash], ['quorate', nullable(bool)]
-], { defaults: [null] })
+  ['nonce', uint], ['wall_ms', uint], ['height', uint], ['state_root', hash], ['quorate', nullable(bool)],
+  ['declarations', nullable(uint)]
+], { defaults: [null, null] })
 const Capabilities = record([
   ['worker_types', list(text(1, 64), 64)], ['max_workers', uint],
   ['current_load_permille', permille], ['memory_available', uint]

@@ -410,6 +410,11 @@ class ReceivedOffers:
             )
         total = sum(offer.total for offer in candidates.values())
         why = [f"no agent of type {want.type} is free: all are busy or have not started ({total} in total)", *stated]
+        if failing := {peer: offer.failing for peer, offer in candidates.items() if offer.failing}:
+            why[0] = (
+                f"no agent of type {want.type} is free: {sum(failing.values())} of {total} have crashed or cannot"
+                f" start at {self._names(failing)}"
+            )
         if want.prefers in candidates:
             return (
                 f"the task is waiting for {self._names(candidates)}, so that each attempt runs on a different lender"

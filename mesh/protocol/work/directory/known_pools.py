@@ -66,8 +66,9 @@ class KnownPools(Service):
         offers = dict(self._offers.current(PeerId(member.peer)))
         for backup in member.backups:
             for type_, offer in self._offers.current(PeerId(backup.peer)).items():
-                known = offers.get(type_) or replace(offer, total=0, free=0)
-                offers[type_] = replace(known, total=known.total + offer.total, free=known.free + offer.free)
+                known = offers.get(type_) or replace(offer, total=0, free=0, failing=0)
+                total, free = known.total + offer.total, known.free + offer.free
+                offers[type_] = replace(known, total=total, free=free, failing=known.failing + offer.failing)
         return offers
 
     def notices(self) -> Mapping[type[Struct], OnNotice]:

@@ -279,9 +279,9 @@ class Lending(Service):
         agents = booked + self._roster.free(request.type, peer, request.conversation)[: max(0, room)]
         if not agents or self.draining:
             self._offers.waits(peer, request)
-            return later(
-                busy=True, reason=DRAINING_REASON if self.draining else f"all agents of type {pool.type} are busy"
-            )
+            state = "failing" if all(agent.failing for agent in self._roster.of_type(pool.type)) else "busy"
+            reason = DRAINING_REASON if self.draining else f"all agents of type {pool.type} are {state}"
+            return later(busy=True, reason=reason)
         return self._grant_all(agents[: min(request.count, MAX_GRANTED)], peer, request, longest_s, now, out)
 
     def _without_conversation(self, peer: PeerId, request: LeaseRequest) -> LeaseRefusal | None:

@@ -138,6 +138,7 @@ class OwnOffers:
             paused=pause.reason if pause else "",
             resumes_ms=pause.resumes_ms if pause else 0,
             commit=self._roster.commit_of(pool),
+            failing=sum(agent.failing for agent in agents),
         )
 
     def _description(self, pool: Pool) -> Offer:
@@ -233,14 +234,14 @@ def _whole_second(at: Instant) -> Instant:
 
 
 def _terms(offers: AgentOffers) -> list[Offer]:
-    return [replace(offer, free=0) for offer in offers.offers]
+    return [replace(offer, free=0, failing=0) for offer in offers.offers]
 
 
 def _is_near(offer: Offer, last_sent: Offer) -> bool:
     """Return True if `offer` is so similar to `last_sent` that the update can be delayed.
 
     The update is delayed if the number of free agents has changed by less than a factor of two. As an exception, a
-    change to or from having all agents free is never delayed.
+    change to or from having all agents free is never delayed, nor is a change in the number of failing agents.
     """
     fewer, more = sorted((offer.free, last_sent.free))
-    return fewer == more or more < min(2 * fewer, offer.total)
+    return offer.failing == last_sent.failing and (fewer == more or more < min(2 * fewer, offer.total))

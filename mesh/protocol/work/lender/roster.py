@@ -23,6 +23,7 @@ from wire.manifest import MAX_SIZE
 from wire.time import SECOND, Instant
 from wire.types import MIB
 from zenmesh import results
+from zenmesh.codes import Code
 
 Covers = Callable[[PeerId, str, str], bool]  # selects work by its borrower, task and conversation; "" is unknown
 
@@ -73,6 +74,11 @@ class Agent:
     @property
     def free(self) -> bool:
         return self.ready and self.lent is None and self.booked is None
+
+    @property
+    def failing(self) -> bool:
+        """Whether the agent has crashed or cannot start, as opposed to starting normally."""
+        return bool(self.problem) and self.problem_code not in (Code.AGENT_STARTING, Code.AGENT_RESTARTING)
 
     @property
     def run(self) -> Run | None:

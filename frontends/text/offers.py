@@ -1,0 +1,14 @@
+"""Describes how many of a lender's agents are available."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+
+def free_text(pool: Mapping[str, Any], suffix: str = "") -> str:
+    """Return a count such as "1 of 2", followed by `suffix`. Failing agents are counted separately."""
+    failing, total = pool.get("failing"), pool["total"]
+    if failing and failing == total:
+        return f"{failing} of {total} failing"
+    return f"{pool['free']} of {total}{suffix}" + (f", {failing} failing" if failing else "")
