@@ -85,6 +85,8 @@ class Ping(Struct, frozen=True, array_like=True):
     # The checksum of the declarations that the sender has received on this link; None from older versions.
     declarations: Natural | None = None
 
+    EARLIER_FIELDS = 5
+
 
 class Heartbeat(Struct, frozen=True, array_like=True):
     """The signed digest of a swarm's state (COSE payload, content type `heartbeat`)."""

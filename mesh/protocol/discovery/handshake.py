@@ -39,12 +39,13 @@ from mesh.protocol.core.notices import (
     Probed,
 )
 from mesh.protocol.core.reachability import quorate
+from mesh.protocol.core.sendable import for_earlier_versions
 from mesh.protocol.core.service import Inbound, OnNotice, Service
 from mesh.protocol.core.versions import outdated
 from mesh.protocol.discovery.state_sync import CHAIN_BYTES, StateSync
 from mesh.protocol.effects import Excuse, RecordKind, Trust
 from mesh.protocol.events import DialFailed, PeerDown, PeerUp
-from mesh.protocol.features import FEATURES, release_of
+from mesh.protocol.features import FEATURES, Feature, release_of
 from mesh.protocol.messages import (
     PROTOCOL_VERSION,
     BlockRecord,
@@ -443,9 +444,9 @@ class Handshake(Service):
         for kind, payload in link.declarations.repair(probe, now).items():
             out.send(link.peer, Channel.MESH, kind, payload)
 
-    def _probe(self, link: Link, nonce: int, now: Instant) -> Ping:
+    def _probe(self, link: Link, nonce: int, now: Instant) -> Ping | bytes:
         context = self._context
-        return Ping(
+        probe = Ping(
             nonce=nonce,
             wall_ms=context.wall_ms(now),
             height=context.chain.height,
@@ -453,6 +454,7 @@ class Handshake(Service):
             quorate=quorate(context, now),
             declarations=link.declarations.checksum(),
         )
+        return probe if Feature.CHECKPOINTS in link.features else for_earlier_versions(probe)
 
     def _want_neighbours(self, now: Instant) -> None:
         context, wanted = self._context, self._wanted()
