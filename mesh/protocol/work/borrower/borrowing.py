@@ -45,7 +45,8 @@ from wire.types import MessageType
 
 RENEW_EVERY = seconds(10)
 LEASE_LOST = LEASE_TTL * 99 // 100 - 2 * SECOND  # measured from the sending of the last answered renewal
-REUSE = seconds(60)  # older leases are not reused, because too little of their duration remains
+REUSE = seconds(60)  # older leases are not reused, because their age is deducted from the next task's time limit
+REUSE_SHARE = 50  # nor are leases that are older than their duration divided by this
 LINGER = seconds(0.025)  # keep a lease this long after its task, if tasks arrive this close together
 SLEPT = RENEW_EVERY + seconds(3)  # a gap this long between renewals means that this node was suspended
 
@@ -281,7 +282,8 @@ class Borrowing(Service):
         borrowed.drop(run or borrowed.run)
         if not borrowed.run:
             borrowed.step(BorrowedState.IDLE, out)
-        borrowed.spent |= not reuse or borrowed.adopted or now - borrowed.granted > REUSE
+        is_old = now - borrowed.granted > min(REUSE, borrowed.lease.duration_s * SECOND // REUSE_SHARE)
+        borrowed.spent |= not reuse or borrowed.adopted or is_old
         return borrowed.held is not None or not borrowed.spent
 
     def linger(self, borrowed: BorrowedLease, now: Instant, out: Outbox) -> None:

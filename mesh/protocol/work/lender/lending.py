@@ -13,7 +13,12 @@ A borrower renews its lease every 10 s. Each side times the lease on its own clo
 sent the last answered renewal, and stops 2 s early. The owner counts from its answer, and waits 2 s longer.
 
 A lease with a run survives while the borrower is suspended: renewals are required only while the borrower's node
-answers probes. The run's time limit still applies. See `runs` for the runs, and `roster` for the lease state table.
+answers probes. The run's time limit still applies.
+
+A run's time limit expires no later than its lease. The lease is kept until the runtime has stopped the run, so that
+the borrower receives the timeout as a failure instead of retrying the task as lost.
+
+See `runs` for the runs, and `roster` for the lease state table.
 """
 
 from __future__ import annotations
@@ -32,6 +37,7 @@ from mesh.protocol.agent_io import (
     PoolsChanged,
     ProjectSeen,
     ReportAgents,
+    StopRun,
     abilities_of,
     efforts_of,
     models_of,
@@ -356,11 +362,14 @@ class Lending(Service):
 
     def _watch(self, lent: LentLease, now: Instant) -> None:
         """Set the timer that ends a lease when a renewal is missed or its duration is over."""
-        at = min(now + LEASE_TTL, lent.ends) + OWNER_GRACE
+        at = max(now, min(now + LEASE_TTL, lent.ends)) + OWNER_GRACE
         self._context.timers.set(("lease", lent.lease.id), at, partial(self._overdue, lent))
 
     def _overdue(self, lent: LentLease, now: Instant, out: Outbox) -> None:
-        if now >= lent.ends:
+        if lent.run is not None and lent.ends <= now < lent.stops_by:
+            out.add(Instruct(order=StopRun(run=lent.run.name)))
+            self._context.timers.set(("lease", lent.lease.id), now + SECOND, partial(self._overdue, lent))
+        elif now >= lent.ends:
             self.end(lent, "the lease has expired", now, out)
         elif lent.run is not None and lent.run.order.permit and self.is_asleep(lent.borrower):
             self._watch(lent, now)
@@ -377,7 +386,7 @@ class Lending(Service):
 
     def _on_renew(self, peer: PeerId, renewal: LeaseRenew, now: Instant, out: Outbox) -> None:
         lent = self._roster.leases[renewal.lease]
-        lives = now < lent.ends if lent.run is not None else now < lent.promised and self._entitlement.may_keep(lent)
+        lives = now < lent.stops_by if lent.run else now < lent.promised and self._entitlement.may_keep(lent)
         if lives:
             self._watch(lent, now)
         self._answer_renewal(peer, renewal, lives, now, out)

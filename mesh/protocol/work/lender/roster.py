@@ -25,6 +25,8 @@ from wire.types import MIB
 from zenmesh import results
 from zenmesh.codes import Code
 
+STOP_GRACE = 60 * SECOND  # for the runtime to kill a run that has timed out, and to pack its files
+
 Covers = Callable[[PeerId, str, str], bool]  # selects work by its borrower, task and conversation; "" is unknown
 
 
@@ -119,9 +121,14 @@ class LentLease:
         """The time until which the lease is guaranteed. This is the end time that was reported to the borrower."""
         return self.ends if self.yields is None else self.yields
 
+    @property
+    def stops_by(self) -> Instant:
+        """The time at which the lease is closed, even if the runtime has not reported the end of its run."""
+        return self.ends + STOP_GRACE if self.run is not None and self.run.started else self.ends
+
     def left_s(self, now: Instant) -> int:
-        """Return the seconds until the lease ends, but at least one."""
-        return max(1, (self.ends - now) // SECOND)
+        """Return the seconds until the lease ends, rounded up, and at least one."""
+        return max(1, -((now - self.ends) // SECOND))
 
 
 @dataclass(slots=True, eq=False)
