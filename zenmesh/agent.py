@@ -10,9 +10,9 @@ def count(task: Task) -> int:
 count.run()
 ```
 
-The return value is the task's result, and an exception fails the task. If the task is cancelled or the agent has to
-move to another node, `progress`, `save`, `check`, `sleep` and `once` raise `Interrupted`. After a move, the function
-is called again and can resume from `task.saved`.
+The return value is the task's result, and an exception or `sys.exit` fails the task. If the task is cancelled or the
+agent has to move to another node, `progress`, `save`, `check`, `sleep` and `once` raise `Interrupted`. After a move,
+the function is called again and can resume from `task.saved`.
 
 The function can be `async`. All tasks of a process then share one event loop, asyncio or trio, and a cancellation or
 a move cancels the current `await`.
@@ -27,11 +27,12 @@ import errno
 import inspect
 import json
 import os
+import signal
 import sys
 import threading
 import traceback
 from collections import deque
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager, suppress
 from functools import partial
 from pathlib import Path
@@ -41,6 +42,8 @@ __all__ = ["Agent", "Failed", "Interrupted", "Task", "UnknownOutcome", "agent"]
 
 _SAVED = "zenmesh-saved.json"  # in the task's state directory
 _MAX_KEY = 256  # characters in the key of a once-only action
+_MAX_KEY_BYTES = 900  # in UTF-8; the request to the borrower must fit in 1 KiB
+_MAX_MESSAGE = 64 * 1024  # characters of an error message; the node kills an agent that sends an oversized line
 _MAX_TIMEOUT_S = 24 * 3600
 _POLL_S = 1.0  # the interval between requests while an earlier attempt may still be running an action
 _NEEDS_AWAIT = "task.once cannot await its action or happened callback: use `await task.once_async(...)`"
@@ -48,6 +51,13 @@ _CLOSED_STATE = Path("/home/agent")  # the task's state directory in a closed sa
 _NO_NETWORK = (
     ". The agent runs in a closed sandbox, which can reach only its pool's allow_hosts, through $HTTPS_PROXY."
     " To allow more, the lender can run `zenmesh lend` with --add-host HOST:PORT, or with --open"
+)
+_RELATIVE_PATH = (
+    ". The agent has its own working directory, so relative paths do not refer to your project. Use an absolute path,"
+    " or send the file with the task and open it in task.dir"
+)
+_HIDDEN_PATH = (
+    ". The closed sandbox hides the lender's files. To expose one, pass its path to `lend` as read= or --read"
 )
 _WATCHDOG_S = 1.0  # the process exits this long after an action's timeout, if the node has not killed it by then
 
@@ -97,6 +107,8 @@ class Task:
         self._changes = node.changes  # guards the fields below
         self._interrupted = False
         self._ended = False
+        self._pid = os.getpid()
+        self._failure: BaseException | None = None  # replaces the async function's outcome
         self._is_unwinding = False  # `Interrupted` was raised, or the function's `await` was cancelled
         self._on_interrupt: Callable[[], object] | None = None  # cancels an async function; any thread may call it
         self._calls: set[str] = set()  # the keys of the `once` calls in progress
@@ -210,7 +222,9 @@ class Task:
         Raises:
             UnknownOutcome: An earlier attempt started the action, and either there is no `happened`, or that
                 attempt could not be confirmed to have stopped.
-            TypeError: `action` or `happened` returned an awaitable. Use `once_async` for those.
+            TypeError: `key` is not a string, or `action` or `happened` returned an awaitable. Use `once_async` for
+                awaitables.
+            ValueError: `key` or `timeout` is invalid.
         """
         if inspect.iscoroutinefunction(action) or inspect.iscoroutinefunction(happened):
             raise TypeError(_NEEDS_AWAIT)
@@ -252,8 +266,7 @@ class Task:
 
         This coroutine suspends only inside the `wait` and `resolve` callbacks.
         """
-        if not 0 < len(key) <= _MAX_KEY:
-            raise ValueError(f"the key of a once-only action must have 1 to {_MAX_KEY} characters")
+        _validate_key(key)
         if limit is not None and not 0 < limit <= _MAX_TIMEOUT_S:
             raise ValueError(f"timeout must be greater than 0 and at most {_MAX_TIMEOUT_S} seconds")
         await wait(lambda: self._claim(key))
@@ -343,6 +356,12 @@ class Task:
             self._interrupted = True
             self._cancel_soon()
 
+    def _abort(self, error: BaseException) -> None:
+        """Cancel the agent's async function and fail the task with `error`, unless it is already being stopped."""
+        if not self._interrupted:
+            self._failure = _exit_as_failure(error)
+            self._interrupt()
+
     def _cancel_soon(self) -> None:
         if self._interrupted and self._on_interrupt is not None:
             self._on_interrupt()
@@ -365,6 +384,20 @@ class Task:
         """
         with self._changes:
             self._ended = True
+
+
+def _validate_key(key: object) -> None:
+    """Reject a key that would not reach the borrower unchanged, because the response would never match it."""
+    if not isinstance(key, str):
+        raise TypeError(f"the key of a once-only action must be a string, not {type(key).__name__}")
+    try:
+        size = len(key.encode())
+    except UnicodeEncodeError:
+        raise ValueError(f"the key of a once-only action must be valid Unicode, got {key!r}") from None
+    if not 0 < len(key) <= _MAX_KEY or size > _MAX_KEY_BYTES:
+        raise ValueError(
+            f"the key of a once-only action must have 1 to {_MAX_KEY} characters, and at most {_MAX_KEY_BYTES} bytes"
+        )
 
 
 async def _resolve(value: object) -> object:
@@ -572,6 +605,7 @@ class Agent:
         self._ready = ready
         self._loop = loop
         self._executor: Any = None  # asyncio's default thread pool, if `run` owns the loop
+        self._task: Task | None = None  # the latest task in the event loop
 
     def run(self) -> None:
         """Perform tasks one at a time, until the node stops or the agent moves.
@@ -580,6 +614,9 @@ class Agent:
         """
         if self._loop == "trio":
             import trio  # before the agent reports that it is ready
+        if signal.getsignal(signal.SIGINT) is signal.default_int_handler:
+            with suppress(ValueError):  # this is not the main thread
+                signal.signal(signal.SIGINT, _on_sigint)
         node = self._connect()
         while True:
             node.changes.wait(lambda: node.tasks)
@@ -605,9 +642,9 @@ class Agent:
             await self._serve(node, (task, value))
 
         if asyncio.isfuture(value):  # it already belongs to a loop
-            value.get_loop().run_until_complete(serve())
+            _run_until_complete(value.get_loop(), serve(), lambda: self._task)
         else:
-            asyncio.run(serve())
+            _run_asyncio(serve(), lambda: self._task)
 
     async def run_async(self) -> None:
         """Like `run`, but in the caller's asyncio or trio event loop.
@@ -641,6 +678,7 @@ class Agent:
             await self._perform(node, task, self.work)
 
     async def _perform(self, node: _Node, task: Task, work: Callable[[Task], object]) -> None:
+        self._task = task
         get_result = await _run_cancellable(task, work)
         task._end()
         await node.changes.wait_async(lambda: not task._granted)
@@ -669,6 +707,31 @@ def _finish(task: Task) -> None:
     task._changes.wait(lambda: not task._granted)
 
 
+def _run_asyncio(main: Coroutine[Any, Any, Any], get_task: Callable[[], Task | None]) -> Any:
+    """Like `asyncio.run`, but using `_run_until_complete`."""
+    import asyncio
+
+    if not hasattr(asyncio, "Runner"):  # an agent's interpreter may be older than Python 3.11
+        return asyncio.run(main)
+    with asyncio.Runner() as runner:
+        return _run_until_complete(runner.get_loop(), main, get_task)
+
+
+def _run_until_complete(loop: Any, main: Coroutine[Any, Any, Any], get_task: Callable[[], Task | None]) -> Any:
+    """Run `main` in an asyncio loop. If another coroutine calls `sys.exit`, fail the current task and continue.
+
+    asyncio raises `SystemExit` and `KeyboardInterrupt` from the loop itself, bypassing the agent's function.
+    """
+    future = loop.create_task(main)
+    while True:
+        try:
+            return loop.run_until_complete(future)
+        except (SystemExit, KeyboardInterrupt) as error:
+            if future.done() or (task := get_task()) is None or task._ended or _ends_process(error, task):
+                raise
+            task._abort(error)
+
+
 async def _run_cancellable(task: Task, work: Callable[[Task], object]) -> Callable[[], object]:
     """Run `work` until it finishes or the task is interrupted.
 
@@ -684,9 +747,9 @@ async def _run_cancellable(task: Task, work: Callable[[Task], object]) -> Callab
         try:
             value = await _resolve(work(task))
             outcome = lambda: value  # noqa: E731
-        except (cancelled, SystemExit, KeyboardInterrupt):
-            raise
         except BaseException as error:
+            if isinstance(error, cancelled) or _ends_process(error, task):
+                raise
             if not any(isinstance(one, cancelled) for one in _leaves(error)):
                 outcome = partial(_raise, error)
             elif not task._interrupted:
@@ -704,6 +767,8 @@ async def _run_cancellable(task: Task, work: Callable[[Task], object]) -> Callab
     finally:
         if child.cancel():  # the caller of `run_async` was cancelled
             await asyncio.wait([child])
+    if task._failure is not None:
+        return partial(_raise, task._failure)
     if child.cancelled() and not task._interrupted:
         return partial(_raise, Failed("the agent's function was cancelled by its own code"))
     return outcome
@@ -733,27 +798,91 @@ def _is_network_unreachable(error: BaseException) -> bool:
     return False
 
 
+def _advice(error: BaseException, task: Task) -> str:
+    """Return a hint to append to the message of an error that the agent's environment may have caused, or ""."""
+    is_closed = task.state == _CLOSED_STATE
+    if is_closed and _is_network_unreachable(error):
+        return _NO_NETWORK
+    if not isinstance(error, FileNotFoundError) or not isinstance(error.filename, (str, bytes, os.PathLike)):
+        return ""
+    if any(frame.f_globals.get("__name__") == "subprocess" for frame, _ in traceback.walk_tb(error.__traceback__)):
+        return ""  # the name of a program
+    path = Path(os.fsdecode(error.filename))
+    if {task.dir, task.out, task.state} & {*path.parents}:
+        return ""
+    return ("" if path.is_absolute() else _RELATIVE_PATH) + (_HIDDEN_PATH if is_closed else "")
+
+
+def _on_sigint(number: int, frame: object) -> None:
+    """Act like Python's default handler. This one appears in tracebacks, so `_ends_process` can recognize it."""
+    raise KeyboardInterrupt
+
+
+def _ends_process(error: BaseException, task: Task) -> bool:
+    """Return True if `error` must end the process instead of failing the task.
+
+    This applies in a child that the function has forked, and to an exit that a signal caused. For example, a machine
+    that is shutting down sends SIGTERM, and the task must then resume elsewhere.
+    """
+    if os.getpid() != task._pid:
+        return True
+    handlers = [signal.getsignal(number) for number in (signal.SIGINT, signal.SIGTERM)]
+    codes = [getattr(getattr(handler, "func", handler), "__code__", None) for handler in handlers]
+    for leaf in _leaves(error):
+        if isinstance(leaf, KeyboardInterrupt) and _on_sigint not in handlers:
+            return True
+        frames = traceback.walk_tb(leaf.__traceback__)
+        if isinstance(leaf, (SystemExit, KeyboardInterrupt)) and any(frame.f_code in codes for frame, _ in frames):
+            return True
+    return False
+
+
+def _exit_as_failure(error: BaseException) -> BaseException:
+    """Convert `SystemExit` to `Failed`, and return any other exception unchanged.
+
+    Even status 0 is a failure, because the rest of the function was skipped and there is no result.
+    """
+    if not isinstance(error, SystemExit):
+        return error
+    argument = "" if error.code is None else repr(error.code)
+    failure = Failed(f"the agent's function called sys.exit({argument}) instead of returning a result")
+    failure.__cause__ = error
+    return failure
+
+
 @contextmanager
 def _reporting_errors(node: _Node, task: Task) -> Iterator[None]:
     """Catch exceptions from the block, and report them to the node as the task's error.
 
+    An exception that escaped would end the process, and the task would be retried as if the agent had crashed.
     Exception groups, as raised by task groups and nurseries, are unwrapped first.
     """
     try:
         yield
     except BaseException as error:
-        first = (leaves := _leaves(error))[0]
-        if not all(isinstance(one, (Exception, Interrupted)) for one in leaves):
+        if _ends_process(error, task):
             raise
-        if any(isinstance(one, Interrupted) for one in leaves):
+        first = (leaves := _leaves(error))[0]
+        if task._interrupted and any(isinstance(one, (Interrupted, SystemExit)) for one in leaves):
             if not node.draining:
                 node.send("error", task=task.id, message="cancelled")
-        elif isinstance(first, Failed):
-            node.send("error", task=task.id, message=str(first), retry_after_s=first.retry_after_s)
-        else:
-            traceback.print_exc()
-            hint = _NO_NETWORK if task.state == _CLOSED_STATE and _is_network_unreachable(first) else ""
-            node.send("error", task=task.id, message=f"{type(first).__name__}: {first}{hint}")
+            return
+        if not isinstance(first, Failed):
+            with suppress(Exception):  # the function may have closed or replaced sys.stderr
+                traceback.print_exc()
+        try:
+            _send_error(node, task, _exit_as_failure(first))
+        except Exception as problem:  # for example, from a faulty `__str__`
+            message = f"{type(first).__name__} (reporting it raised {type(problem).__name__}: {problem})"
+            node.send("error", task=task.id, message=message)
+
+
+def _send_error(node: _Node, task: Task, error: BaseException) -> None:
+    text = str(error)[:_MAX_MESSAGE]
+    if isinstance(error, Failed):
+        node.send("error", task=task.id, message=text, retry_after_s=error.retry_after_s)
+    else:
+        node.send("error", task=task.id, message=f"{type(error).__name__}: {text}{_advice(error, task)}")
 
 
 def agent(

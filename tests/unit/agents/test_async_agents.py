@@ -80,8 +80,7 @@ async def test_once_async_awaits_its_callbacks_and_delays_a_cancellation(tmp_pat
 async def work(task):
     async def happened(): return False
     async def pay():
-        try: task.progress(0.5)
-        except Interrupted: pass  # the cancellation can arrive before `progress` returns
+        task._node.send("progress", task=task.id, value=0.5)  # `progress` would raise if the cancellation came first
         while not task._interrupted: await aio.sleep(0.001)
         for _ in range(10): await aio.sleep(0)
         task.say("paid")
