@@ -303,7 +303,7 @@ NAMES = {
         "FILES": "frontends.chat.user.FILES",
         "MAX_PATCH": "frontends.chat.user.MAX_PATCH",
     },
-    "mesh.protocol.work.borrower.reports": {"MAX_NESTING": "mesh.protocol.core.nesting.MAX_NESTING"},
+    "mesh.protocol.work.borrower.reports": {"MAX_NESTING": "zenmesh.common.nesting.MAX_NESTING"},
     "frontends.cli.failures": {
         "Complaint": "FailureReport",
         "complaint_of": "frontends.text.complaints.failure_report",
@@ -538,6 +538,7 @@ NAMES = {
     "mesh.protocol.peers.relaying": {"through": "relayed_address", "Pipes": "RelayedLinks"},
     "mesh.protocol.replication.writer": {"MEND_PAUSE": "CORRECTION_PAUSE"},
     "mesh.api.routes": {
+        "MAX_VALUE_DEPTH": "zenmesh.common.nesting.MAX_VALUE_DEPTH",
         "MAX_LONG_TEXT": "frontends._earlier.MAX_LONG_TEXT",
         **{name: f"mesh.protocol.commands.{name}" for name in ("GRACE_S", "MAX_EXPIRY_S", "MAX_DEADLINE_S")},
     },

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import re
 import typing
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import MISSING, dataclass, fields, is_dataclass
 from enum import StrEnum
 
@@ -21,6 +21,7 @@ from mesh.protocol.commands import SERVICE_OPERATIONS, Failure, FailureKind, Ope
 from mesh.protocol.node.services import make_services  # noqa: F401  the modules of all services name their operations
 from wire.errors import UsageError
 from zenmesh.codes import Code, Coded, code_in
+from zenmesh.common.nesting import check_value_depth
 
 PREFIX = "/v1/"
 
@@ -38,7 +39,6 @@ STATUS_CODES: Mapping[FailureKind, int] = {
 }
 
 MAX_TEXT = 4096  # default limit for text fields, in characters; a ticket needs about 700
-MAX_VALUE_DEPTH = 64  # nested arrays and objects of a memory value
 
 _BY_GET = ("status", "peers", "members", "proposals", "takeover/request", "task/list", "agents", "leases")
 
@@ -172,13 +172,8 @@ def _explain(field: _Field, raw: bytes, error: Exception) -> str:
 
 
 def _check_depth(raw: bytes) -> None:
-    level = [msgspec.json.decode(raw)]
-    for _ in range(MAX_VALUE_DEPTH):
-        level = [inner for outer in level if type(outer) in (dict, list) for inner in _children(outer)]
-        if not level:
-            return
-    raise BadRequest(f"the value is nested deeper than {MAX_VALUE_DEPTH} levels")
-
-
-def _children(value: dict[str, object] | list[object]) -> Iterable[object]:
-    return value.values() if isinstance(value, dict) else value
+    value = msgspec.json.decode(raw)
+    try:
+        check_value_depth(value)
+    except ValueError as error:
+        raise BadRequest(str(error)) from None

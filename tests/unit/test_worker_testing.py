@@ -10,6 +10,8 @@ import sys
 import threading
 from collections.abc import Callable
 from contextlib import suppress
+from importlib.util import find_spec
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -200,6 +202,15 @@ def test_an_unknown_outcome_can_be_allowed() -> None:
     assert [run.crash.point for run in runs if run.error] == ["before_action", "after_action"]
 
 
+def test_allow_does_not_excuse_a_failure_without_a_crash() -> None:
+    def worker(task: Task) -> None:
+        task.once("pay", list)
+        raise Failed("always")
+
+    with pytest.raises(Failed, match="always"):
+        run_with_crashes(worker, allow=Failed)
+
+
 def test_saving_before_the_work_is_found() -> None:
     def worker(task: Task) -> None:
         if not task.saved:
@@ -308,6 +319,44 @@ def test_a_worker_does_not_change_the_working_directory_of_the_test() -> None:
     before = os.getcwd()
     run_worker(lambda task: os.chdir(task.dir))
     assert os.getcwd() == before
+
+
+async def test_overlapping_workers_restore_the_tests_directory_and_arguments() -> None:
+    before, second_started, first_ended = (os.getcwd(), sys.argv), trio.Event(), trio.Event()
+
+    async def second(task: Task) -> None:
+        second_started.set()
+        await first_ended.wait()
+        assert os.listdir() == sys.argv[1:] == []
+
+    async with trio.open_nursery() as nursery:
+
+        async def first(task: Task) -> None:
+            nursery.start_soon(run_worker_async, second)
+            await second_started.wait()
+
+        await run_worker_async(first)
+        first_ended.set()
+    assert (os.getcwd(), sys.argv) == before
+
+
+def test_a_relative_import_directory_still_works(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    (tmp_path / "beside_the_test.py").touch()
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.syspath_prepend("")
+    before = sys.path[:]
+    assert run_worker(lambda task: find_spec("beside_the_test") is not None).result is True
+    assert sys.path == before
+
+
+def test_sys_exit_is_a_failure_but_ctrl_c_stops_the_test() -> None:
+    assert "sys.exit(0)" in str(run_worker(lambda task: sys.exit(0), allow=Failed).error)
+
+    async def interrupted(task: Task) -> None:
+        raise KeyboardInterrupt
+
+    with pytest.raises(KeyboardInterrupt):
+        run_worker(interrupted, allow=Exception)
 
 
 @pytest.mark.long

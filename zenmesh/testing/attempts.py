@@ -9,7 +9,8 @@ import os
 import stat
 import tempfile
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import AbstractContextManager, chdir, nullcontext, suppress
+from contextlib import AbstractContextManager, nullcontext, suppress
+from contextvars import ContextVar
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Literal, NamedTuple, NoReturn, cast
@@ -19,21 +20,29 @@ from zenmesh.agent import (
     Agent,
     Failed,
     Task,
+    _advice,
     _Changes,
     _encode,
+    _ends_process,
+    _exit_as_failure,
     _leaves,
     _Node,
+    _run_asyncio,
     _run_cancellable,
     _running_trio,
 )
 from zenmesh.client.session import encode
+from zenmesh.common.nesting import check_nesting, check_value_depth
 from zenmesh.common.waiting import pause, resolve, run_in_loop
 from zenmesh.errors import UsageError
+from zenmesh.testing.process_state import as_on_a_node
 
 Point = Literal["before_save", "after_save", "before_action", "after_action", "after_once", "before_result"]
 Allowed = type[Exception] | tuple[type[Exception], ...]
 
 MAX_JSON = 16 << 20  # the most bytes that a node accepts as the input or the result of a worker
+
+on_attempt: ContextVar[Callable[[Task], object]] = ContextVar("on_attempt")  # lets an async caller interrupt the task
 
 _MEMORY = "/dev/shm"
 _DESCRIPTIONS = {
@@ -154,24 +163,24 @@ class Execution:
     def _attempt(self, checkpoint: _Tree) -> _Tree | None:
         """Run one attempt in new directories. If it crashes, return the checkpoint from the moment of the crash."""
         __tracebackhide__ = True
-        pause()  # raises if an asynchronous caller was cancelled
-        # `chdir` restores the test's working directory, in case the worker changes to one that is then deleted.
-        with tempfile.TemporaryDirectory(prefix="zenmesh-worker-", dir=_fast_directory()) as directory, chdir("."):
+        fast = _fast_directory()
+        with tempfile.TemporaryDirectory(prefix="zenmesh-worker-", dir=fast) as directory, as_on_a_node(fast):
             sent = {f"dir/{name}": _file(content) for name, content in self.submission.files.items()}
             _write_tree(Path(directory), {**sent, **checkpoint})
             node = _SimulatedNode(self, Path(directory), resumed=bool(checkpoint))
             self.run.resumed_from = node.task.saved
+            if notify := on_attempt.get(None):
+                notify(node.task)
+            pause()  # raises if an asynchronous caller was cancelled
             try:
                 value = _call(self.submission.agent, node.task)
                 node.reach("before_result", "")
                 node.send("result", value=value)
-            except (KeyboardInterrupt, SystemExit):
-                raise
             except BaseException as error:
+                if _ends_process(error, node.task):
+                    raise
                 if node.checkpoint is None:
-                    if not all(isinstance(one, self.submission.allow) for one in _leaves(error)):
-                        raise
-                    self.run.error = cast("Exception", _leaves(error)[0])
+                    self._record_or_raise(error, node.task)
             finally:
                 node.task._end()
             if node.steps > self.submission.max_steps:
@@ -181,6 +190,17 @@ class Execution:
                 )
             self.run.saved, self.run.files = node.task.saved, _read_files(node.task.out)
             return node.checkpoint
+
+    def _record_or_raise(self, error: BaseException, task: Task) -> None:
+        """Record the worker's exception if the submission allows it, and otherwise raise it."""
+        __tracebackhide__ = True
+        leaves = _leaves(error)
+        failures = [_exit_as_failure(leaf) for leaf in leaves]
+        if advice := _advice(leaves[0], task):
+            leaves[0].add_note(advice.removeprefix(". "))
+        if not all(isinstance(one, self.submission.allow) for one in failures):
+            raise error if failures[0] is leaves[0] else failures[0]
+        self.run.error = cast("Exception", failures[0])
 
 
 class _SimulatedNode:
@@ -197,7 +217,11 @@ class _SimulatedNode:
         message |= {name: str(directory / name) for name in ("dir", "out", "state")}
         if len(text := encode(submission.input)) > MAX_JSON:
             raise UsageError(f"a worker accepts at most {MAX_JSON >> 20} MiB of input: send larger input as a file")
-        self.task = _ObservedTask(self, {**message, "input": json.loads(text)}, resumed=resumed)
+        try:
+            check_value_depth(decoded := json.loads(text))
+        except ValueError as error:
+            raise UsageError(f"a node would reject the input: {error}") from None
+        self.task = _ObservedTask(self, {**message, "input": decoded}, resumed=resumed)
 
     def send(self, op: str, **members: object) -> None:
         """Process one message of the JSON-lines contract. A killed attempt's messages are dropped."""
@@ -207,8 +231,7 @@ class _SimulatedNode:
         key = message.get("key")
         match op:
             case "result":
-                if len(encode(message["value"])) > MAX_JSON:
-                    raise Failed(f"the result exceeds {MAX_JSON >> 20} MiB: write large results to files instead")
+                _check_result(encode(message["value"]))
                 run.result = message["value"]
             case "progress":
                 run.progress.append((message["value"], message["note"]))
@@ -309,6 +332,16 @@ class _ObservedTask(Task):
         return nullcontext()  # the real watchdog would end the test process, for example at a breakpoint
 
 
+def _check_result(text: bytes) -> None:
+    """Raise `Failed` if a node would reject this JSON as a result."""
+    if len(text) > MAX_JSON:
+        raise Failed(f"the result exceeds {MAX_JSON >> 20} MiB: write large results to files instead")
+    try:
+        check_nesting(text)
+    except ValueError as error:
+        raise Failed(f"a node would reject the result: {error}") from None
+
+
 def _call(agent: Agent, task: Task) -> object:
     """Call the agent's function and return its result, running an event loop if the function is async."""
     __tracebackhide__ = True
@@ -326,7 +359,7 @@ def _call(agent: Agent, task: Task) -> object:
         import trio
 
         return trio.run(_run_cancellable, task, lambda task: value)()
-    return asyncio.run(_run_cancellable(task, lambda task: value))()
+    return _run_asyncio(_run_cancellable(task, lambda task: value), lambda: task)()
 
 
 def _fast_directory() -> str | None:
@@ -342,8 +375,15 @@ def _fast_directory() -> str | None:
 
 
 def _read_files(directory: Path) -> dict[str, bytes]:
-    files = sorted(path for path in directory.rglob("*") if path.is_file())
+    """Return the files that the borrower would receive. Absolute or escaping symlinks may not be delivered."""
+    files = sorted(path for path in directory.rglob("*") if path.is_file() and not _escapes(path, directory))
     return {path.relative_to(directory).as_posix(): path.read_bytes() for path in files}
+
+
+def _escapes(path: Path, directory: Path) -> bool:
+    if not path.is_symlink():
+        return False
+    return path.readlink().is_absolute() or not path.resolve().is_relative_to(directory.resolve())
 
 
 def _file(content: str | bytes) -> _Entry:

@@ -6,22 +6,26 @@ A worker can be run once normally, or once for each point at which it could cras
 from __future__ import annotations
 
 import reprlib
+import threading
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
 from pathlib import PurePosixPath
-from typing import Any
+from typing import Any, TypeVar
 
 from zenmesh.agent import Agent, Task, agent
 from zenmesh.common.waiting import resolve
 from zenmesh.errors import UsageError
 from zenmesh.function_agent import load
-from zenmesh.testing.attempts import Allowed, Crash, Execution, Submission, WorkerRun
+from zenmesh.testing.attempts import Allowed, Crash, Execution, Submission, WorkerRun, on_attempt
 
 MAX_STEPS = 5_000
 MAX_CRASHES = 2_000  # the time is quadratic in the number of saves
+_STOP_S = 5.0  # how long a cancelled worker has to clean up, as on a node
 _SHOWN = 10  # the number of failures that a message lists
 
 Worker = str | Callable[[Task], object] | Agent
+_T = TypeVar("_T")
 
 
 class CrashTestFailed(AssertionError):
@@ -48,8 +52,9 @@ def run_worker(
 ) -> WorkerRun:
     """Run a worker on one task in this process, and return what it did.
 
-    The worker receives a real `Task`, whose `sleep` and `sleep_async` return immediately. If the worker raises an
-    exception, so does this function.
+    The worker receives a real `Task`, whose `sleep` and `sleep_async` return immediately. As on a node, it runs in an
+    empty working directory, without command-line arguments. If the worker raises an exception, so does this function.
+    If the worker calls `sys.exit`, this function raises `Failed`.
 
     Args:
         worker: A plain or async function, an `Agent`, or "module:function".
@@ -92,7 +97,7 @@ def run_with_crashes(
 
     Raises:
         CrashTestFailed: A run with a crash failed, or the worker called neither `save` nor `once`. If the run
-            without a crash fails, its exception is raised unchanged.
+            without a crash fails, its exception is raised unchanged, even if `allow` lists it.
     """
     __tracebackhide__ = True
     submission = _submission(worker, input, saved, files, after, key, allow, max_steps)
@@ -112,7 +117,7 @@ def run_with_crashes(
         elif (verdict := resolve(check(run), "run_with_crashes_async")) is not None and not verdict:
             raise AssertionError(f"the check returned {verdict!r}")
 
-    run_and_check(first := Execution(submission))
+    run_and_check(first := Execution(replace(submission, allow=())))
     crashes = list(dict.fromkeys(first.possible_crashes))
     if all(crash.point == "before_result" for crash in crashes):
         raise CrashTestFailed("no crash was tested, because the worker called neither task.save nor task.once", {})
@@ -139,16 +144,37 @@ def run_with_crashes(
 
 async def run_worker_async(worker: Worker, input: object = None, **options: Any) -> WorkerRun:
     """Like `run_worker`, but for an async test. An async worker runs in the caller's asyncio or trio event loop."""
-    from zenmesh.client.async_client import in_thread
-
-    return await in_thread(lambda: run_worker(worker, input, **options))
+    return await _run_in_thread(lambda: run_worker(worker, input, **options))
 
 
 async def run_with_crashes_async(worker: Worker, input: object = None, **options: Any) -> list[WorkerRun]:
     """Like `run_with_crashes`, but for an async test. The worker, `reset` and `check` may all be async."""
+    return await _run_in_thread(lambda: run_with_crashes(worker, input, **options))
+
+
+async def _run_in_thread(work: Callable[[], _T]) -> _T:
+    """Run `work` in a thread. If the caller is cancelled, interrupt the worker and wait for it to stop."""
+    import anyio.to_thread
+
     from zenmesh.client.async_client import in_thread
 
-    return await in_thread(lambda: run_with_crashes(worker, input, **options))
+    tasks: list[Task] = []
+    finished = threading.Event()
+
+    def run() -> _T:
+        on_attempt.set(tasks.append)
+        try:
+            return work()
+        finally:
+            finished.set()
+
+    try:
+        return await in_thread(run)
+    finally:
+        if tasks and not finished.is_set():
+            tasks[-1]._interrupt()
+            with anyio.CancelScope(shield=True):
+                await anyio.to_thread.run_sync(finished.wait, _STOP_S)
 
 
 def _submission(

@@ -28,7 +28,6 @@ from mesh.protocol.commands import (
 )
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.names import ambiguity, swarm_named
-from mesh.protocol.core.nesting import check_nesting
 from mesh.protocol.core.service import OnCommand, Service, reply_immediately
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.replication.signing import Signing
@@ -36,6 +35,7 @@ from mesh.protocol.replication.writer import Write, Writer
 from wire.ids import SwarmId
 from wire.time import Instant
 from zenmesh import results
+from zenmesh.common.nesting import check_nesting
 
 COLLECTION = "memory"
 

@@ -24,8 +24,8 @@ import msgspec
 
 from crdt.ops import Op, OpKind, decode_entry, key_path, stamp_of
 from crdt.owner_log import Limits, OwnerLog
-from mesh.protocol.core.nesting import MAX_NESTING, check_nesting
 from zenmesh.common.message_limits import MAX_MESSAGE
+from zenmesh.common.nesting import MAX_NESTING, check_nesting
 
 COLLECTION = "messages"
 CHUNK_OVERHEAD = 200  # bytes that an entry adds to its value, at most

@@ -19,7 +19,6 @@ from mesh.protocol.archive_io import Search
 from mesh.protocol.chunk_io import UnresolvedFound
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct, Handle, Heard
-from mesh.protocol.core.nesting import check_nesting
 from mesh.protocol.core.service import Inbound, OnNotice, Service
 from mesh.protocol.features import Feature
 from mesh.protocol.outbox import Outbox
@@ -55,6 +54,7 @@ from wire.ids import PeerId
 from wire.time import Instant
 from wire.types import MessageType
 from zenmesh.codes import Code, Coded
+from zenmesh.common.nesting import check_nesting
 
 FETCHES = 3  # attempts to fetch a result's files from a reachable lender
 

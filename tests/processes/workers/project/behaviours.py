@@ -1,0 +1,202 @@
+"""The workers that `test_behaviours.py` runs. A task's input names one of these functions and its arguments."""
+
+import argparse
+import asyncio
+import contextlib
+import importlib
+import importlib.resources
+import os
+import signal
+import socket
+import sys
+import time
+from pathlib import Path
+
+from zenmesh.agent import Failed, agent
+
+
+def dispatch(task):
+    name, *arguments = task.input
+    return globals()[name](task, *arguments)
+
+
+dispatch_in_trio = agent(loop="trio")(dispatch)
+
+
+def echo(task, value):
+    return value
+
+
+# modules and arguments
+
+
+def import_late(task, name):
+    return importlib.import_module(name).__name__
+
+
+def read_package_data(task):
+    return importlib.resources.files("package").joinpath("data.txt").read_text()
+
+
+def parse_arguments(task):
+    argparse.ArgumentParser().parse_args()
+    return sys.argv[1:]
+
+
+# files
+
+
+def read(task, path):
+    return Path(path).read_text()
+
+
+def use_scratch_file(task):
+    Path("scratch.txt").write_text("scratch")
+    return Path("scratch.txt").read_text()
+
+
+def copy_files(task):
+    (task.out / "sub").mkdir()
+    (task.out / "sub/copy").write_bytes((task.dir / "sent").read_bytes())
+    (task.out / "inside").symlink_to("sub/copy")
+    (task.out / "outside").symlink_to(task.dir / "sent")
+
+
+# exits
+
+
+class Fatal(BaseException):
+    pass
+
+
+class UnprintableError(Exception):
+    def __str__(self):
+        raise RuntimeError("no text")
+
+
+ERRORS = {
+    "base": lambda: Fatal("fatal"),
+    "keyboard": KeyboardInterrupt,
+    "cancelled": asyncio.CancelledError,
+    "generator": GeneratorExit,
+    "group": lambda: BaseExceptionGroup("several", [SystemExit(3), ValueError()]),
+    "unprintable": UnprintableError,
+    "delay": lambda: Failed("busy", retry_after_s=float("inf")),
+    "huge": lambda: Failed("x" * (17 << 20)),
+}
+
+
+def call_exit(task, code):
+    sys.exit(code)
+
+
+def throw(task, name):
+    raise ERRORS[name]()
+
+
+def throw_without_stderr(task):
+    with open(os.devnull, "w") as closed:
+        sys.stderr = closed
+    raise ValueError("unlogged")
+
+
+def restore_stderr(task):
+    sys.stderr = sys.__stderr__
+
+
+def exit_in_forked_child(task):
+    if not (child := os.fork()):
+        sys.exit(7)
+    return os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])
+
+
+async def in_coroutine(task, name, *arguments):
+    await task.sleep_async(0)
+    return globals()[name](task, *arguments)
+
+
+async def in_thread(task, name, *arguments):
+    await asyncio.to_thread(globals()[name], task, *arguments)
+
+
+async def in_gather(task, *arguments):
+    await asyncio.gather(in_coroutine(task, *arguments), asyncio.sleep(600))
+
+
+async def in_background(task, *arguments):
+    background = asyncio.create_task(in_coroutine(task, *arguments))
+    try:
+        await asyncio.sleep(600)
+    finally:
+        background.cancel()
+
+
+async def in_nursery(task, *arguments):
+    import trio
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(in_coroutine, task, *arguments)
+
+
+def crash_once(task, name):
+    if task.resumed:
+        return task.saved
+    task.save("saved before the crash")
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))
+    signal.raise_signal(signal.Signals[name])
+    raise AssertionError("the signal had no effect")
+
+
+# limits
+
+
+def nested_lists(task, depth):
+    value = []
+    for _ in range(depth - 1):
+        value = [value]
+    return value
+
+
+def evaluate(task, expression):
+    return eval(expression)
+
+
+def once(task, expression):
+    return task.once(eval(expression), list)
+
+
+def block(task):
+    task.say("started")
+    silent, _other = socket.socketpair()
+    silent.recv(1)
+
+
+# cancellation
+
+
+@contextlib.contextmanager
+def _announced(task):
+    try:
+        task.say("started")
+        yield
+    finally:
+        task.say("cleaned up")
+
+
+def wait(task):
+    with _announced(task):
+        while True:
+            task.check()
+            time.sleep(0.01)
+
+
+async def wait_async(task):
+    with _announced(task):
+        await asyncio.Event().wait()
+
+
+def wait_for_file(task, path):
+    task.say("started")
+    while not os.path.exists(path):
+        task.sleep(0.02)
+    return "finished"

@@ -1,0 +1,3 @@
+"""A module that `behaviours` imports only while a task is running."""
+
+NAME = "sibling"

@@ -1,0 +1,215 @@
+"""A Python worker behaves the same under `run_worker`, in a `LocalFederation`, and in `start_node`'s closed sandbox.
+
+To add a behaviour, write its worker in `project/behaviours.py` and a test here. Use the `runner` fixture to run it in
+all three ways, or `node` if it needs a real node. The tests share their nodes and agents.
+"""
+
+from __future__ import annotations
+
+import json
+import shutil
+import subprocess
+import sys
+from contextlib import ExitStack
+from functools import cache
+from pathlib import Path
+
+import anyio
+import pytest
+
+import zenmesh
+from tests.support.worker_runners import InProcess, OnNode, Outcome, start_runner
+
+pytestmark = pytest.mark.processes
+
+
+@pytest.fixture(scope="module")
+def project(tmp_path_factory: pytest.TempPathFactory):
+    """A copy of the workers' project, which is the working directory and is on `sys.path`."""
+    directory = shutil.copytree(Path(__file__).parent / "project", tmp_path_factory.mktemp("workers") / "project")
+    (directory / "shared").mkdir()
+    with pytest.MonkeyPatch.context() as patch:
+        patch.syspath_prepend(directory)
+        patch.chdir(directory)
+        yield directory
+    for name in ("behaviours", "sibling", "package"):
+        sys.modules.pop(name, None)
+
+
+@pytest.fixture(scope="module")
+def runners(project: Path, tmp_path_factory: pytest.TempPathFactory):
+    """A function that returns the runner of a kind, and starts it on first use."""
+    with ExitStack() as stack:
+        yield cache(lambda kind: stack.enter_context(start_runner(kind, project, tmp_path_factory.mktemp("home"))))
+
+
+@pytest.fixture(params=["run_worker", "local", "closed"])
+def runner(request: pytest.FixtureRequest, runners) -> InProcess | OnNode:
+    return runners(request.param)
+
+
+@pytest.fixture(params=["local", "closed"])
+def node(request: pytest.FixtureRequest, runners) -> OnNode:
+    return runners(request.param)
+
+
+def assert_failed_once(outcome: Outcome, reason: str) -> None:
+    assert reason in outcome.error
+    assert outcome.attempts == 1
+
+
+# modules and arguments
+
+
+@pytest.mark.parametrize("module", ["sibling", "package", "msgspec"])
+def test_a_running_worker_imports_what_its_program_imports(runner, module: str) -> None:
+    assert runner.run("import_late", module) == Outcome(module)
+
+
+def test_a_missing_module_fails_the_task(runner) -> None:
+    assert_failed_once(runner.run("import_late", "missing"), "No module named 'missing'")
+
+
+def test_package_data_is_readable(runner) -> None:
+    assert runner.run("read_package_data") == Outcome("package data\n")
+
+
+# files
+
+
+def test_a_relative_path_does_not_refer_to_the_project(runner) -> None:
+    assert Path("data.txt").exists()
+    assert_failed_once(runner.run("read", "data.txt"), "Use an absolute path")
+
+
+def test_an_absolute_path_works_unless_the_sandbox_hides_it(runner, project: Path, tmp_path: Path) -> None:
+    for directory in (project / "shared", tmp_path):
+        (directory / "file").write_text("text")
+    assert runner.run("read", str(project / "shared/file")) == Outcome("text")
+    outcome = runner.run("read", str(tmp_path / "file"))
+    if isinstance(runner, OnNode) and runner.closed:
+        assert_failed_once(outcome, "read=")
+    else:
+        assert outcome == Outcome("text")
+
+
+def test_the_working_directory_is_writable_and_separate_from_the_project(runner, project: Path) -> None:
+    assert runner.run("use_scratch_file") == Outcome("scratch")
+    assert not (project / "scratch.txt").exists()
+
+
+def test_output_files_are_returned_except_for_symlinks_that_lead_outside(runner) -> None:
+    assert runner.run("copy_files", files={"sent": b"text"}).files == {"sub/copy": b"text", "inside": b"text"}
+
+
+# exits
+
+PLACES = [
+    ("sync", ()),
+    ("asyncio", ("in_coroutine",)),
+    ("asyncio", ("in_thread",)),
+    ("asyncio", ("in_gather",)),
+    ("asyncio", ("in_background",)),
+    ("trio", ("in_coroutine",)),
+    ("trio", ("in_nursery",)),
+]
+
+
+@pytest.mark.parametrize(("pool", "place"), PLACES, ids=str)
+def test_sys_exit_fails_the_task_once(runner, pool: str, place: tuple[str, ...]) -> None:
+    for code, reason in (0, "sys.exit(0)"), (None, "sys.exit()"), ("no such customer", "no such customer"):
+        assert_failed_once(runner.run(*place, "call_exit", code, pool=pool), reason)
+    assert runner.run("echo", 1, pool=pool) == Outcome(1)
+
+
+@pytest.mark.parametrize(("pool", "place"), [PLACES[0], PLACES[1], PLACES[-1]], ids=str)
+def test_any_exception_fails_the_task_once(runner, pool: str, place: tuple[str, ...]) -> None:
+    reasons = {"base": "Fatal", "keyboard": "KeyboardInterrupt", "generator": "GeneratorExit", "delay": "Failed"}
+    reasons |= {"group": "sys.exit(3)", "unprintable": "UnprintableError", "cancelled": "ancelled"}
+    for name, reason in reasons.items():
+        assert_failed_once(runner.run(*place, "throw", name, pool=pool), reason)
+
+
+def test_an_error_is_reported_even_if_stderr_is_closed(node: OnNode) -> None:
+    assert_failed_once(node.run("throw_without_stderr"), "unlogged")
+    node.run("restore_stderr")
+
+
+def test_a_huge_error_message_is_truncated(node: OnNode) -> None:
+    assert_failed_once(node.run("throw", "huge"), "xxx")
+
+
+def test_sys_exit_in_a_forked_child_ends_only_the_child(node: OnNode) -> None:
+    assert node.run("exit_in_forked_child") == Outcome(7)
+
+
+@pytest.mark.parametrize("name", ["SIGKILL", "SIGTERM", "SIGINT"])
+def test_a_worker_that_a_signal_ends_resumes(node: OnNode, name: str) -> None:
+    assert node.run("crash_once", name) == Outcome("saved before the crash", attempts=2)
+
+
+# limits
+
+
+def test_a_result_may_be_nested_400_levels_deep(runner) -> None:
+    assert runner.run("nested_lists", 400).error == ""
+    assert_failed_once(runner.run("nested_lists", 401), "400 levels")
+
+
+def test_an_input_may_be_nested_64_levels_deep(runner) -> None:
+    value = json.loads("[" * 63 + "]" * 63)  # the list of the function's name and arguments adds a level
+    assert runner.run("echo", value) == Outcome(value)
+    with pytest.raises(zenmesh.UsageError, match="64 levels"):
+        runner.run("echo", [value])
+
+
+@pytest.mark.parametrize(
+    ("result", "reason"),
+    [("{1}", "not JSON serializable"), ("float('nan')", "not JSON compliant"), ("'x' * (17 << 20)", "large results")],
+)
+def test_a_result_that_cannot_be_sent_fails_the_task_once(runner, result: str, reason: str) -> None:
+    assert_failed_once(runner.run("evaluate", result), reason)
+
+
+def test_an_invalid_once_key_raises(runner) -> None:
+    for key in ("7", "('pay', 7)", "b'pay'", "''", "'x' * 257", "chr(0xDC80)", "chr(0x1F600) * 226"):
+        assert_failed_once(runner.run("once", key), "the key of a once-only action")
+    for key in ("'x' * 256", "chr(0x1F600) * 225"):
+        assert runner.run("once", key) == Outcome(True)
+
+
+def test_a_blocked_thread_or_event_loop_fails_once_at_the_time_limit(runners) -> None:
+    nodes = [runners("local"), runners("closed")]  # concurrently, because an agent has 5 s to stop
+    calls = [("block",), ("in_coroutine", "block")]
+    for node, task in [(node, node.submit(*call, pool="limited")) for node in nodes for call in calls]:
+        assert_failed_once(node.outcome(task), "timed out")
+        assert "started" in task.logs()
+
+
+# cancellation and abandoned clients
+
+
+@pytest.mark.parametrize(("pool", "worker"), [("sync", "wait"), ("asyncio", "wait_async")])
+def test_a_cancelled_worker_cleans_up(runner, project: Path, pool: str, worker: str) -> None:
+    assert "cleaned up" in runner.cancel(worker, pool=pool)
+    assert Path.cwd() == project
+
+
+def test_a_task_outlives_a_cancelled_wait_and_a_killed_client(node: OnNode, project: Path) -> None:
+    finish = project / f"shared/finish-{node.closed}"
+    task, pid = node.start("wait_for_file", str(finish)), node.client.status()["pid"]
+
+    async def abandon_wait() -> None:
+        async with zenmesh.AsyncClient(node.home) as client:
+            waiting = await client.task(task.id)
+            with anyio.move_on_after(0.2):
+                await waiting.result()
+
+    anyio.run(abandon_wait)
+    follow = "import sys, zenmesh\nfor event in zenmesh.connect(sys.argv[1]).task(sys.argv[2]).events(): print(event)"
+    with subprocess.Popen([sys.executable, "-uc", follow, node.home, task.id], stdout=subprocess.PIPE) as client:
+        assert client.stdout.readline()
+        client.kill()
+    finish.touch()
+    assert node.outcome(task) == Outcome("finished")
+    assert node.client.status()["pid"] == pid
