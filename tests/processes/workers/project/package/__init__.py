@@ -1,1 +1,1 @@
-"""A package with a data file."""
+"""A package whose data file a worker reads through `importlib.resources`."""
