@@ -25,6 +25,7 @@ from wire.types import KIB, ContentType
 VERSION = 2  # the default rules version of a new federation; old nodes can join it
 NEWEST = 8  # the highest rules version that a genesis can specify
 MAX_GENESIS = 32 * KIB
+MAX_ENTRIES_PER_OWNER = 10_000_000
 
 
 class Params(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
@@ -34,7 +35,7 @@ class Params(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
     quorum: Literal["auto", "byzantine"] = "auto"
     profile: Literal["lan", "wan", "spec"] = "lan"
     max_unvouched_per_inviter: Annotated[int, Meta(ge=0, le=1000)] = 3
-    entries_per_owner: Annotated[int, Meta(ge=1, le=10_000_000)] = 10_000
+    entries_per_owner: Annotated[int, Meta(ge=1, le=MAX_ENTRIES_PER_OWNER)] = 10_000
     bytes_per_owner: Annotated[int, Meta(ge=1024, le=1 << 40)] = 4 * 1024 * 1024
 
     @property

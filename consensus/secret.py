@@ -3,7 +3,10 @@
     text = "zms1" + base58(32 random bytes ‖ first 4 bytes of their SHA-256)
 
 A proof is an HMAC, so an attacker who captures a proof could brute-force a weak secret offline. The secret therefore
-has 256 random bits, and the checksum ensures that a hand-written password is rejected.
+has at least 160 random bits, and the checksum ensures that a hand-written password is rejected.
+
+A *recovery secret* also identifies one federation: its last 12 bytes are a MAC of the federation ID, keyed with the
+first 20. By installing it, the operator allows a machine to move to that federation.
 """
 
 from __future__ import annotations
@@ -21,6 +24,7 @@ from wire.ids import PeerId, sha256
 PREFIX = "zms1"
 SIZE = 32
 _CHECKSUM = 4
+_RANDOM = 20  # bytes of a recovery secret
 _MAX_TEXT = 64
 
 
@@ -56,6 +60,15 @@ class Secret:
     def id(self) -> bytes:
         """A fingerprint that identifies the secret in a node's local records."""
         return self._mac("id")
+
+    def for_recovery(self, federation: bytes) -> Secret:
+        """Return the recovery secret for `federation` that has the same random part as this secret."""
+        random = self.key[:_RANDOM]
+        return Secret(random + Secret(random)._mac("recovery", federation)[: SIZE - _RANDOM])
+
+    def recovers_to(self, federation: bytes) -> bool:
+        """Return True if this is a recovery secret for `federation`."""
+        return hmac.compare_digest(self.key, self.for_recovery(federation).key)
 
     def proof(self, sender: PeerId, receiver: PeerId) -> bytes:
         """Return the proof that `sender` knows the secret, for one direction of a connection.

@@ -211,6 +211,12 @@ class Shared:
     def count(self, key: str) -> int:
         return total_of(self._counts(key).values())
 
+    def count_ids(self, key: str) -> bytes:
+        """Return the idempotency keys of the counter at `key`. Those of the latest writer come last."""
+        return b"".join(
+            one.value.ids for one in sorted(self._entries_at(key, (COUNTS, None)).values(), key=_by_stamp)
+        )
+
     def _entries_at(self, key: str, slot: Slot) -> Words:
         return self._slots(key).get(slot, {})
 

@@ -2113,6 +2113,15 @@ class Reachability(TypedDict):
     """One result for each relay or member that responded."""
 
 
+class MemoryUsage(TypedDict):
+    """The size of this node's copy of all swarms' logs."""
+
+    entries: int
+    """The number of entries."""
+    bytes: int
+    """The total size of the entries."""
+
+
 class Fleet(TypedDict):
     """This node's role in a fleet, which is a group of machines that join using a shared secret."""
 
@@ -2585,6 +2594,10 @@ class Status(Swarm):
     """The number of this swarm's current term; 0 before the node has joined."""
     read_only: str | None
     """Why this node cannot write; null if it can."""
+    needs_recovery: NotRequired[str]
+    """Why the federation cannot decide although its voters are running. Present only if it must be recovered."""
+    memory_usage: NotRequired[MemoryUsage]
+    """The size of the shared memory. Only present on a member that runs a version later than 0.8."""
     federation: NotRequired[FederationStatus]
     """The reports of all members. Added by `zenmesh status --all`."""
     members: list[MemberStatus]

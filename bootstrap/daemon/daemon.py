@@ -45,7 +45,13 @@ from bootstrap.home.socket_path import prepare_socket, release_socket, socket_di
 from bootstrap.home.stored import limits_of
 from bootstrap.identity.fleet import signer_of, uses_secret
 from bootstrap.identity.identity import Member, Outsider, intent_fields, load_member, load_membership, names_of
-from bootstrap.identity.switching import federation_to_leave, finish_switch
+from bootstrap.identity.switching import (
+    federation_to_leave,
+    finish_switch,
+    memory_file,
+    pending_follow,
+    save_pending_follow,
+)
 from bootstrap.run_options import RunOptions
 from mesh.api.metrics import Metrics
 from mesh.api.process import resident_bytes
@@ -71,6 +77,7 @@ from mesh.protocol.members.applicant import Applicant
 from mesh.protocol.members.fleet.election import last_choice
 from mesh.protocol.members.fleet.messages import ADVERTISED
 from mesh.protocol.members.fleet.newcomer import FleetNewcomer
+from mesh.protocol.members.fleet.notices import Follow
 from mesh.protocol.members.intent import parse_intent
 from mesh.protocol.members.joiner import Joiner
 from mesh.protocol.members.pairing.orders import Pair
@@ -237,7 +244,7 @@ class Daemon:
                 self._hook,
                 {**self._agents.workers, **self._chunk_worker.workers, **self._task_worker.workers}
                 | {**self._reviews.workers, **self._pools.workers}
-                | {UseRelays: network.relays.use, Pair: self._pairing.take},
+                | {UseRelays: network.relays.use, Pair: self._pairing.take, Follow: self._follow},
             )
             if self._config.mdns:
                 rng = self._rng.split("mdns")
@@ -298,6 +305,25 @@ class Daemon:
         self._life.deadline = trio.current_time() + REPLY_S
         reason = "the node is restarting in the new federation"
         return Success(result=results.Joining(state="asking", reason=reason))
+
+    def _follow(self, order: Follow) -> None:
+        assert self._loop is not None, "the node loop must be running to give orders"
+        assert isinstance(self._loop.machine, Node), "only a member can follow its fleet"
+        if self._life.cancel_called:
+            return  # a signal is stopping the node
+        chain = self._loop.machine.context.chain
+        try:
+            save_pending_follow(self._home, chain, order, clock.wall_ms())
+        except ZenmeshError as error:
+            LOGGER.warning("cannot move to the recovered federation: %s", error)
+            return
+        LOGGER.warning(
+            "%s has no quorum, so this node is moving to the recovered federation. Shared writes that were not"
+            " imported there can be found in %s",
+            chain.genesis.name,
+            memory_file(self._home, chain.genesis),
+        )
+        self._switch()
 
     @asynccontextmanager
     async def _open_network(self) -> AsyncIterator[Libp2pNetwork]:
@@ -375,14 +401,16 @@ class Daemon:
         if self._secret_file.secret is None:
             raise UsageError(self._secret_file.problem)
         signer, saved = signer_of(self._home, config, applicant, clock.wall_ms), recovered_of(self._recovered)
+        follows, name = pending_follow(self._home) or (None, "")
         newcomer = FleetNewcomer(
             self._node_config(),
-            applicant,
+            signer.named(name) if name else applicant,
             signer,
             last_choice(saved.records),
             wall,
             now,
             has_seeds=bool(config.seed_hosts or config.bootstrap),
+            follows=follows,
         )
         return _NewMachine(newcomer, newcomer.begin(now))
 

@@ -42,6 +42,7 @@ _UNPACKED = ".unpacked"  # inside the new home, which may be the only writable d
 _LEFT_OUT = re.compile(
     r"lock|restored|config\.archived\.toml|access|service\.env|lost\+found|control\..*|.*\.damaged|[^/]*\.tar"
     rf"|node\.log(\.1)?|({'|'.join(PRESETS)})\.key"  # API keys saved by a first chat
+    r"|recovery\.json"  # a restored home needs a recovery of its own
     r"|(?!agents/)(.*/)?\..*"  # hidden files: unfinished writes, and files of editors and desktops
     r"|agents/(\.private|[^/]+(/(work|task|out)|-standby/\d+|\.log(\.1)?))"
 )

@@ -16,13 +16,14 @@
     hive.db         the hive requests already executed           (frontends.hive.journal)
     access/         who may use this node from other hosts       (frontends.web.grants)
     restored        marks a home restored from an archive, which must start in a new term
+    recovery.json   what a recovered federation imported         (bootstrap.identity.recovery_report)
     lock            held by the running node
     control.sock    the daemon's control socket                  (bootstrap.home.socket_path)
     control.settings  the settings that the running node uses    (bootstrap.home.running_settings)
 
-Every file but config.toml has a checksum. Errors identify the file and the fix. Directories are 0700, files 0600.
-During creation, `format` marks the home as unfinished, and a second attempt starts over. A home may be the
-root of a volume, so it is created in place. An existing config.toml is never replaced or removed.
+Every file but config.toml and the JSON reports has a checksum. Errors identify the file and the fix. Directories are
+0700, files 0600. During creation, `format` marks the home as unfinished, and a second attempt starts over. A home may
+be the root of a volume, so it is created in place. An existing config.toml is never replaced or removed.
 
     home = Home.create(path, {"swarm": "alpha", "project": "demo"}, keys)
     home = Home.open(path)
@@ -116,6 +117,7 @@ class Home:
     ticket_file = _Entry("join.ticket")
     backup_file = _Entry("backup.request")
     restored_file = _Entry("restored")
+    recovery_file = _Entry("recovery.json")
     lock_file = _Entry(LOCK)
 
     @staticmethod

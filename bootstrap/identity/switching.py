@@ -5,6 +5,9 @@ The swarm only leaves the old federation once the new one has admitted it, or th
 at each start, removes that federation from the home. The node then joins as usual. Every step is safe to repeat after
 a crash.
 
+A machine that follows its fleet to a recovered federation (`save_pending_follow`) leaves first, because its old
+federation has no quorum. It then asks to be admitted for as long as necessary, like a new machine of the fleet.
+
 Switching does not involve the other members or change the old federation's chain, so it does not require a quorum.
 """
 
@@ -13,19 +16,23 @@ from __future__ import annotations
 import json
 import shutil
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 from bootstrap.home.home import Home
 from bootstrap.home.keyfiles import has_key, new_key, queen, queen_terms, write_key
 from bootstrap.home.stored import limits_of
-from bootstrap.identity.certificates import Claims, certificate_of, root_of
+from bootstrap.identity.certificates import JOINING, Claims, certificate_of, root_of
 from bootstrap.identity.founding import genesis_of
 from bootstrap.identity.identity import intent_fields, load_member
+from bootstrap.identity.recovery_report import write_report
+from consensus.certificates import peek_cert, year_from
 from consensus.chain import Chain
-from consensus.genesis import Genesis
+from consensus.genesis import Genesis, parse_genesis
 from consensus.tickets import Ticket
 from crdt.replica import Replica
+from mesh.protocol.members.fleet.admitting import with_suffix
+from mesh.protocol.members.fleet.notices import Follow
 from mesh.protocol.members.intent import JoinIntent
 from mesh.protocol.node.assembly import load_chain, load_logs, recovered_of
 from mesh.protocol.node.leftovers import (
@@ -34,18 +41,23 @@ from mesh.protocol.node.leftovers import (
     is_federation_file,
     is_federation_record,
     member_records,
+    shared_records,
 )
+from mesh.protocol.replication.shared import apply_write_limits, memory_usage
 from mesh.storage.files import POSIX, disk_errors, replace_file
 from mesh.storage.store import Record, Recovered, Store
 from wire.errors import ConfigError, Rejected
 from wire.ids import FederationId, swarm_id_of
 from wire.keys import SigningKey
+from zenmesh.results import MemoryUsage
 
 # Fields of the pending join. Older nodes only recognize `leaves`, so they never partially apply other kinds of
 # switch.
 _LEAVES = "leaves"  # the federation to leave, provided that this swarm is still its only member
 _ABANDONS = "abandons"  # the federation to leave unconditionally; the swarm keeps its own entries
 _GENESIS, _CERTIFICATE = "genesis", "certificate"
+_IMPORTS = "imports"  # present if the new federation starts with the shared entries of the old one
+_FOLLOWS = "follows"  # the recovered federation to join with the fleet's secret
 _NEXT, _FORMER = "state.next", "state.former"
 
 
@@ -59,6 +71,7 @@ class MembershipStatus:
     has_backups: bool
     term: int
     rules: int  # the federation's current rules version
+    memory_usage: MemoryUsage | None = None  # None if the node is too old to report it
     abandons: bool = False  # the owner wants to leave even if there are other members
 
     @property
@@ -95,6 +108,7 @@ def read_membership_status(home: Home, genesis: Genesis, *, abandon: bool = Fals
         has_backups=bool(known and known.backups),
         term=max(me.term, known.term if known else 0),
         rules=chain.standing.protocol_version,
+        memory_usage=memory_usage(_load_replica(chain, found)) if abandon else None,
     )
 
 
@@ -117,10 +131,18 @@ def next_certificate(
     deletes the swarm's record of its past votes. If the swarm kept its old key, it could later sign a vote that
     conflicts with one of those votes.
     """
-    term = max([*queen_terms(home.keys), leaving.term + (not leaving.is_alone)])
+    return _certify(home, leaving.term + (not leaving.is_alone), root, federation, ends_ms)
+
+
+def _certify(home: Home, least_term: int, root: SigningKey, federation: FederationId | None, ends_ms: int) -> bytes:
+    term = max([*queen_terms(home.keys), least_term])
     if not has_key(home.keys, queen(term)):
         write_key(home.keys, queen(term), new_key())
-    return certificate_of(home, federation, root, term, Claims.of(home.config()), ends_ms)
+    claims, genesis = Claims.of(home.config()), home.genesis()
+    me = None if genesis is None else load_member(home, genesis).identity
+    if me is not None and me.name == with_suffix(claims.name, me.peer):  # the plain name belongs to another machine
+        claims = replace(claims, name=me.name)
+    return certificate_of(home, federation, root, term, claims, ends_ms)
 
 
 def save_pending_switch(home: Home, leaving: MembershipStatus, to: Ticket | Genesis, certificate: bytes) -> None:
@@ -129,8 +151,33 @@ def save_pending_switch(home: Home, leaving: MembershipStatus, to: Ticket | Gene
     `to` is either a ticket for an existing federation, or the genesis of a new one.
     """
     fields = intent_fields(JoinIntent(ticket=to)) if isinstance(to, Ticket) else {_GENESIS: to.raw.hex()}
+    if leaving.abandons and isinstance(to, Genesis):
+        fields[_IMPORTS] = "yes"
     kind = _ABANDONS if carries_entries(leaving, to) else _LEAVES
     home.write_pending_join(fields | {kind: leaving.genesis.federation_id.hex(), _CERTIFICATE: certificate.hex()})
+
+
+def save_pending_follow(home: Home, chain: Chain, order: Follow, wall_ms: int) -> None:
+    """Record in the home that this machine is abandoning the federation of `chain` for a recovered federation.
+
+    Raises ConfigError if the root key is not in the home.
+    """
+    me, root = load_member(home, chain.genesis.raw).identity, root_of(home, rule=JOINING)
+    known = chain.state.membership.everyone.get(me.swarm)
+    certificate = _certify(
+        home, max(me.term, known.term if known else 0) + 1, root, FederationId(order.federation), year_from(wall_ms)
+    )
+    fields = {_FOLLOWS: order.federation.hex(), "peer": order.address}
+    home.write_pending_join(fields | {_ABANDONS: chain.federation_id.hex(), _CERTIFICATE: certificate.hex()})
+
+
+def pending_follow(home: Home) -> tuple[Follow, str] | None:
+    """Return the recovered federation that this machine is joining and the swarm name to request, or None."""
+    pending = home.pending_join() or {}
+    if _FOLLOWS not in pending:
+        return None
+    name = peek_cert(bytes.fromhex(pending[_CERTIFICATE])).name
+    return Follow(bytes.fromhex(pending[_FOLLOWS]), pending["peer"]), name
 
 
 def carries_entries(leaving: MembershipStatus, to: Ticket | Genesis) -> bool:
@@ -148,6 +195,10 @@ def federation_to_leave(home: Home) -> Genesis | None:
     leaves = pending.get(_LEAVES) or pending.get(_ABANDONS)
     genesis = genesis_of(home) if leaves else None
     return genesis if genesis is not None and genesis.federation_id.hex() == leaves else None
+
+
+def is_recovery_pending(home: Home) -> bool:
+    return _IMPORTS in (home.pending_join() or {})
 
 
 def memory_file(home: Home, genesis: Genesis) -> Path:
@@ -169,7 +220,7 @@ def finish_switch(home: Home) -> None:
     with disk_errors(home.path):
         if genesis is not None:
             if not former.exists():
-                _prepare(home, genesis, following, abandon=_ABANDONS in pending)
+                _prepare(home, genesis, following, pending)
                 _rename(home.state, former)
             if following.exists():
                 shutil.rmtree(home.state, ignore_errors=True)  # another command may have made an empty one
@@ -199,13 +250,14 @@ def _replace_identity(home: Home, pending: Mapping[str, str]) -> None:
     POSIX.sync_directory(home.path)
 
 
-def _prepare(home: Home, genesis: Genesis, directory: Path, *, abandon: bool) -> None:
+def _prepare(home: Home, genesis: Genesis, directory: Path, pending: Mapping[str, str]) -> None:
     """Build the new federation's store in `directory`, by copying the records that are not tied to the old
     federation.
 
     The old federation's shared memory is exported to a JSON file in the home.
     """
     shutil.rmtree(directory, ignore_errors=True)
+    abandon = _ABANDONS in pending
     try:
         if not abandon:
             read_membership_status(home, genesis).require_no_dependents()
@@ -214,19 +266,28 @@ def _prepare(home: Home, genesis: Genesis, directory: Path, *, abandon: bool) ->
         raise
     chain, found, me = Chain(genesis), _stored(home), load_member(home, genesis.raw).identity.swarm
     load_chain(chain, recovered_of(found))
-    replica = Replica(chain.federation_id, chain, limits_of(genesis))
-    load_logs(replica, recovered_of(found))
+    replica = _load_replica(chain, found)
     entries = entries_of(replica, me)
     if any(entries.values()):
         replace_file(memory_file(home, genesis), [json.dumps(entries, indent=1).encode()])
     kept = [record for record in found.records if not is_federation_record(record.kind)]
     added = [*member_records(chain), *(entry_records(replica, me) if abandon else ())]
+    if _IMPORTS in pending:
+        added += shared_records(replica)
+        write_report(home, parse_genesis(bytes.fromhex(pending[_GENESIS])), chain, replica, me)
     store, _ = Store.open(directory)
     try:
         store.compact({name: data for name, data in found.snapshots.items() if not is_federation_file(name)})
         store.append([*kept, *(Record(kind, body) for kind, body in added)])
     finally:
         store.close(None)
+
+
+def _load_replica(chain: Chain, found: Recovered) -> Replica:
+    replica = Replica(chain.federation_id, chain, limits_of(chain.genesis))
+    load_logs(replica, recovered_of(found))
+    apply_write_limits(chain, replica)
+    return replica
 
 
 def _stored(home: Home) -> Recovered:

@@ -12,6 +12,7 @@ from chaos.scenarios.actions import Cut, Disk, DiskFault
 from chaos.scenarios.named import named
 from chaos.scenarios.scenario import Scenario
 from chaos.simulator.fleet_world import FleetWorld, member_node
+from chaos.simulator.process import Process
 from chaos.simulator.runner import run
 from chaos.simulator.world import SECOND
 from consensus.governance.proposals import Subject
@@ -20,11 +21,11 @@ from consensus.secret import Secret
 from consensus.tickets import parse_ticket, peek_grant
 from mesh.protocol.commands import Admit, GetStatus, Invite, Join, MemoryPut, Propose, Resign, Vote
 from mesh.protocol.core.notices import OwnEntryWanted
-from mesh.protocol.effects import Send
+from mesh.protocol.effects import Instruct, Send
 from mesh.protocol.events import Notice, WallClock
 from mesh.protocol.members.fleet.admitting import FleetAdmission
 from mesh.protocol.members.fleet.holder import Holder
-from mesh.protocol.members.fleet.notices import SecretChanged
+from mesh.protocol.members.fleet.notices import Follow, SecretChanged
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.replication.anti_entropy import AntiEntropy
 from mesh.protocol.replication.own_entries import OwnEntries
@@ -310,3 +311,33 @@ def test_members_whose_only_voter_was_wiped_are_told_to_follow_it() -> None:
     fleet.settle("s1")
     address = f"zenmesh join {fleet.hosts['s1'].address}/p2p/{fleet.hosts['s1'].peer} --abandon"
     fleet.until(lambda: all(address in " ".join(fleet.status(name)["warnings"]) for name in ("s2", "s3")))
+
+
+@pytest.mark.parametrize(
+    ("has_recovery_secret", "has_quorum", "moves"), [(True, False, True), (True, True, False), (False, False, False)]
+)
+def test_worker_moves_only_with_a_recovery_secret_and_without_a_quorum(
+    monkeypatch, has_recovery_secret: bool, has_quorum: bool, moves: bool
+) -> None:
+    orders, release = [], Process._release
+
+    def intercept(process, effect) -> None:
+        if isinstance(effect, Instruct) and isinstance(effect.order, Follow):
+            orders.append((process.host.name, effect.order.federation))
+        else:
+            release(process, effect)
+
+    monkeypatch.setattr(Process, "_release", intercept)
+    fleet = Fleet(3, expect=1, founders=2)
+    perform(fleet, Cut(at_ms=0, sources=("s1",), targets=("s2", "s3"), for_ms=30_000))
+    fleet.settle(*fleet.hosts)
+    new = fleet.chain("s1").federation_id
+    for host in fleet.hosts.values():
+        fleet.crashed(host, "stopped")
+    secret = OTHER.for_recovery(new) if has_recovery_secret else OTHER
+    fleet.up("s1", "s3", secret=secret)
+    fleet.until(lambda: "other_federation" in str(fleet.status("s3")))
+    if has_quorum:  # the voter returns just after the worker has met the other federation
+        fleet.up("s2", secret=secret)
+    fleet.wait(120)
+    assert set(orders) == ({("s3", new)} if moves else set())

@@ -51,6 +51,24 @@ _Grant = _object(
 _Federation = _object(
     "Federation", federation_id=(Hash, "The federation's ID."), federation_name=(str, "The federation's name.")
 )
+_FormerMember = _object(
+    "FormerMember",
+    swarm=(str, _SWARM),
+    own_entries=(int, "The number of its per-swarm entries, which return only if it joins the new federation."),
+    last_write_ms=(int | None, "The time of its last write that reached this node; null if none did."),
+)
+_Recovery = _object(
+    "Recovery",
+    federation_id=(Hash, "The new federation's ID."),
+    abandoned=(str, "The abandoned federation's name."),
+    values=(int, "The number of imported shared values."),
+    sets=(int, "The number of imported sets."),
+    counters=(int, "The number of imported counters."),
+    decisions=(int, "The number of decisions, which were not imported."),
+    open_proposals=(int, "The number of open proposals, which were not imported."),
+    policies=(list[str], "The swarms whose policies no longer apply; `*` is the default policy."),
+    members=(list[_FormerMember], "The other members of the abandoned federation, voters first."),
+)
 _Message = _object("Message", jsonrpc=(Any, "The JSON-RPC version, `2.0`."))
 _LINES = "Each line is one {} Protocol message. --json only affects how a startup error is reported."
 _Backups = _object(
@@ -488,6 +506,7 @@ LOCAL_RESULTS: dict[str, Any] = {
             "How new swarms are admitted: by ticket, by ticket or vote, or open to all.",
         ),
         genesis=(str, "The path of the file."),
+        recovery=(_Recovery | None, "What --abandon imported and what it could not; otherwise null."),
     ),
     "federation genesis": _object(
         "Genesis",

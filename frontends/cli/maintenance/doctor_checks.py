@@ -295,14 +295,11 @@ def _quorum(subject: _Subject) -> Iterator[Check]:
     elif "decide" not in status["quorum"]["can"]:
         others = " and invite the other members. They then run `zenmesh join --abandon -`"
         if "fleet" in status:
-            others = (
-                ". Then run `zenmesh status` on each remaining machine to get the command for joining the new"
-                " federation"
-            )
+            others = ", which prints how to bring the remaining machines along"
         advice = (
             f"{quorum_remedy(status)}. If voters are permanently lost, have one member run"
-            f" {_with_root_key(home, 'federation create --abandon --name NAME')}{others}. Pools, conversations, usage"
-            " and each swarm's own memory entries are kept"
+            f" {_with_root_key(home, 'federation create --abandon --name NAME')}{others}. Pools, conversations,"
+            " usage, shared values and each remaining swarm's own memory entries are kept"
         )
         errors = [f"{peer['swarm']}: {peer['error']}" for peer in status["peers"] if peer["swarm"] and peer["error"]]
         found = "; ".join([status["quorum"]["reason"], *errors[:MAX_NAMED]])

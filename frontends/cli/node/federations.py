@@ -16,6 +16,7 @@ from frontends.cli.asking import Result, ask, client_of, home_of, node_of, print
 from frontends.cli.console import can_ask, facts, say, table, yes_or_no
 from frontends.cli.maintenance.certificates import RootOption
 from frontends.cli.node.fleet import SecretOption, ticket_from
+from frontends.cli.node.recovery_text import show_recovery
 from frontends.cli.options import CredentialsOption, HomeOption, JsonOption, NodeOption, between
 from mesh.protocol.commands import Join
 from wire.errors import NotMember, NotRunning, Rejected, UsageError
@@ -91,31 +92,48 @@ def create(
     abandon: AbandonOption = False,
     root_key: RootOption = None,
 ) -> None:
-    """Create a federation with this swarm as its first member."""
+    """Create a federation with this swarm as its first member.
+
+    With --abandon, recover from a lost quorum: the new federation imports the shared values, sets and counters.
+    Repeating the command with the same name changes nothing.
+    """
+    import msgspec
+
     from bootstrap.identity.founding import found_federation
+    from bootstrap.identity.recovery_report import read_report
     from bootstrap.identity.switching import root_for_switch
     from consensus.genesis import Params
-    from frontends.cli.node.switching import announce_switch, create_and_switch, membership_status
+    from frontends.cli.node.switching import (
+        announce_switch,
+        create_and_switch,
+        membership_status,
+        recovered_federation,
+    )
     from mesh.runtime import clock
 
     found = home_of(home)
-    leaving = membership_status(found, abandon=abandon) if switches or abandon else None
+    recovered = recovered_federation(found, name) if abandon else None
+    leaving = membership_status(found, abandon=abandon) if (switches or abandon) and not recovered else None
     version = int(rules) if rules else _default_rules(found, leaving)
-    if leaving is None:
+    if recovered is not None:
+        genesis = recovered
+        warn(f"this home has already created {name}. To recover from another failure, choose a different name")
+    elif leaving is None:
         _refuse_root_key(root_key)
         genesis = found_federation(found, name, admission, clock.wall_ms(), invites, version)
     else:
         root = root_for_switch(found, leaving, root_key)
         if not leaving.is_alone:
-            announce_switch(found, leaving)
+            announce_switch(found, leaving, imports=abandon)
         params = Params(admission=admission, profile=found.config().profile.value, max_unvouched_per_inviter=invites)
         genesis = create_and_switch(found, leaving, name, params, version, root, (lambda _: None) if as_json else say)
     result = {
         "home": str(found.path),
         "federation_id": genesis.federation_id.hex(),
         "federation_name": name,
-        "admission": admission,
+        "admission": genesis.params.admission,
         "genesis": str(found.genesis_file),
+        "recovery": msgspec.to_builtins(read_report(found, genesis)),
     }
     print_result(result, as_json, lambda result: _show_create(result, is_first=leaving is None))
 
@@ -144,7 +162,9 @@ def _refuse_root_key(file: Path | None) -> None:
 def _show_create(result: Result, *, is_first: bool) -> None:
     facts({"federation": result["federation_name"], "ID": result["federation_id"], "admission": result["admission"]})
     say("")
-    if is_first:
+    if result["recovery"]:
+        show_recovery(result["recovery"], Path(result["home"]))
+    elif is_first:
         say(
             "Next, run `zenmesh up`. Then, in another terminal, run `zenmesh invite` for each swarm that you want to"
             " add."

@@ -11,9 +11,9 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from bootstrap.run_options import RunOptions
-from frontends.cli.asking import Result, print_result
+from frontends.cli.asking import Result, home_of, print_result
 from frontends.cli.console import say
-from frontends.cli.options import JsonOption
+from frontends.cli.options import HomeOption, JsonOption
 from wire.errors import UsageError
 from wire.ids import PeerId
 
@@ -54,15 +54,23 @@ def secret(
     ],
     replace: Annotated[bool, typer.Option("--replace", help="Overwrite an existing secret file.")] = False,
     as_json: JsonOption = False,
+    recovery: Annotated[
+        bool,
+        typer.Option(
+            "--recovery",
+            help="Generate a secret that moves machines to this home's federation if their own has no quorum.",
+        ),
+    ] = False,
+    home: HomeOption = None,
 ) -> None:
     """Generate a shared secret for setting up a fleet.
 
-    Pass the file to `zenmesh up --secret-file` on each machine to create or join the federation. This command does
-    not require a home.
+    Pass the file to `zenmesh up --secret-file` on each machine to create or join the federation. Only --recovery
+    requires a home.
     """
     from bootstrap.home.secret_file import new_secret, write_secret
 
-    made = new_secret()
+    made = new_secret().for_recovery(_federation_of(home_of(home))) if recovery else new_secret()
     if str(file) == "-":
         print_result({"file": None, "secret": made.text}, as_json, lambda _: say(made.text))
         return
@@ -73,7 +81,30 @@ def secret(
     if file.exists() and not replace:
         raise UsageError(f"{file} already exists: use --replace to overwrite it")
     write_secret(file, made)
-    print_result({"file": str(file), "secret": None}, as_json, _show_replaced if replace else _show_first)
+    show = _show_recovery if recovery else _show_replaced if replace else _show_first
+    print_result({"file": str(file), "secret": None}, as_json, show)
+
+
+def _federation_of(home: Home) -> bytes:
+    """Return the ID of the federation that a recovery secret should identify.
+
+    Only the machine that created it is accepted, because any other might still belong to the abandoned federation.
+    """
+    from bootstrap.identity.founding import genesis_of
+    from bootstrap.identity.recovery_report import read_report
+
+    genesis = genesis_of(home)
+    if genesis is None or read_report(home, genesis) is None:
+        raise UsageError(
+            "this home has not created a recovered federation: use --recovery on the machine where you ran `zenmesh"
+            " federation create --abandon`"
+        )
+    return genesis.federation_id
+
+
+def _show_recovery(result: Result) -> None:
+    say(f"Wrote a recovery secret to {result['file']}. Copy it over the old secret on each machine.")
+    say("No restart is needed. Each machine then moves to this federation, unless its own still has a quorum.")
 
 
 def _show_first(result: Result) -> None:

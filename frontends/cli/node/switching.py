@@ -7,22 +7,27 @@ from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
 
+import msgspec
+
 from bootstrap.home.format import home_option
 from bootstrap.home.home import Home
 from bootstrap.home.keyfiles import NODE, read_key
 from bootstrap.identity.founding import check_join, check_name, genesis_of
+from bootstrap.identity.recovery_report import read_report
 from bootstrap.identity.switching import (
     MembershipStatus,
     carries_entries,
+    federation_to_leave,
     finish_switch,
+    is_recovery_pending,
     memory_file,
     next_certificate,
     read_membership_status,
     root_for_switch,
     save_pending_switch,
 )
-from consensus.certificates import year_from
-from consensus.genesis import Genesis, Params, make_genesis, parse_genesis
+from consensus.certificates import peek_cert, year_from
+from consensus.genesis import MAX_ENTRIES_PER_OWNER, Genesis, Params, make_genesis, parse_genesis
 from consensus.tickets import Ticket
 from frontends.cli.asking import client_of, warn
 from frontends.cli.console import say
@@ -66,6 +71,17 @@ def membership_status(home: Home, *, abandon: bool = False, with_all: bool = Fal
     return replace(standing, abandons=abandon)
 
 
+def recovered_federation(home: Home, name: str) -> Genesis | None:
+    """Return the home's federation if this home created it in a recovery under this name, otherwise None.
+
+    An interrupted recovery is completed first.
+    """
+    if (leaving := federation_to_leave(home)) is not None and is_recovery_pending(home):
+        _finish(home, leaving)
+    genesis = genesis_of(home)
+    return genesis if genesis is not None and genesis.name == name and read_report(home, genesis) else None
+
+
 def _status_from_node(home: Home, genesis: Genesis, *, abandon: bool) -> MembershipStatus:
     node = client_of(home)
     status, rows = node.status(), node.members()
@@ -83,6 +99,7 @@ def _status_from_node(home: Home, genesis: Genesis, *, abandon: bool) -> Members
         has_backups=bool(own and own["backups"]),
         term=max(status["term"], own["term"] if own else 0),
         rules=consensus["protocol_version"] if (consensus := status.get("consensus")) else genesis.version,
+        memory_usage=status.get("memory_usage"),
     )
 
 
@@ -110,14 +127,16 @@ def offer_switch(home: Home, leaving: MembershipStatus, to: Ticket | str, tell: 
     return True
 
 
-def announce_switch(home: Home, leaving: MembershipStatus) -> None:
-    """Warn about the consequences of switching federations."""
+def announce_switch(home: Home, leaving: MembershipStatus, *, imports: bool = False) -> None:
+    """Warn about the consequences of switching federations. `imports` is true if the shared entries are kept."""
     name = leaving.genesis.name
     if leaving.is_alone:
         warn(
             f"once admitted, this swarm will leave its own federation, {name}, and lose access to that federation's"
             " memory and decisions"
         )
+    elif imports:
+        warn(f"members of the new federation can read the shared entries of {name}, and your swarm's own entries")
     else:
         warn(
             f"the shared entries, decisions and policies of {name} are not carried over; members of the new"
@@ -156,7 +175,7 @@ def switch(
     )
     applicant = Applicant(
         swarm=swarm_id_of(root.public),
-        name=config.swarm,
+        name=peek_cert(certificate).name,
         project=config.project,
         peer=peer_id_of(node.public),
         certify=lambda federation, known_ms, member: certificate,
@@ -180,21 +199,30 @@ def create_and_switch(
 ) -> Genesis:
     """Create a federation with this swarm as its only member, and leave the current one."""
     check_name("federation", name)
+    if leaving.abandons:
+        params = _with_room_for_import(params, leaving)
     certificate = next_certificate(home, leaving, root, None, year_from(clock.wall_ms()))
     genesis = parse_genesis(make_genesis(name, params, certificate, clock.wall_ms(), root, rules))
     _carry_out(home, leaving, genesis, certificate, tell)
     return genesis
 
 
+def _with_room_for_import(params: Params, leaving: MembershipStatus) -> Params:
+    """Raise the quota if necessary, because the entries that all swarms wrote are imported into one swarm's log."""
+    if (usage := leaving.memory_usage) is None:
+        return params
+    return msgspec.structs.replace(
+        params,
+        entries_per_owner=max(params.entries_per_owner, min(2 * usage["entries"], MAX_ENTRIES_PER_OWNER)),
+        bytes_per_owner=max(params.bytes_per_owner, 2 * usage["bytes"]),
+    )
+
+
 def _carry_out(
     home: Home, leaving: MembershipStatus, to: Ticket | Genesis, certificate: bytes, tell: Callable[[str], None]
 ) -> None:
     save_pending_switch(home, leaving, to, certificate)
-    try:
-        _restart(home, leaving.genesis)
-    except NotRunning:
-        with home.lock():
-            finish_switch(home)
+    _finish(home, leaving.genesis)
     kept = (
         "pools, tasks, conversations and own memory entries"
         if carries_entries(leaving, to)
@@ -202,7 +230,17 @@ def _carry_out(
     )
     tell(f"This swarm has left {leaving.genesis.name}. Your {kept} are kept.")
     if (file := memory_file(home, leaving.genesis)).exists():
-        tell(f"Your shared memory is not sent to the new federation. Its entries were saved in {file}.")
+        is_imported = leaving.abandons and isinstance(to, Genesis)
+        unsent = "" if is_imported else "Your shared memory is not sent to the new federation. "
+        tell(f"{unsent}All entries of {leaving.genesis.name} were saved in {file}.")
+
+
+def _finish(home: Home, leaving: Genesis) -> None:
+    try:
+        _restart(home, leaving)
+    except NotRunning:
+        with home.lock():
+            finish_switch(home)
 
 
 def _restart(home: Home, leaving: Genesis) -> None:

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 
 from consensus.chain import Chain
 from crdt.replica import Replica
-from crdt.shared import Kind
+from crdt.shared import COUNTS, SETS, VALUES, Kind
 from mesh.protocol.discovery.relays import Relays
 from mesh.protocol.effects import RecordKind
 from mesh.protocol.failover.detector import Detector
@@ -25,6 +25,7 @@ from mesh.protocol.peers.dialer import BOOK_FILE
 from mesh.protocol.replication.carried_entries import CarriedEntry
 from mesh.protocol.replication.memory import COLLECTION, parse_json
 from mesh.protocol.replication.own_log_check import FORGOTTEN_FILE
+from mesh.protocol.replication.shared import MAX_SHOWN
 from wire import cbor
 from wire.ids import SwarmId
 
@@ -68,6 +69,21 @@ def entry_records(replica: Replica, swarm: SwarmId) -> Iterator[tuple[RecordKind
     """Yield records of the swarm's own memory entries, for migration to its next federation."""
     for key, entry in replica.items(swarm, COLLECTION):
         yield RecordKind.CARRIED_ENTRY, cbor.encode_struct(CarriedEntry(key, entry.value))
+
+
+def shared_records(replica: Replica) -> Iterator[tuple[RecordKind, bytes]]:
+    """Yield records of the shared values, sets and counters, for import into a recovered federation."""
+    shared = replica.shared
+    for key, kind in shared.keys():  # noqa: SIM118
+        if kind is Kind.SET:
+            entries = [CarriedEntry(key, b"", SETS, element) for element in shared.elements(key)]
+        elif kind is Kind.COUNT:
+            total = max(-MAX_SHOWN, min(MAX_SHOWN, shared.count(key)))
+            entries = [CarriedEntry(key, shared.count_ids(key), COUNTS, total=total)]
+        else:
+            entries = [CarriedEntry(key, shared.value(key), VALUES)]
+        for entry in entries:
+            yield RecordKind.CARRIED_ENTRY, cbor.encode_struct(entry)
 
 
 def entries_of(replica: Replica, swarm: SwarmId) -> dict[str, dict[str, object]]:

@@ -39,6 +39,7 @@ from mesh.protocol.members.admission import Admission
 from mesh.protocol.members.earlier_members import EarlierMembers
 from mesh.protocol.members.fleet.admitting import FleetAdmission
 from mesh.protocol.members.fleet.autopilot import Autopilot
+from mesh.protocol.members.fleet.following import Following
 from mesh.protocol.members.fleet.holder import Holder
 from mesh.protocol.members.fleet.meetings import FleetMeetings
 from mesh.protocol.members.fleet.mismatches import FleetMismatches
@@ -120,6 +121,7 @@ def make_services(
         FleetMismatches(context, fleet),
         Autopilot(context, fleet, voting),
         Standby(context, fleet, sync),
+        Following(context, fleet),
         RelayDrops(relays, signing, writer),
         queens,
         authority,

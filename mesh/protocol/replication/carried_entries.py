@@ -2,6 +2,9 @@
 
 A signature is valid in only one federation, so the old batches cannot be reused. Instead, switching federations
 stores the entries as unsigned records. Each record is kept until its key has been written to the new log.
+
+The swarm that creates a federation in a recovery also imports the shared values, sets and counters. No other swarm
+does, so that each counter is imported exactly once.
 """
 
 from __future__ import annotations
@@ -10,8 +13,12 @@ from collections.abc import Iterable, Iterator, Mapping
 from itertools import islice
 
 from msgspec import Struct
+from msgspec.structs import replace
 
+from crdt.counts import Count
 from crdt.ops import Op, OpKind
+from crdt.shared import COUNTS, SETS, VALUES
+from crdt.types.counters import PNCounter
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.notices import SigningChanged
 from mesh.protocol.core.service import OnNotice, Service
@@ -26,11 +33,18 @@ from wire.time import Instant
 from zenmesh.codes import Code, Coded
 
 
-class CarriedEntry(Struct, frozen=True, array_like=True):
+class CarriedEntry(Struct, frozen=True, array_like=True, omit_defaults=True):
     """The body of a CARRIED_ENTRY record."""
 
     key: str
-    value: bytes | None = None  # None means that the key is now in the log
+    value: bytes | None = None  # None means that the key is now in the log; for a counter, its idempotency keys
+    collection: str = COLLECTION
+    element: bytes = b""  # of a set
+    total: int = 0  # of a counter
+
+    @property
+    def place(self) -> tuple[str, str, bytes]:
+        return self.collection, self.key, self.element
 
 
 class CarriedEntries(Service):
@@ -41,7 +55,7 @@ class CarriedEntries(Service):
     def __init__(self, context: Context, writer: Writer) -> None:
         self._context = context
         self._writer = writer
-        self._values: dict[str, bytes] = {}
+        self._values: dict[tuple[str, str, bytes], CarriedEntry] = {}
 
     def notices(self) -> Mapping[type, OnNotice]:
         return {SigningChanged: lambda changed, now, out: self._write(now, out)}
@@ -50,13 +64,13 @@ class CarriedEntries(Service):
         if kind is RecordKind.CARRIED_ENTRY:
             entry = cbor.decode_as(body, CarriedEntry, len(body))
             if entry.value is None:
-                self._values.pop(entry.key, None)
+                self._values.pop(entry.place, None)
             else:
-                self._values[entry.key] = entry.value
+                self._values[entry.place] = entry
         return kind is RecordKind.CARRIED_ENTRY
 
     def records(self) -> Iterable[tuple[RecordKind, bytes]]:
-        return [(RecordKind.CARRIED_ENTRY, cbor.encode_struct(CarriedEntry(*row))) for row in self._values.items()]
+        return [(RecordKind.CARRIED_ENTRY, cbor.encode_struct(entry)) for entry in self._values.values()]
 
     def warnings(self, now: Instant) -> Iterator[str]:
         if self._values and self._context.signing:
@@ -69,15 +83,32 @@ class CarriedEntries(Service):
     def _write(self, now: Instant, out: Outbox) -> None:
         context, size = self._context, self._context.config.flush_ops
         while self._values and context.signing:
-            keys = list(islice(self._values, size))
-            missing = (key for key in keys if context.replica.get(context.me.swarm, COLLECTION, key) is None)
-            ops = [Op(COLLECTION, key, OpKind.PUT, self._values[key], ()) for key in missing]
+            entries = list(islice(self._values.values(), size))
+            ops = [self._op_of(entry) for entry in entries if not self._is_written(entry)]
             if not ops or self._writer.write_now(ops, now, out):
-                for key in keys:
-                    del self._values[key]
-                    out.persist(RecordKind.CARRIED_ENTRY, cbor.encode_struct(CarriedEntry(key)))
+                for entry in entries:
+                    del self._values[entry.place]
+                    out.persist(RecordKind.CARRIED_ENTRY, cbor.encode_struct(replace(entry, value=None)))
             elif size > 1:  # too much for one batch, or for the log
                 size //= 2
             else:
                 context.timers.set(self.name, now + RETRY, self._write)
                 return
+
+    def _is_written(self, entry: CarriedEntry) -> bool:
+        """Return True if the entry was written just before a crash, or a newer write has replaced it.
+
+        Adding an element to a set again is harmless, so elements are not checked.
+        """
+        replica, me = self._context.replica, self._context.me.swarm
+        if entry.collection == VALUES:
+            return replica.shared.value(entry.key) is not None
+        return entry.collection != SETS and replica.get(me, entry.collection, entry.key) is not None
+
+    def _op_of(self, entry: CarriedEntry) -> Op:
+        if entry.collection == SETS:
+            return Op(SETS, entry.key, OpKind.ADD, entry.element, ())
+        value = entry.value
+        if entry.collection == COUNTS:
+            value = Count().add(self._context.me.author, entry.total, PNCounter(), 0, value or b"").encode()
+        return Op(entry.collection, entry.key, OpKind.PUT, value, ())

@@ -18,9 +18,11 @@ from typing import Annotated, Any
 import msgspec
 from msgspec import Meta
 
+from consensus.chain import Chain
 from consensus.governance.state import WRITE_POLICY
 from crdt.counts import id_of
 from crdt.ops import Op, OpKind, encode_op
+from crdt.replica import Replica
 from crdt.shared import COUNTS, SETS, VALUES, Kind
 from mesh.protocol.commands import Failure, FailureKind, ServiceOperation, Success, TaskWrite, operation
 from mesh.protocol.core.context import Context
@@ -155,11 +157,10 @@ class SharedMemory(Service):
 
     def chain_grew(self, now: Instant, out: Outbox) -> None:
         """Reapply the write restrictions, because a new policy may have changed a swarm's `write` permission."""
-        chain = self._context.chain
-        if chain.standing.policies:
-            swarms = chain.state.membership.everyone
-            limits = {swarm: limit for swarm in swarms if (limit := chain.standing.write_limit(swarm))}
-            self._shared.restrict(limits, self._context.replica.logs.values())
+        apply_write_limits(self._context.chain, self._context.replica)
+
+    def status(self, now: Instant) -> Mapping[str, object]:
+        return {"memory_usage": memory_usage(self._context.replica)}
 
     def warnings(self, now: Instant) -> Iterator[str]:
         standing = self._context.chain.standing
@@ -273,6 +274,19 @@ class SharedMemory(Service):
 
     def _count(self, key: str) -> int:
         return max(-MAX_SHOWN, min(MAX_SHOWN, self._shared.count(key)))
+
+
+def apply_write_limits(chain: Chain, replica: Replica) -> None:
+    """Hide the shared writes that the federation's policies forbid."""
+    if chain.standing.policies:
+        swarms = chain.state.membership.everyone
+        limits = {swarm: limit for swarm in swarms if (limit := chain.standing.write_limit(swarm))}
+        replica.shared.restrict(limits, replica.logs.values())
+
+
+def memory_usage(replica: Replica) -> results.MemoryUsage:
+    logs = replica.logs.values()
+    return results.MemoryUsage(entries=sum(len(log.entries) for log in logs), bytes=sum(log.size for log in logs))
 
 
 def canonical(text: bytes) -> bytes:

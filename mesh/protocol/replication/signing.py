@@ -12,7 +12,7 @@ To acknowledge a user's write, the node also needs contact with a quorum (`mesh.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from typing import NamedTuple
 
 from consensus.membership import Member, MemberState
@@ -24,7 +24,11 @@ from mesh.protocol.outbox import Outbox
 from mesh.protocol.replication.own_log_check import OwnLogCheck
 from mesh.protocol.replication.quorum_contact import QuorumContact
 from mesh.protocol.trace import TraceKind
+from wire.ids import SwarmId
 from wire.time import Instant
+from zenmesh.codes import Code, Coded
+
+_SEVERAL = 2  # the others can confirm a single new term, even without a quorum
 
 
 class _Gone(NamedTuple):
@@ -103,7 +107,12 @@ class Signing(Service):
             "role": "backup" if context.backup() else role,
             "term": context.me.term,
             "read_only": self.read_only_reason(now) or None,
+            **({"needs_recovery": why} if (why := self._unconfirmable()) else {}),
         }
+
+    def warnings(self, now: Instant) -> Iterator[str]:
+        if (why := self._unconfirmable()) and why not in self.read_only_reason(now):
+            yield Coded(Code.VOTERS_MISSING, why)
 
     def read_only_reason(self, now: Instant) -> str:
         """Return why this node rejects writes and other commands that sign, or "" if it accepts them."""
@@ -177,19 +186,24 @@ class Signing(Service):
         return ""
 
     def _unconfirmable(self) -> str:
-        """Return an explanation if this swarm's new term can never be confirmed, otherwise "".
+        """Return an explanation if the voters' new terms can never be confirmed, otherwise "".
 
-        This happens if other voters are also waiting for new terms, and the remaining voters are too few for a
-        quorum.
+        This happens if several voters are waiting for new terms, and the remaining voters are too few for a quorum.
         """
         context, voters = self._context, self._context.chain.validators()
-        links = ((voter, context.links.of_swarm(voter.swarm)) for voter in voters.validators)
-        in_newer_term = [v.swarm for v, link in links if link and link.hello and link.hello.term > v.term]
-        left = [v.swarm for v in voters.validators if v.swarm not in (context.me.swarm, *in_newer_term)]
-        if not in_newer_term or not context.chain.governed or voters.is_quorum(left):
+        waiting = [voter.swarm for voter in voters.validators if self._term_of(voter.swarm) > voter.term]
+        left = [voter.swarm for voter in voters.validators if voter.swarm not in waiting]
+        if len(waiting) < _SEVERAL or not context.chain.governed or voters.is_quorum(left):
             return ""
-        names = ", ".join(map(context.name_of, in_newer_term))
         return (
-            f"the new term cannot be confirmed, because {names} must also confirm a new term and the other voters"
-            " have no quorum: create a new federation"
+            f"the new terms of {', '.join(sorted(map(context.name_of, waiting)))} cannot be confirmed, because the"
+            " other voters have no quorum: create a new federation by running `zenmesh federation create --abandon"
+            " --name NAME` on one voter, unless you have already done so"
         )
+
+    def _term_of(self, swarm: SwarmId) -> int:
+        """Return the term that a swarm's node is using, or 0 if it is offline or has newer blocks than this node."""
+        if swarm == self._context.me.swarm:
+            return self._context.me.term
+        link = self._context.links.of_swarm(swarm)
+        return link.hello.term if link and link.hello and link.height <= self._context.chain.height else 0

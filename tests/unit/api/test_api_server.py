@@ -158,6 +158,22 @@ async def test_failed_operation_does_not_stop_the_server(control: FakeControl, p
         assert await call(path, "status")
 
 
+@pytest.mark.parametrize(
+    ("status", "expected"),
+    [
+        ({"role": "queen", "read_only": None}, (200, None)),
+        ({"role": "observer", "read_only": "why"}, (503, "why")),
+        ({"role": "backup", "read_only": "why"}, (200, None)),
+        ({"role": "queen", "read_only": None, "needs_recovery": "why"}, (503, "why")),
+    ],
+)
+async def test_read_only_node_is_unhealthy(control: FakeControl, path: Path, status: dict, expected: tuple) -> None:
+    control.outcomes[GetStatus] = Success(result={"lifecycle": "OPERATIONAL", **status})
+    async with serving(control, path):
+        code, body = await request(path, "GET", "/healthz")
+        assert (code, json.loads(body).get("reason")) == expected
+
+
 async def test_health_follows_the_lifecycle(control: FakeControl, path: Path) -> None:
     control.outcomes[GetStatus] = Success(result={"lifecycle": "CONNECTING", "waiting_for": ["alice"]})
     async with serving(control, path):

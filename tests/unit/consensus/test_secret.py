@@ -63,3 +63,13 @@ def test_secret_mark_is_bound_to_one_proposal() -> None:
     assert (SECRET.marks(body), SECRET.marks(marked), OTHER.marks(marked)) == (False, True, False)
     for change in ({"details": b"two"}, {"action": "expel"}, {"proposer": b"x" * 16}, {"created_ms": 0}):
         assert not SECRET.marks(replace(marked, **change))
+
+
+def test_recovery_secret_identifies_one_federation() -> None:
+    random, federation = bytes(range(20)), b"f" * 32
+    tag = hmac.digest(random, cbor2.dumps(["zenmesh fleet recovery", federation]), "sha256")[:12]
+    recovery = Secret.parse(SECRET.for_recovery(federation).text)
+    assert recovery.key == random + tag
+    assert recovery.recovers_to(federation)
+    assert not recovery.recovers_to(b"g" * 32)
+    assert not SECRET.recovers_to(federation)

@@ -6,7 +6,8 @@ two federations that were founded with the same secret.
 
 When a member dials a non-member, it sends FLEET_ANSWER before HELLO, on the same channel. The order matters if the
 peer belongs to another federation: the peer closes the link on receiving HELLO, so it must respond to FLEET_ANSWER
-first.
+first. A member that has moved to another federation keeps its peer ID, so the same order applies to a member that has
+refused the previous link, and to a member of this node's earlier federation.
 """
 
 from __future__ import annotations
@@ -29,6 +30,7 @@ from mesh.protocol.members.fleet.notices import (
     MemberAnswered,
     SecretChanged,
     StandbyOffered,
+    SuccessorMet,
     WorkerReturned,
     WouldVote,
 )
@@ -47,6 +49,7 @@ MAX_MET = 64
 class _Met(NamedTuple):
     """A member of another federation that has proven that it knows this fleet's secret."""
 
+    peer: PeerId
     said: FleetAnswer
     address: str
     at: Instant
@@ -82,7 +85,8 @@ class FleetMeetings(Service):
     def warnings(self, now: Instant) -> Iterator[str]:
         """Warn once about each other federation with the same secret.
 
-        The warnings in both federations recommend keeping the federation that has more members online.
+        The warnings in both federations recommend keeping the federation that has more members online, unless one of
+        them has replaced the other in a recovery.
         """
         context = self._context
         if context.has_expired():
@@ -97,7 +101,20 @@ class FleetMeetings(Service):
             command = (
                 f"run this on each machine in this federation: `{shlex.join(words)}{context.config.home_option}`"
             )
-            if (said.members, said.federation) > (met.ours, context.federation):
+            if self._is_chosen(said.federation):
+                yield Coded(
+                    Code.OTHER_FEDERATION,
+                    f"this node's recovery secret is for the federation {said.federation_name}. The node moves there"
+                    " by itself only if its own federation has no quorum, its root key is in its home, and it has no"
+                    f" backups. To move it manually, run `{shlex.join(words)}{context.config.home_option}`",
+                )
+            elif self._is_chosen(context.federation) or met.peer in context.may_follow:
+                yield Coded(
+                    Code.OTHER_FEDERATION,
+                    f"{said.name} has not followed this node from the federation {said.federation_name}: run `zenmesh"
+                    " status` on that machine for the command to join",
+                )
+            elif (said.members, said.federation) > (met.ours, context.federation):
                 yield Coded(Code.OTHER_FEDERATION, f"{twice}. To merge the federations, {command}")
             elif reach(context, now).refusal:
                 yield Coded(
@@ -109,6 +126,9 @@ class FleetMeetings(Service):
                     f"{twice}. To merge the federations, run `zenmesh status` on each machine in the other"
                     " federation. It shows the command for joining this federation",
                 )
+
+    def _is_chosen(self, federation: bytes) -> bool:
+        return self._holder.secret is not None and self._holder.secret.recovers_to(federation)
 
     def _way_back(self) -> str:
         if not can_return(self._context.chain.state.membership, self._context.me.swarm):
@@ -140,8 +160,11 @@ class FleetMeetings(Service):
             out.add(Dial(peer=found.peer, addresses=found.addresses))
 
     def _peer_up(self, up: PeerUp, now: Instant, out: Outbox) -> None:
-        is_member = self._context.swarm_of(up.peer) is not None
-        if not up.inbound and (not is_member or self._context.has_expired()):  # a member refuses an expired HELLO
+        context = self._context
+        contact = context.dialer.contacts().get(up.peer)
+        has_refused = contact is not None and bool(contact.refusal)
+        will_refuse = context.swarm_of(up.peer) is None or context.has_expired() or has_refused
+        if up.peer in context.may_follow if up.inbound else will_refuse:
             self._tell(up.peer, out)
 
     def _tell(self, peer: PeerId, out: Outbox) -> None:
@@ -168,7 +191,9 @@ class FleetMeetings(Service):
         if len(self._met) >= MAX_MET:
             del self._met[next(iter(self._met))]
         address = f"{_address_of(link, said)}/p2p/{link.peer}"
-        self._met[link.peer] = _Met(said, address, now, self._context.live_population())
+        self._met[link.peer] = _Met(link.peer, said, address, now, self._context.live_population())
+        if self._is_chosen(said.federation) and link.peer not in self._context.may_follow:  # never move back
+            out.notify(SuccessorMet(said.federation, address))
 
     def _help_to_return(self, peer: PeerId, out: Outbox) -> None:
         """If `peer` is an expired worker, start its readmission or refer it to the voters.

@@ -43,7 +43,7 @@ from mesh.protocol.members.fleet.messages import (
     FleetAnswer,
     FleetRequest,
 )
-from mesh.protocol.members.fleet.notices import HostsTried, SecretChanged
+from mesh.protocol.members.fleet.notices import Follow, HostsTried, SecretChanged
 from mesh.protocol.members.fleet.waiting import MOST_NAMED, Wait, wait_of
 from mesh.protocol.members.intent import P2P, JoinIntent
 from mesh.protocol.members.joiner import Joiner
@@ -88,6 +88,9 @@ class FleetNewcomer:
     """The state machine that founds or joins a fleet's federation.
 
     `has_seeds` is true if the node was configured with bootstrap peers.
+
+    `follows` is set if the node has abandoned a federation for a recovered one. The node then never founds a
+    federation, and joins only that one, or the one that a newer recovery secret identifies.
     """
 
     def __init__(
@@ -100,6 +103,7 @@ class FleetNewcomer:
         now: Instant,
         *,
         has_seeds: bool = False,
+        follows: Follow | None = None,
     ) -> None:
         assert config.secret is not None, "a fleet newcomer requires a secret"
         self._config = config
@@ -121,6 +125,10 @@ class FleetNewcomer:
         self._nearby: dict[str, None] = {}  # the names of the federations on the LAN
         self._own_keys_at: dict[str, Instant] = {}  # when this node's peer ID was last found at each address
         self._is_done = False
+        self._follows = follows
+        if follows is not None:
+            address, _, peer = follows.address.rpartition(P2P)
+            self._contacts.learn(PeerId(peer), [address], is_seed=True)
         self.election = Election(applicant.peer, config.expect, self._secret.id, saved)
 
     def begin(self, now: Instant) -> list[Effect]:
@@ -252,7 +260,7 @@ class FleetNewcomer:
             return
         self._contacts.tick(now, out)
         before = self.election.chosen
-        if self._config.expect and self.election.step(self._contacts.heard(), self._has_looked(now), out):
+        if self._may_found and self.election.step(self._contacts.heard(), self._has_looked(now), out):
             self._found(out)
             return
         self._ask_a_voter(now, out)
@@ -261,6 +269,16 @@ class FleetNewcomer:
             for peer, known in self._contacts.known.items():
                 if known.said is not None or (known.linked and not known.inbound):
                     self._request(peer, out)
+
+    @property
+    def _may_found(self) -> bool:
+        return self._config.expect > 0 and self._follows is None
+
+    def _can_admit(self, said: FleetRequest | FleetAnswer) -> bool:
+        if not isinstance(said, FleetAnswer) or not said.votes:
+            return False
+        follows = self._follows
+        return follows is None or said.federation == follows.federation or self._secret.recovers_to(said.federation)
 
     def _found(self, out: Outbox) -> None:
         nearby = (
@@ -310,7 +328,7 @@ class FleetNewcomer:
             if state != "rejected" and attempt.voter in heard and now < attempt.until:
                 return
             self._give_up(attempt, now if attempt.voter in heard else now - PERIOD)  # a dial has its own pause
-        voters = [peer for peer, one in heard.items() if isinstance(one.said, FleetAnswer) and one.said.votes]
+        voters = [peer for peer, one in heard.items() if self._can_admit(one.said)]
         voter = min(voters, key=lambda peer: self._asked.get(peer, 0), default=None)
         if voter is not None and (voter not in self._asked or now >= self._asked[voter] + PERIOD):
             self._attempt = _Attempt(voter, now + JOIN_PATIENCE)
@@ -395,7 +413,7 @@ class FleetNewcomer:
         return Success(result=shown | {"lifecycle": lifecycle.value, "waiting_for": wait.whom})
 
     def _wait(self, now: Instant) -> Wait:
-        wait = wait_of(self._contacts, self.election if self._config.expect else None, self._silent)
+        wait = wait_of(self._contacts, self.election if self._may_found else None, self._silent)
         setback = self._setback and f"last response: {self._setback}"
         return Wait("; ".join(filter(None, (wait.reason, setback, self._describe_copies(now)))), wait.whom)
 

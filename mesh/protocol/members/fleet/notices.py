@@ -36,6 +36,20 @@ class MemberAnswered(Struct, frozen=True):
     said: FleetAnswer
 
 
+class SuccessorMet(Struct, frozen=True):
+    """A member of the federation that this node's recovery secret identifies has proven that it knows the secret."""
+
+    federation: bytes
+    address: str
+
+
+class Follow(Struct, frozen=True):
+    """Instructs the runtime to abandon the current federation and join `federation`."""
+
+    federation: bytes
+    address: str  # of one of its members, with the peer ID
+
+
 class WouldVote(Struct, frozen=True):
     """Reports that a member is willing to vote: it knows the fleet secret, and was started with `--expect`."""
 

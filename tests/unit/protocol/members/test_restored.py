@@ -102,7 +102,7 @@ def test_restore_reports_when_too_many_members_are_lost_for_a_quorum(size: int, 
     begin_anew(sim, lost[1], lost[0], keep_disk=True)
     sim.world.run(60 * SECOND)
     told = result(sim.world.ask(sim[lost[0]], GetStatus()))["read_only"]
-    assert mentions(told, "new term", f"{lost[1]} must", "no quorum", "new federation")
+    assert mentions(told, "new term", *lost, "no quorum", "new federation")
 
 
 def test_a_creator_that_knows_nobody_does_not_order_its_new_term() -> None:
