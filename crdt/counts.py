@@ -10,14 +10,20 @@ Totals are kept per *actor* (`crdt.types.dots`), which is identified by a swarm,
 first change. A faulty log could claim to have removed more than an actor ever added, which would cancel that actor's
 future additions. In that case, the actor's swarm switches to a new actor.
 
-    entry = CBOR [PNCounter added, PNCounter taken, removed, ids]
+    entry = CBOR [PNCounter added, PNCounter taken, removed, ids, marks?]
 
 `ids` makes additions idempotent. A user can give an addition an idempotency key, and `ids` holds the hash prefixes of
 the most recent keys, concatenated. An addition whose key is already listed is not applied again.
+
+Deleting the counter also forgets the keys of the additions that it removed. `marks` identifies these additions: for
+each key, it holds the log's *volume* (the sum of its increments and decrements, without their signs) just after that
+addition. A deletion always removes a log's oldest additions, so a key is forgotten once the volume that has been
+removed from the log reaches the key's mark. Marks never affect the counter's value, and older nodes ignore them.
 """
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from collections.abc import Iterable
 from dataclasses import dataclass, field, replace
 from typing import Annotated
@@ -25,8 +31,9 @@ from typing import Annotated
 from msgspec import Meta, Struct
 
 from crdt.ops import Author
+from crdt.types.codec import shape
 from crdt.types.counters import GCounter, PNCounter
-from crdt.types.dots import Actor
+from crdt.types.dots import MAX_COUNTER, Actor
 from wire import cbor
 from wire.errors import DecodeError
 from wire.ids import sha256
@@ -43,6 +50,10 @@ class _Entry(Struct, frozen=True, array_like=True):
     ids: Annotated[bytes, Meta(max_length=MAX_IDS * _ID)]
 
 
+class _MarkedEntry(_Entry, frozen=True, array_like=True):
+    marks: Annotated[bytes, Meta(max_length=MAX_IDS * 9 + 3)] = b""  # a CBOR array, wrapped to count as one item
+
+
 @dataclass(frozen=True, slots=True)
 class Count:
     """One log's contribution to a shared counter. `removed` is true if the log's last change deleted the counter."""
@@ -51,6 +62,7 @@ class Count:
     taken: PNCounter = field(default_factory=PNCounter)
     removed: bool = False
     ids: bytes = b""
+    marks: tuple[int, ...] = ()  # one for each ID
 
     def add(self, author: Author, amount: int, taken: PNCounter, stamp: int, id_: bytes) -> Count:
         """Return a copy of this count with `amount` added. The amount may be negative.
@@ -65,10 +77,24 @@ class Count:
             within = [actor for actor in _actors(added) if _covers(added, taken, actor)]
             actor = max(within, default=Actor(_name(author) + stamp.to_bytes(8, "big")))
             added = added.join(added.add(actor, amount))
-        return replace(self, added=added, removed=False, ids=(self.ids + id_)[-MAX_IDS * _ID :])
+        forgotten = self._count_forgotten(taken)
+        ids, marks = self.ids[forgotten * _ID :], self.marks[forgotten:]
+        if id_:
+            ids, marks = (ids + id_)[-MAX_IDS * _ID :], (*marks, _volume(added, added))[-MAX_IDS:]
+        return replace(self, added=added, removed=False, ids=ids, marks=marks)
+
+    def remembers(self, id_: bytes, taken: PNCounter) -> bool:
+        """Return True if this log has a recent addition with the ID `id_` that is not among the `taken` amounts."""
+        return id_ in self.ids and id_ in self.ids[self._count_forgotten(taken) * _ID :]
+
+    def _count_forgotten(self, taken: PNCounter) -> int:
+        """Return how many of the oldest IDs belong to additions that have been removed."""
+        removed = _volume(self.added, taken)
+        return bisect_right(self.marks, removed) if removed else 0
 
     def encode(self) -> bytes:
-        return cbor.encode([self.added.encode(), self.taken.encode(), self.removed, self.ids])
+        marks = [cbor.encode(list(self.marks))] if self.marks else []
+        return cbor.encode([self.added.encode(), self.taken.encode(), self.removed, self.ids, *marks])
 
     @staticmethod
     def decode(raw: bytes, author: Author) -> Count:
@@ -77,7 +103,18 @@ class Count:
         added = PNCounter.decode(entry.added)
         if not all(actor.startswith(_name(author)) for actor in _actors(added)):
             raise DecodeError("counter entry contains another swarm's totals")
-        return Count(added, PNCounter.decode(entry.taken), entry.removed, entry.ids)
+        marks = _read_marks(raw) if entry.ids else ()
+        if len(marks) != len(entry.ids) // _ID:  # without marks, the IDs last until all additions are removed
+            marks = (_volume(added, added),) * (len(entry.ids) // _ID)
+        return Count(added, PNCounter.decode(entry.taken), entry.removed, entry.ids, marks)
+
+
+def _read_marks(raw: bytes) -> tuple[int, ...]:
+    """Return an entry's marks, if it has valid ones. Older nodes accept any marks, so this never raises."""
+    try:
+        return tuple(shape(cbor.decode(cbor.decode_as(raw, _MarkedEntry).marks), list[int]))
+    except DecodeError:
+        return ()
 
 
 def id_of(name: str) -> bytes:
@@ -111,6 +148,12 @@ def total_of(counts: Iterable[Count]) -> int:
 
 def _left(added: GCounter, taken: GCounter) -> int:
     return sum(max(total - taken.totals[actor], 0) for actor, total in added.totals.counters.items())
+
+
+def _volume(added: PNCounter, within: PNCounter) -> int:
+    """Return the unsigned sum of the increments and decrements in `added` that `within` also contains."""
+    sides = (added.up, within.up), (added.down, within.down)
+    return min(sum(own.value - _left(own, other) for own, other in sides), MAX_COUNTER)
 
 
 def _covers(added: PNCounter, taken: PNCounter, actor: Actor) -> bool:

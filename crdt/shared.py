@@ -291,15 +291,16 @@ class Shared:
         """Return `author`'s counter entry after adding `amount` at `stamp`.
 
         If the batch being built has already changed the counter, pass that entry as `before`. If `id_` has been used
-        before, nothing is added.
+        for an addition that has not been removed, nothing is added.
 
         Raises:
             UsageError: the total exceeds 63 bits.
         """
         counts = self._counts_after(author, key, before)
-        if id_ and any(id_ in count.ids for count in counts.values()):
-            return counts.get(author, Count()).encode()
-        return counts.get(author, Count()).add(author, amount, taken_of(counts.values()), stamp, id_).encode()
+        mine, taken = counts.get(author, Count()), taken_of(counts.values())
+        if id_ and any(count.remembers(id_, taken) for count in counts.values()):
+            return mine.encode()
+        return mine.add(author, amount, taken, stamp, id_).encode()
 
     def uncount(self, author: Author, key: str, before: bytes | None = None) -> bytes:
         """Return `author`'s counter entry after it deletes the counter.
@@ -308,7 +309,7 @@ class Shared:
         """
         counts = self._counts_after(author, key, before)
         mine = counts.get(author, Count())
-        return Count(mine.added, added_of(counts.values()), True, mine.ids).encode()
+        return Count(mine.added, added_of(counts.values()), True).encode()
 
     def _counts_after(self, author: Author, key: str, before: bytes | None) -> dict[Author, Count]:
         counts = self._counts(key)

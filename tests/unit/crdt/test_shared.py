@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pytest
+from msgspec import Struct
 
 from crdt.counts import MAX_IDS, Count, id_of
 from crdt.ops import Op, OpKind, decode_entry
@@ -94,6 +95,67 @@ def test_an_addition_with_a_recent_id_counts_once() -> None:
         write(alpha, count_of(alpha, 1, f"other {number}"))
     write(alpha, count_of(alpha, 1, "first"))
     assert shared(alpha).count(KEY) == MAX_IDS + 2
+
+
+def remove_counter(writer: LogWriter) -> None:
+    write(writer, op(COUNTS, OpKind.PUT, shared(writer).uncount(writer.author, KEY)))
+
+
+@pytest.mark.parametrize("amount", [1, -1])
+@pytest.mark.parametrize("remover", [0, 1])
+@pytest.mark.parametrize("repeater", [0, 1])
+def test_a_removed_counter_forgets_its_ids(amount: int, remover: int, repeater: int) -> None:
+    writers = LogWriter(ring := Ring(), "alpha"), LogWriter(ring, "beta")
+    for name in "abc":
+        write(writers[0], count_of(writers[0], amount, name))
+    writers[1].read(writers[0])
+    remove_counter(writers[remover])
+    writer = writers[repeater]
+    writer.read(writers[remover])
+    for name, expected in zip("cabca", [1, 2, 3, 3, 3], strict=True):
+        write(writer, count_of(writer, amount, name))
+        assert shared(writer).count(KEY) == expected * amount
+
+
+def test_an_addition_that_survives_a_removal_keeps_its_id() -> None:
+    alpha, beta = LogWriter(ring := Ring(), "alpha"), LogWriter(ring, "beta")
+    write(alpha, count_of(alpha, 1, "seen"))
+    beta.read(alpha)
+    remove_counter(beta)
+    write(alpha, count_of(alpha, 10, "concurrent"))
+    alpha.read(beta)
+    beta.read(alpha)
+    for writer in alpha, beta:
+        write(writer, count_of(writer, 10, "concurrent"))
+        write(writer, count_of(writer, 1, "seen"))
+        assert shared(writer).count(KEY) == 11
+
+
+@pytest.mark.parametrize("marks", [[], [7], [b"\x82\x01\x02"]], ids=["as in 0.8", "wrong type", "wrong length"])
+def test_an_entry_without_valid_marks_keeps_its_ids_until_it_is_removed(marks: list[object]) -> None:
+    alpha, beta = LogWriter(ring := Ring(), "alpha"), LogWriter(ring, "beta")
+    fields = cbor.decode(count_of(alpha, 5, "first").value or b"")
+    write(alpha, op(COUNTS, OpKind.PUT, cbor.encode([*fields[:4], *marks])))
+    beta.read(alpha)
+    write(beta, count_of(beta, 1, "first"))
+    assert shared(beta).count(KEY) == 5
+    remove_counter(beta)
+    write(beta, count_of(beta, 1, "first"))
+    assert shared(beta).count(KEY) == 1
+
+
+def test_an_older_node_can_decode_an_entry_with_all_its_marks() -> None:
+    class OlderEntry(Struct, array_like=True):
+        added: bytes
+        taken: bytes
+        removed: bool
+        ids: bytes
+
+    count, author = Count(), LogWriter(Ring()).author
+    for number in range(MAX_IDS + 1):
+        count = count.add(author, 10**15, PNCounter(), 1, id_of(str(number)))
+    assert PNCounter.decode(cbor.decode_as(count.encode(), OlderEntry).added).value == 513 * 10**15
+    assert Count.decode(count.encode(), author) == count
 
 
 def test_a_total_has_63_bits() -> None:
