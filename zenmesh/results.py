@@ -1635,7 +1635,7 @@ class Delivery(TypedDict):
     kind: Literal["message", "gap"]
     """A gap means that messages were published here, but are no longer available."""
     swarm: str
-    """The name of the publishing swarm."""
+    """The name of the publishing swarm. For a gap, `former members` means that the publishers are unknown."""
     topic: NotRequired[str]
     """For a message: its topic."""
     value: NotRequired[Any]

@@ -7,7 +7,8 @@ from collections.abc import Iterator
 from chaos.canaries.patching import plant
 from chaos.simulator.host import Running
 from chaos.simulator.rules import Rules
-from mesh.protocol.replication.subscriptions import Cursor, Subscriptions, Unread
+from mesh.protocol.replication.cursors import Cursor
+from mesh.protocol.replication.subscriptions import Subscriptions, Unread
 from zenmesh.results import Delivery
 
 

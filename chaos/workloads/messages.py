@@ -13,8 +13,9 @@ from chaos.simulator.host import Host
 from chaos.simulator.subscriber import Subscriber
 from chaos.simulator.world import SECOND, World
 from mesh.protocol.commands import Success
+from mesh.protocol.replication.cursors import Cursor
 from mesh.protocol.replication.publishing import PublishMessages
-from mesh.protocol.replication.subscriptions import Cursor, ReadMessages
+from mesh.protocol.replication.subscriptions import ReadMessages
 from zenmesh.results import MessagePage
 
 _LOOK = SECOND // 20  # the interval at which a subscriber looks for its response

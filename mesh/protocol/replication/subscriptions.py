@@ -1,7 +1,8 @@
 """Delivers messages to subscribers from the replicated ring buffers (`mesh.protocol.replication.message_ring`).
 
-The node stores nothing for a subscriber. Each request carries a cursor with a position for every swarm that has
-published. So a subscriber can resume after any restart, and a subscriber that stops reading costs nothing.
+The node stores nothing for a subscriber. Each request carries a cursor with its position in each swarm's messages
+(`mesh.protocol.replication.cursors`). So a subscriber can resume after any restart, and a subscriber that stops
+reading costs nothing.
 
 A swarm's terms are delivered in order. Anti-entropy may fetch a new term's log before the end of the previous term's
 log. Delivery then waits for the missing part, and reports a gap if it does not arrive.
@@ -10,8 +11,7 @@ log. Delivery then waits for the missing part, and reports a gap if it does not 
 from __future__ import annotations
 
 import heapq
-import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 from itertools import takewhile
@@ -23,17 +23,20 @@ from crdt.ops import Author, decode_entry
 from mesh.protocol.commands import Failure, FailureKind, ServiceOperation, at_most, operation
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.service import OnCommand, Service
+from mesh.protocol.lifecycle import Lifecycle
 from mesh.protocol.outbox import Outbox
+from mesh.protocol.replication.cursors import BEGINNING, Cursor
 from mesh.protocol.replication.long_polls import LongPolls
-from mesh.protocol.replication.message_ring import Chunk, newest_first, oldest_first
+from mesh.protocol.replication.message_ring import Chunk, newest_first
+from mesh.protocol.replication.position_sketch import Position
+from mesh.protocol.replication.ring_index import RingIndex
 from wire.ids import SwarmId
 from wire.time import Instant
 from zenmesh import results
 
 PAGE_BYTES = 512 * 1024
 _ITEM_BYTES = 64  # the JSON around a message's fields
-
-_POSITION = re.compile(r"([0-9a-f]{16})-([0-9a-f]{1,16})-([0-9a-f]{1,16})-([0-9a-f]{1,16})")
+FORMER_MEMBERS = "former members"  # the `swarm` of a gap whose publishers are unknown
 
 
 @operation("messages/read")
@@ -54,45 +57,11 @@ class ReadMessages(ServiceOperation):
         return self.wait_s
 
 
-class Position(NamedTuple):
-    """A subscriber's position in one swarm's messages.
-
-    `number` is the next message to read in `term`. That message is in the batch with timestamp `stamp`, or in a later
-    batch.
-    """
-
-    term: int = 0
-    stamp: int = 0
-    number: int = 0
-
-
-class Cursor:
-    """A subscriber's position in each swarm's messages. Unlisted swarms are read from the beginning."""
-
-    def __init__(self, federation: bytes) -> None:
-        self._positions: dict[str, Position] = {}
-        self._parts = {"": federation[:4].hex()}
-
-    def __str__(self) -> str:
-        return ".".join(self._parts.values())
-
-    def load(self, text: str) -> None:
-        """Set the positions from a cursor's text. Raises ValueError."""
-        federation, *parts = text.split(".")
-        if federation != self._parts[""]:
-            raise ValueError("it is damaged, or belongs to another federation")
-        for part in parts:
-            if not (found := _POSITION.fullmatch(part)):
-                raise ValueError("it is damaged")
-            self.move(bytes.fromhex(found[1]), Position(*(int(number, 16) for number in found.groups()[1:])))
-
-    def at(self, swarm: bytes) -> Position:
-        return self._positions.get(swarm[:8].hex(), Position())
-
-    def move(self, swarm: bytes, position: Position) -> None:
-        name = swarm[:8].hex()
-        self._positions[name] = position
-        self._parts[name] = f"{name}-{position.term:x}-{position.stamp:x}-{position.number:x}"
+@dataclass(slots=True)
+class _Request:
+    prefix: str
+    cursor: Cursor
+    is_expanded: bool  # the positions that the cursor does not list are known
 
 
 class Unread(NamedTuple):
@@ -110,6 +79,7 @@ class Subscriptions(Service):
     def __init__(self, context: Context, polls: LongPolls) -> None:
         self._context = context
         self._polls = polls
+        self._index = RingIndex(context)
         self._incomplete_since: dict[Author, Instant] = {}  # ended terms that have held up a subscriber
 
     def commands(self) -> Mapping[type, OnCommand]:
@@ -118,44 +88,56 @@ class Subscriptions(Service):
     def _serve(self, request_id: int, command: ReadMessages, now: Instant, out: Outbox) -> None:
         cursor = Cursor(self._context.federation)
         if command.cursor is None:
-            self._start(cursor, command.replay)
+            self._start(cursor, command.replay, now)
         else:
             try:
                 cursor.load(command.cursor)
             except ValueError as error:
                 out.reply(request_id, Failure(kind=FailureKind.USAGE, message=f"invalid cursor: {error}"))
                 return
-        self._polls.serve(request_id, partial(self._read, command.prefix, cursor), command.wait_s, now, out)
+        request = _Request(command.prefix, cursor, is_expanded=command.cursor is None)
+        self._polls.serve(request_id, partial(self._read, request), command.wait_s, now, out)
 
-    def _start(self, cursor: Cursor, replay: bool) -> None:
+    def _start(self, cursor: Cursor, replay: bool, now: Instant) -> None:
         """Position `cursor` after each swarm's newest message.
 
         If `replay` is true, position the cursor before each swarm's oldest message instead.
         """
-        for author, log in sorted(self._context.replica.logs.items(), reverse=replay):
-            if chunk := next(oldest_first(log) if replay else newest_first(log), None):
-                cursor.move(author.swarm, Position(author.term, chunk.stamp, chunk.first if replay else chunk.end))
+        for ring in self._index.rings().values():
+            cursor.move(ring.swarm, ring.start if replay else ring.end)
+        self._index.shorten(cursor, self._context.latest_stamp(now) if replay else 0)
 
-    def _read(self, prefix: str, cursor: Cursor, now: Instant) -> tuple[results.MessagePage, bool]:
-        """Return the next page of messages, and advance `cursor`.
+    def _read(self, request: _Request, now: Instant) -> tuple[results.MessagePage, bool]:
+        """Return the next page of messages, and advance the request's cursor.
 
         The cursor also advances past messages on other topics. Otherwise, a gap would be reported when those messages
         are deleted.
         """
-        terms: dict[SwarmId, list[int]] = {}
-        for swarm, term in sorted(self._context.replica.logs):
-            terms.setdefault(swarm, []).append(term)
-        unread = heapq.merge(*(self._unread(swarm, terms[swarm], cursor.at(swarm), now) for swarm in terms))
+        prefix, cursor = request.prefix, request.cursor
+        request.is_expanded = request.is_expanded or self._index.expand(cursor)
+        if not request.is_expanded:
+            return self._report_unknown_positions(cursor)
+        behind = (one for name, one in self._index.rings().items() if cursor.positions.get(name, BEGINNING) < one.end)
+        unread = heapq.merge(*(self._unread(one.swarm, one.terms, cursor.at(one.swarm), now) for one in behind))
         items: list[results.Delivery] = []
-        size, start = 0, str(cursor)
+        size, start = 0, self._index.shorten(cursor)
         for item in (item for one in unread for item in self._deliver(one, prefix, cursor)):
             items.append(item)
             size += _ITEM_BYTES + len(item["cursor"]) + len(item.get("topic", "")) + len(item.get("value", ""))
             if size >= PAGE_BYTES:
                 break
-        return results.MessagePage(items=items, start=start, cursor=str(cursor)), bool(items)
+        return results.MessagePage(items=items, start=start, cursor=self._index.shorten(cursor)), bool(items)
 
-    def _unread(self, swarm: SwarmId, terms: list[int], at: Position, now: Instant) -> Iterator[Unread]:
+    def _report_unknown_positions(self, cursor: Cursor) -> tuple[results.MessagePage, bool]:
+        """Answer a request whose summary differs too much from this node's logs: with a gap, once it is in sync."""
+        start = str(cursor)
+        if self._context.lifecycle is not Lifecycle.OPERATIONAL:
+            return results.MessagePage(items=[], start=start, cursor=start), False
+        self._index.summarize(cursor)
+        gap = results.Delivery(kind="gap", swarm=FORMER_MEMBERS, missed=None, cursor=str(cursor))
+        return results.MessagePage(items=[gap], start=start, cursor=str(cursor)), True
+
+    def _unread(self, swarm: SwarmId, terms: Sequence[int], at: Position, now: Instant) -> Iterator[Unread]:
         """Yield a swarm's chunks after the position `at`, in order."""
         limit, reached = self._context.chain.standing.write_limit(swarm), at.term
         for term in (term for term in terms if term >= at.term):
@@ -184,6 +166,7 @@ class Subscriptions(Service):
         """Yield a chunk's unread messages, preceded by a gap if there is one, and advance `cursor` past each item."""
         stamp, (swarm, term), chunk, follows_loss = unread
         at, name = cursor.at(swarm), self._context.name_of(swarm)
+        text = partial(self._index.shorten, cursor)
         if at.term != term:
             at = Position(term)
         if not _is_after(at[1:], chunk):
@@ -192,14 +175,14 @@ class Subscriptions(Service):
         if start != at.number or follows_loss:
             cursor.move(swarm, Position(term, stamp, start))
             missed = start - at.number if start > at.number and not follows_loss else None
-            yield {"kind": "gap", "swarm": name, "missed": missed, "cursor": str(cursor)}
+            yield {"kind": "gap", "swarm": name, "missed": missed, "cursor": text()}
         values = chunk.values() if chunk.topic.startswith(prefix) else []
         for number, value in enumerate((values or [])[start - chunk.first :], start + 1):
             cursor.move(swarm, Position(term, stamp, number))
-            yield {"kind": "message", "swarm": name, "topic": chunk.topic, "value": value, "cursor": str(cursor)}
+            yield {"kind": "message", "swarm": name, "topic": chunk.topic, "value": value, "cursor": text()}
         cursor.move(swarm, Position(term, stamp, chunk.end))
         if values is None:
-            yield {"kind": "gap", "swarm": name, "missed": chunk.end - start, "cursor": str(cursor)}
+            yield {"kind": "gap", "swarm": name, "missed": chunk.end - start, "cursor": text()}
 
 
 def _is_after(position: tuple[int, ...], chunk: Chunk) -> bool:
