@@ -196,8 +196,8 @@ class AsyncMemory(_Wrapper[Memory]):
 class AsyncSubscription(_Wrapper[Subscription]):
     """The asynchronous version of `Subscription`. Use it with `async for` and `async with`.
 
-    Cancelling a wait for the next message never loses a message. `on_gap` runs in the event loop, and may be
-    async.
+    Cancelling a wait for the next message never loses a message. `on_gap` and `on_cursor` run in the event
+    loop, and may be async.
     """
 
     @property
@@ -210,6 +210,8 @@ class AsyncSubscription(_Wrapper[Subscription]):
 
     async def __aexit__(self, *error: object) -> None:
         self._sync.close()
+        if not any(error):
+            await self._save()
 
     def __aiter__(self) -> Self:
         return self
@@ -218,6 +220,7 @@ class AsyncSubscription(_Wrapper[Subscription]):
         sync, pages = self._sync, self._sync._pages()
         await anyio.lowlevel.checkpoint()
         while not sync._closed:
+            await self._save()
             if not sync._items:
                 sync._store(await in_thread(pages.__next__))
             elif isinstance(item := sync._take(), Message):
@@ -225,6 +228,13 @@ class AsyncSubscription(_Wrapper[Subscription]):
             elif isinstance(result := sync._report(item), Awaitable):
                 await result
         raise StopAsyncIteration
+
+    async def _save(self) -> None:
+        sync = self._sync
+        if sync._on_cursor is not None and (cursor := sync.cursor) != sync._saved:
+            if isinstance(result := sync._on_cursor(cursor), Awaitable):
+                await result
+            sync._saved = cursor
 
     close = _call(Subscription.close)
 

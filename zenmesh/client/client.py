@@ -700,14 +700,18 @@ class Client:
         replay: bool = False,
         timeout: float | None = None,
         on_gap: Callable[[MessagesMissed], object] | None = None,
+        on_cursor: Callable[[str], object] | None = None,
     ) -> Subscription:
         """Subscribe to the topics that start with `prefix`, and return an iterator over their messages.
 
         The subscription starts now, or after `cursor`. Without a cursor, `replay=True` starts with the oldest
         retained messages. If messages were missed, iteration calls `on_gap`, or raises `MessagesMissed` if that is
         None. It raises `WaitTimeout` if no message arrives for `timeout` seconds.
+
+        To resume after a restart, save each cursor that is passed to `on_cursor`. It is called when you ask for the
+        next message, when a `with` block ends without an exception, and as messages on other topics are skipped.
         """
-        return Subscription(self._session, prefix, cursor, replay, timeout, on_gap)
+        return Subscription(self._session, prefix, cursor, replay, timeout, on_gap, on_cursor)
 
     def follow_decisions(self, since: int = 0, timeout: float | None = None) -> Generator[results.FollowedDecision]:
         """Yield each decision from height `since` onwards, waiting for new ones as they are made.

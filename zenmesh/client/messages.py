@@ -6,10 +6,12 @@ from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, NamedTuple, Self
 
-from zenmesh.client.session import Session, encode, without_none
+from zenmesh.client.session import POLL_S, Session, encode, without_none
 from zenmesh.common.message_limits import MAX_MESSAGE, MAX_REQUEST, too_large
 from zenmesh.common.waiting import Deadline, resolve
 from zenmesh.errors import MessagesMissed, UsageError
+
+_SAVE_S = 1  # how often `on_cursor` learns that the position has moved past messages on other topics
 
 
 class Message(NamedTuple):
@@ -40,11 +42,14 @@ class Subscription:
         replay: bool,
         timeout: float | None,
         on_gap: Callable[[MessagesMissed], object] | None,
+        on_cursor: Callable[[str], object] | None = None,
     ) -> None:
         self._session = session
         self._prefix = prefix
         self._timeout = timeout
         self._on_gap = on_gap
+        self._on_cursor = on_cursor
+        self._saved = cursor
         self._closed = False
         page = session.retry("messages/read", without_none(prefix=prefix, cursor=cursor, replay=replay))
         self._items: deque[dict[str, Any]] = deque(page["items"])
@@ -61,6 +66,8 @@ class Subscription:
 
     def __exit__(self, *error: object) -> None:
         self.close()
+        if not any(error):
+            self._save()
 
     def __iter__(self) -> Self:
         return self
@@ -68,6 +75,7 @@ class Subscription:
     def __next__(self) -> Message:
         pages = self._pages()
         while not self._closed:
+            self._save()
             if not self._items:
                 self._store(next(pages))
             elif isinstance(item := self._take(), Message):
@@ -80,6 +88,12 @@ class Subscription:
         """End the iteration. The node keeps no state for a subscription, so this sends no request."""
         self._closed = True
 
+    def _save(self) -> None:
+        """Pass the position to `on_cursor` if it has changed. The caller has processed everything before it."""
+        if self._on_cursor is not None and (cursor := self.cursor) != self._saved:
+            resolve(self._on_cursor(cursor))
+            self._saved = cursor
+
     def _pages(self) -> Iterator[dict[str, Any]]:
         """Return an iterator over the next pages of messages, starting after the last page that was buffered.
 
@@ -87,7 +101,8 @@ class Subscription:
         """
         fields = {"prefix": self._prefix, "cursor": self._page_end}
         deadline = Deadline(self._timeout, "no message arrived")
-        return self._session.follow("messages/read", fields, deadline, lambda page: bool(page["items"]))
+        wait_s = POLL_S if self._on_cursor is None else _SAVE_S
+        return self._session.follow("messages/read", fields, deadline, lambda page: bool(page["items"]), wait_s)
 
     def _store(self, page: dict[str, Any]) -> None:
         self._cursor, self._page_end = self._page_end, page["cursor"]

@@ -98,7 +98,12 @@ class Session:
             deadline.pause(_LAST_SECOND_S if deadline.left_s < 1 else 0)
 
     def follow(
-        self, operation: str, fields: Fields, deadline: Deadline, is_new: Callable[[dict[str, Any]], bool]
+        self,
+        operation: str,
+        fields: Fields,
+        deadline: Deadline,
+        is_new: Callable[[dict[str, Any]], bool],
+        most_s: float = POLL_S,
     ) -> Iterator[dict[str, Any]]:
         """Long-poll an operation, passing the `cursor` of each response to the next request.
 
@@ -106,7 +111,7 @@ class Session:
         """
 
         def ask() -> dict[str, Any]:
-            return self.call(operation, {**fields, "wait_s": min(POLL_S, deadline.left_s)})
+            return self.call(operation, {**fields, "wait_s": min(most_s, deadline.left_s)})
 
         while True:
             again = time.monotonic() + _RETRY_S  # a node with too many waiting requests responds immediately

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import os
 import sys
+from functools import partial
 from itertools import islice
 from pathlib import Path
 from typing import Annotated
@@ -51,37 +53,46 @@ def subscribe(
             print_json({"kind": "gap", "swarm": gap.swarm, "missed": gap.missed, "cursor": gap.cursor})
         else:
             warn(str(gap))
-        _save(cursor_file, gap.cursor)
+        sys.stdout.flush()
 
-    node = node_of(home, credentials)
-    with node.subscribe(prefix, cursor=_load(cursor_file), replay=replay, on_gap=on_gap) as messages:
-        _save(cursor_file, messages.cursor)
+    node, cursor = node_of(home, credentials), _load(cursor_file, replay) if cursor_file else None
+    save = partial(_save, cursor_file) if cursor_file else None
+    with node.subscribe(prefix, cursor=cursor, replay=replay, on_gap=on_gap, on_cursor=save) as messages:
         for message in islice(messages, count):
             if not as_json:
                 print(clean(f"{message.swarm} {message.topic}").replace("\n", " "), end=" ")
             print_json({"kind": "message", **message._asdict()} if as_json else message.value)
-            _save(cursor_file, message.cursor)
+            sys.stdout.flush()  # before the cursor is saved, so that a crash can repeat a message but not lose it
 
 
-def _load(file: Path | None) -> str | None:
+def _load(file: Path, replay: bool) -> str | None:
+    """Return the saved cursor, or None to start a new subscription. Raises UsageError."""
     try:
-        return file.read_text(errors="replace").strip() or None if file and file.exists() else None
+        cursor = file.read_text(errors="replace").strip()
+    except FileNotFoundError:
+        return None
     except OSError as error:
         raise UsageError(f"cannot read {file}: {error.strerror}") from None
+    if not cursor:
+        problem = f"the cursor file {file} is empty"
+        if not replay:
+            raise UsageError(
+                f"{problem}, so the position is unknown: delete it to receive only new messages, or add --replay to"
+                " start with the oldest retained messages"
+            )
+        warn(f"{problem}: starting with the oldest retained messages")
+    return cursor or None
 
 
-def _save(file: Path | None, cursor: str) -> None:
-    """Flush the output, and then save the cursor. This order ensures that a crash never loses a message.
-
-    A crash between the two steps can only cause a message to be printed again.
-    """
-    sys.stdout.flush()
-    if file is not None:
-        try:
-            (draft := file.with_name(f"{file.name}.tmp")).write_text(f"{cursor}\n")
-            draft.replace(file)
-        except OSError as error:
-            raise UsageError(f"cannot write {file}: {error.strerror}") from None
+def _save(file: Path, cursor: str) -> None:
+    """Replace the saved cursor atomically, so that not even a power failure leaves the file empty."""
+    try:
+        with (draft := file.with_name(f"{file.name}.tmp")).open("w") as stream:
+            print(cursor, file=stream, flush=True)
+            os.fsync(stream.fileno())
+        draft.replace(file)
+    except OSError as error:
+        raise UsageError(f"cannot write {file}: {error.strerror}") from None
 
 
 def _show_published(result: Result) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 from collections.abc import Iterator
+from contextlib import suppress
 from itertools import islice
 from pathlib import Path
 
@@ -106,3 +107,39 @@ def test_the_cli_resumes_from_a_cursor_file(homes: list[Home], tmp_path: Path) -
     subscribe = "subscribe", "cli/", "--replay", "--count", "1", "--cursor-file", str(tmp_path / "cursor")
     assert billing.cli_text(*subscribe) == "shop cli/a -5\n"
     assert json.loads(billing.cli_text(*subscribe, "--json"))["value"] == {"id": 2}
+    (tmp_path / "cursor").write_text("")
+    refused = billing.cli(*(word for word in subscribe if word != "--replay"), check=False)
+    assert refused.code == 2 and "is empty" in refused.json["error"]["message"]
+    assert billing.cli_text(*subscribe) == "shop cli/a -5\n"
+
+
+def test_a_saved_cursor_moves_past_messages_on_other_topics(homes: list[Home]) -> None:
+    shop, saved = zenmesh.connect(homes[0].directory), list[str]()
+    busy = iter(range(3))
+
+    def save(cursor: str) -> None:
+        saved.append(cursor)
+        if next(busy, None) is None:
+            raise InterruptedError
+        shop.publish_many("busy", ["x" * 10_000] * 14)
+
+    with pytest.raises(InterruptedError):
+        next(shop.subscribe("quiet", timeout=PATIENCE_S, on_cursor=save))
+    shop.publish_many("busy", ["x" * 10_000] * 90)  # drops some of the messages that the subscriber has skipped
+    shop.publish_many("quiet", [1, 2])
+    with pytest.raises(zenmesh.MessagesMissed):
+        next(shop.subscribe("quiet", cursor=saved[0]))
+
+    async def resume(fails: bool) -> object:
+        async def save(cursor: str) -> None:
+            saved.append(cursor)
+
+        client = zenmesh.AsyncClient(homes[0].directory)
+        with suppress(InterruptedError):
+            async with await client.subscribe("quiet", cursor=saved[-1], on_cursor=save) as messages:
+                value = (await anext(messages)).value
+                if fails:
+                    raise InterruptedError
+        return value
+
+    assert [asyncio.run(resume(fails)) for fails in (True, False, False)] == [1, 1, 2]
