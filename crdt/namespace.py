@@ -39,6 +39,8 @@ class Namespace:
     def __init__(self) -> None:
         self.logs: dict[Author, OwnerLog] = {}
         self.dirty: dict[Author, None] = {}  # the logs that changed since their last snapshot
+        self._authors: dict[SwarmId, list[Author]] = {}  # newest term first
+        self._indexed = 0  # the number of logs in `_authors`; a log is never removed
 
     def swarms(self) -> list[SwarmId]:
         """Return the swarms that have a log, in ascending order."""
@@ -94,8 +96,11 @@ class Namespace:
 
     def _terms(self, swarm: SwarmId) -> list[OwnerLog]:
         """Return the swarm's logs, newest term first."""
-        authors = sorted((author for author in self.logs if author.swarm == swarm), reverse=True)
-        return [self.logs[author] for author in authors]
+        if self._indexed != len(self.logs):
+            self._authors, self._indexed = {}, len(self.logs)
+            for author in sorted(self.logs, reverse=True):
+                self._authors.setdefault(author.swarm, []).append(author)
+        return [self.logs[author] for author in self._authors.get(swarm, ())]
 
 
 def _newest(logs: Iterable[OwnerLog], path: bytes) -> tuple[Entry, OwnerLog] | None:

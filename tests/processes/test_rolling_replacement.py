@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+import re
 import shutil
 from pathlib import Path
 
@@ -121,6 +122,10 @@ def test_every_voter_is_replaced_and_nothing_is_lost(tmp_path: Path, orders: lis
             home.wait_until(
                 lambda status: {m["swarm"]: m["state"] for m in status["members"]} == names, "expiry", 120
             )
+        log = voters[0].log_path.read_text()
+        assert re.search(rf"replace_voter step=APPROVED old={old.name} new={new.name}\b", log)
+        assert re.search(rf"expire_workers step=APPROVED swarms=\S*{worker.name}\b", log)
+        assert voters[0].call("memory/get", {"key": "own"})["values"] == {sleeper.name: 1}
         for home in sleeper, worker:
             machines.up(home)
             voters[0].wait_until(lambda _, name=home.name: voters[0].states()[name] == "LEARNER", "its return", 120)

@@ -14,6 +14,7 @@ from crdt.clock_corrections import made_at
 from crdt.ops import Author
 from crdt.replica import Replica
 from mesh.protocol.config import NodeConfig
+from mesh.protocol.core.names import unique_name
 from mesh.protocol.core.timers import Timers
 from mesh.protocol.core.verifier import MemoVerifier
 from mesh.protocol.lifecycle import Lifecycle
@@ -220,9 +221,9 @@ class Context:
         return Author(swarm, 0 if member is None else member.term)
 
     def name_of(self, swarm: SwarmId) -> str:
-        """Return a member's name, or its ID in hex if it is not on the chain."""
+        """Return a swarm's name. For a former member whose name is ambiguous, or an unknown swarm, return its ID."""
         member = self.chain.member(swarm)
-        return swarm.hex() if member is None else member.name
+        return unique_name(self.chain, swarm) if member is None else member.name
 
     def name_of_peer(self, peer: PeerId) -> str:
         """Return the name of a peer's swarm or relay, falling back to the peer ID."""

@@ -1,11 +1,14 @@
-"""Replaces swarm names with IDs in the details of a built-in action."""
+"""Converts between swarm names and IDs in the details of a built-in action."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
 
 from consensus.chain import Chain
+from consensus.governance.actions import plain_details
+from consensus.governance.proposals import ProposalBody, Subject
 from mesh.protocol.core.names import NOBODY, no_member, swarm_named
+from mesh.protocol.governance.proofs import name_of
 from wire.errors import UsageError
 
 _FIELDS = ("swarm", "lender", "borrower", "inviter")
@@ -34,3 +37,19 @@ def with_swarm_ids(chain: Chain, details: Mapping[str, object]) -> dict[str, obj
             [resolve(row[0]), *row[1:]] if row and isinstance(row, list) else row for row in positions
         ]
     return resolved
+
+
+def swarms_in(chain: Chain, body: ProposalBody) -> dict[str, str]:
+    """Return the names of the swarms that a valid proposal is about, by field. Lists are joined with commas."""
+    details = {} if body.subject is Subject.CUSTOM else plain_details(body.subject, body.details)
+    names = {}
+    for field in (*swarm_fields(details), "old", "new", "swarms"):
+        if value := details.get(field):
+            ids = value if isinstance(value, list) else [value]
+            names[field] = ",".join(_name(chain, str(one)) for one in ids)
+    return names
+
+
+def _name(chain: Chain, text: str) -> str:
+    swarm = swarm_named(chain, text)
+    return text if swarm == NOBODY else name_of(chain, swarm)

@@ -64,7 +64,7 @@ from mesh.protocol.governance import decisions, deferred
 from mesh.protocol.governance.decision_waiters import DecisionWaiters
 from mesh.protocol.governance.proofs import choice_name
 from mesh.protocol.governance.replica_driver import Reach, ReplicaDriver
-from mesh.protocol.governance.swarm_names import with_swarm_ids
+from mesh.protocol.governance.swarm_names import swarms_in, with_swarm_ids
 from mesh.protocol.governance.write_policy import with_positions
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.replication.own_log_check import FORGOTTEN
@@ -310,7 +310,7 @@ class Voting(Service):
         transaction = encode_tx(ProposalTx(raw))
         context.chain.check_transaction(transaction, context.chain_ms(now))
         self._driver.submit(transaction, now, out, Reach.ALL)
-        out.trace(TraceKind.PROPOSAL, proposal=body.proposal.hex(), action=body.action, step="proposed")
+        self._trace(body, "proposed", out)
         self._consider(Proposal(body, raw), now, out)
 
     def _on_vote(self, request_id: int, command: Vote, now: Instant, out: Outbox) -> None:
@@ -502,15 +502,16 @@ class Voting(Service):
         """
         for entry in self._context.chain.standing.open.values():
             if entry.height > height >= 0:
-                body = entry.proposal.body
-                out.trace(TraceKind.PROPOSAL, proposal=entry.proposal.id.hex(), action=body.action, step="OPEN")
+                self._trace(entry.proposal.body, "OPEN", out)
         for outcome in reversed(list(self._context.chain.standing.outcomes.values())):
             if outcome.height <= height or height < 0:
                 return
-            id_, action = outcome.proposal.id.hex(), outcome.proposal.body.action
-            out.trace(
-                TraceKind.PROPOSAL, proposal=id_, action=action, step=outcome.status.value, height=outcome.height
-            )
+            void = {"void": outcome.void} if outcome.void else {}
+            self._trace(outcome.proposal.body, outcome.status.value, out, height=outcome.height, **void)
+
+    def _trace(self, body: ProposalBody, step: str, out: Outbox, **facts: str | int) -> None:
+        names = swarms_in(self._context.chain, body)
+        out.trace(TraceKind.PROPOSAL, proposal=body.proposal.hex(), action=body.action, step=step, **names, **facts)
 
     def _known(self) -> list[Proposal]:
         """Return the proposals that are open or waiting to be ordered."""
@@ -739,7 +740,7 @@ class Voting(Service):
         self._store_deferred_ballot(proposal, shown, choice, reason, out)
         out.extend(sending)
         self._ballots[proposal.id] = transaction
-        out.trace(TraceKind.PROPOSAL, proposal=proposal.id.hex(), action=proposal.body.action, step=choice.name)
+        self._trace(proposal.body, choice.name, out)
 
     def _store_deferred_ballot(
         self, proposal: Proposal, shown: Proposal, choice: Choice, reason: str, out: Outbox

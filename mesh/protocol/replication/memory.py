@@ -152,13 +152,15 @@ def list_keys(operation: MemoryList, context: Context) -> Outcome:
         name = context.name_of(swarm)
         return ((key, name) for key, _ in context.replica.items(swarm, COLLECTION, operation.prefix, operation.after))
 
-    return page(heapq.merge(*map(rows, swarms)), map(context.name_of, swarms), operation.prefix, operation.limit)
+    groups = (context.name_of(one) for one in swarms if operation.swarm is not None or context.chain.member(one))
+    return page(heapq.merge(*map(rows, swarms)), groups, operation.prefix, operation.limit)
 
 
 def page(rows: Iterable[tuple[str, str]], groups: Iterable[str], prefix: str, limit: int | None) -> Success:
     """Build one page of a key listing from sorted (key, group) rows.
 
-    The page has the first `limit` keys, arranged by group, and a `next` cursor if more keys follow.
+    The page has the first `limit` keys, arranged by group, and a `next` cursor if more keys follow. The groups
+    in `groups` are included even if they are empty.
     """
     keys: dict[str, list[str]] = {group: [] for group in groups}
     last = ""
@@ -166,7 +168,7 @@ def page(rows: Iterable[tuple[str, str]], groups: Iterable[str], prefix: str, li
         if count == limit:
             return Success(result=results.Keys(prefix=prefix, keys=keys, next=last))
         for _, group in same:
-            keys[group].append(key)
+            keys.setdefault(group, []).append(key)
         last = key
     return Success(result=results.Keys(prefix=prefix, keys=keys))
 
@@ -180,8 +182,8 @@ def _readable(value: bytes) -> object:
 
 
 def find_swarm(text: str, context: Context) -> SwarmId | Failure:
-    """Find a member by name or hex ID."""
-    member = context.chain.member(swarm_named(context.chain, text))
+    """Find a current or former member by name or hex ID. A swarm's entries remain after it has left."""
+    member = context.chain.state.membership.everyone.get(swarm_named(context.chain, text))
     if member is None:
         names = ", ".join(m.name for m in context.chain.members())
         message = f"no member is named {text!r}; current members: {names}"

@@ -92,7 +92,7 @@ class Watches(Service):
             return
         self._context.replica.on_change = self._record
         run, dash, number = (command.cursor or "").partition("-")
-        position = int(number) if run + dash == self._run and number.isdecimal() else -1
+        position = int(number) if run + dash == self._run and number.isdecimal() and len(number) < 20 else -1
         self._polls.serve(request_id, partial(self._read, _Watch(command, swarm, position)), command.wait_s, now, out)
 
     def _record(self, author: Author, ops: Sequence[bytes] | None) -> None:

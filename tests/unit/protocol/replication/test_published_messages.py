@@ -9,7 +9,7 @@ import msgspec
 import pytest
 
 from crdt.ops import Op, OpKind
-from mesh.protocol.commands import MemoryPut, Operation
+from mesh.protocol.commands import MemoryGet, MemoryList, MemoryPut, Operation
 from mesh.protocol.config import NodeConfig
 from mesh.protocol.events import Command
 from mesh.protocol.outbox import Outbox
@@ -177,6 +177,23 @@ def test_a_policy_that_revokes_write_stops_a_publisher() -> None:
     assert read(sim, "beta", cursor)[0] == ["allowed"]
 
 
+@pytest.mark.long
+def test_a_former_member_is_shown_and_selected_by_name() -> None:
+    sim = sim_of(4)
+    cursor = now(sim, "alpha")
+    publish(sim, "beta", 1)
+    ask(sim, "beta", MemoryPut(key="k", value=b"2"))
+    sim.world.run(SECOND)
+    result(propose(sim, "alpha", "expel", swarm=swarm_hex(sim, "beta"), reason="gone"))
+    assert ask(sim, "alpha", ReadMessages(cursor=cursor))["items"][0]["swarm"] == "beta"
+    assert ask(sim, "alpha", MemoryGet(key="k"))["values"] == {"beta": 2}
+    assert ask(sim, "alpha", MemoryList())["keys"]["beta"] == ["k"]
+    assert "beta" not in ask(sim, "alpha", MemoryList(prefix="other"))["keys"]
+    for swarm in "beta", swarm_hex(sim, "beta"):
+        assert ask(sim, "alpha", MemoryGet(key="k", swarm=swarm)) == {"key": "k", "swarm": "beta", "value": 2}
+        assert ask(sim, "alpha", WatchMemory(swarm=swarm))["values"] == {"k": 2}
+
+
 def test_a_watch_is_pushed_the_changes_under_its_prefix() -> None:
     sim = formed("alpha", "beta")
     ask(sim, "beta", SharedPut(key="jobs/1", value=b"1"))
@@ -193,6 +210,7 @@ def test_a_watch_is_pushed_the_changes_under_its_prefix() -> None:
     later = ask(sim, "beta", WatchMemory(prefix="jobs/", cursor=page["cursor"]))
     assert (later["values"], later["removed"], later["complete"]) == ({"jobs/count": 3}, ["jobs/1"], False)
     assert ask(sim, "beta", WatchMemory(prefix="jobs/", swarm="alpha"))["values"] == {"jobs/own": 1}
+    assert ask(sim, "beta", WatchMemory(cursor=later["cursor"] + "9" * 5000))["complete"]
     sim.restart("beta")
     again = ask(sim, "beta", WatchMemory(prefix="jobs/", cursor=later["cursor"]))
     assert (again["values"], again["complete"]) == ({"jobs/count": 3}, True)
