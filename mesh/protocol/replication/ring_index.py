@@ -130,7 +130,7 @@ class RingIndex:
 
     def _sketch_of(self, positions: Mapping[str, Position]) -> PositionSketch:
         """Return a sketch that is valid until the next call. Updating the last one is faster than starting again."""
-        for row in self._sketched.items() ^ positions.items():
+        for row in sorted(self._sketched.items() ^ positions.items()):
             self._sketch.toggle(row)
         self._sketched = positions
         return self._sketch

@@ -109,7 +109,8 @@ def test_the_cli_resumes_from_a_cursor_file(homes: list[Home], tmp_path: Path) -
     assert json.loads(billing.cli_text(*subscribe, "--json"))["value"] == {"id": 2}
     (tmp_path / "cursor").write_text("")
     refused = billing.cli(*(word for word in subscribe if word != "--replay"), check=False)
-    assert refused.code == 2 and "is empty" in refused.json["error"]["message"]
+    assert refused.code == 2
+    assert "is empty" in refused.json["error"]["message"]
     assert billing.cli_text(*subscribe) == "shop cli/a -5\n"
 
 

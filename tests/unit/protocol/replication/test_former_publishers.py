@@ -127,7 +127,8 @@ def test_returning_publishers_are_delivered_exactly_once(seed: int) -> None:
         assert values == late + returned
         index = choose.randrange(len(values))
         assert fleet.read(cursors[index])[0] == values[index + 1 :]
-        assert len(cursor := cursors[-1]) < SHORT
+        cursor = cursors[-1]
+        assert len(cursor) < SHORT
 
 
 def test_a_returning_publisher_that_drops_messages_causes_an_exact_gap() -> None:
