@@ -163,8 +163,8 @@ class Checkout:
     def _check_rebase(self) -> None:
         """Raise UsageError if the user's unpushed commits cannot simply be rebased onto the pull request's head.
 
-        That is the case if the user has rewritten the local branch, or if the branch is unrelated to the pull
-        request.
+        That is the case if the user has rewritten the local branch, if the branch is unrelated to the pull request,
+        or if a merge commit has edits of its own. A rebase repeats each merge, and silently drops such edits.
         """
         to = self._to
         missing = self._count(self._head, self._local, to.base_commit)
@@ -179,6 +179,18 @@ class Checkout:
                 f"your branch {to.local_branch} is unrelated to {self._url}: the branch contains none of the pull "
                 f"request's commits. Rename the branch, or reset it to {self._head[:12]}"
             )
+        for row in self._ask(
+            "rev-list", "--merges", "--parents", self._local, "--not", self._published, to.base_commit, "--"
+        ).splitlines():
+            merge, *parents = row.split()
+            # There is no tree for an octopus merge, or before git 2.38.
+            plain = git.run(to.top, "merge-tree", "--write-tree", *parents, codes=(0, 1, 128, 129)).stdout.split()
+            if edited := changed_between(to.top, plain[0].decode() if plain else parents[0], merge):
+                pull = shlex.join(["git", "pull", "--no-rebase", to.source.name, to.branch])
+                raise UsageError(
+                    f"cannot rebase your unpushed commits onto {self._name}: that could drop the edits to"
+                    f" {names_of(edited)} in the merge commit {merge[:12]}. Run `{pull}` on {to.local_branch} first"
+                )
 
     def _rebase(self) -> None:
         to, top = self._to, self._to.top

@@ -15,7 +15,9 @@ from zenmesh.common.manifest import shown
 from zenmesh.files.git import git
 from zenmesh.files.git.command import Setting, changed_files, named_programs, refusal
 from zenmesh.files.git.loading import Loaded, files_within, loaded_by
+from zenmesh.files.trees.disk import opened, walk
 from zenmesh.files.trees.errors import DirectoryError
+from zenmesh.files.trees.paths import parents
 
 OF_A_COMMIT = (
     "pre-commit",
@@ -79,11 +81,19 @@ def check_checkout(top: Path, paths: Collection[bytes], source: str) -> None:
         )
     # A merge or rebase overwrites ignored files, even with `--no-overwrite-ignore`.
     tracked = set(git.names(git.run(top, "ls-files", "-z").stdout))
-    for path in sorted(set(paths) - tracked):
-        if (file := top / os.fsdecode(path)).is_file() or file.is_symlink():
-            raise DirectoryError(
-                f"nothing was checked out: git would overwrite your {shown(path)}, which is untracked. Move it first"
-            )
+    in_the_way = {one for path in paths for one in (path, *parents(path)) if _is_file(top, one)}
+    for path in paths:  # a file or symlink replaces a whole directory
+        if path not in tracked and not _is_file(top, path) and (top / os.fsdecode(path)).is_dir():
+            with opened(top / os.fsdecode(path)) as directory:
+                in_the_way.update(one.path for one in walk(directory, path + b"/") if not one.is_directory)
+    for path in sorted(in_the_way - tracked):
+        raise DirectoryError(
+            f"nothing was checked out: git would overwrite your {shown(path)}, which is untracked. Move it first"
+        )
+
+
+def _is_file(top: Path, path: bytes) -> bool:
+    return (file := top / os.fsdecode(path)).is_file() or file.is_symlink()
 
 
 def changed_program(top: Path, paths: Iterable[bytes]) -> str:
