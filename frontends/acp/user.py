@@ -13,7 +13,7 @@ from frontends.acp.editor import Editor
 from zenmesh import Conversation, UsageError
 from zenmesh.client.async_client import in_thread
 from zenmesh.client.task import ENDED
-from zenmesh.conversation.conversation import warn_of_reverted_changes
+from zenmesh.conversation.conversation import warn_of_rejected_edits
 from zenmesh.conversation.user import User
 from zenmesh.files import Change
 from zenmesh.files.git.visible import readable
@@ -91,7 +91,7 @@ class EditorUser(User):
         if work := await in_thread(conversation.last_work):
             if ask and conversation.task and conversation.task.info["state"] not in ENDED:
                 raise UsageError("a turn is still running: wait for it with `/follow`, or stop it")
-            await in_thread(lambda: warn_of_reverted_changes(conversation, work))
+            await in_thread(lambda: warn_of_rejected_edits(conversation, work, earlier=True))
             if await patches.offer(self._editor, work, self._directory, ask=ask, markers=markers, paths=paths):
                 return
         self.tell(_NOTHING)

@@ -25,6 +25,7 @@ from tests.support.small_forge import SmallForge
 from tests.support.trees import repository, sh
 from tests.support.users import typed
 from zenmesh import Client, Conversation
+from zenmesh.conversation import notes
 from zenmesh.conversation.feedback import request_fix
 
 pytestmark = [pytest.mark.processes, pytest.mark.sandbox]
@@ -200,6 +201,20 @@ def test_applied_work_of_an_earlier_turn_is_not_pushed_with_a_fix(world):
     assert ran.code == 0, ran.err
     assert world.lines("topic") == {"cart:cart", "cart:work", "cart:fix2", "notes:notes"}
     assert world.git("git status -s") == "?? experiment\n"
+
+
+@pytest.mark.parametrize("seed", [0])
+def test_a_fix_obeys_each_conversation_whose_work_was_pushed_with_git(world):
+    world.git("mkdir sub; touch sub/.keep; git add sub; git commit -qm sub; git push -q origin main")
+    world.git("echo private > excluded; echo private > sub/excluded")
+    world.submit("echo one >> notes", "--apply", "--exclude", "/excluded", "--max-tokens", "5000", "--to", "bob")
+    world.submit("echo two > two", "--apply", "--exclude", "sub/excluded", "--max-tokens", "9000", "--max-usd", "2")
+    world.submit("echo unrelated >> cart", "--wait", "--exclude", "notes", "--max-usd", "1")
+    world.git("git add two")
+    world.open("user")
+    task = json.loads(world.run([]).out)
+    assert set(task["result"].split()) == {"cart:cart", "cart:work", "notes:notes", "notes:one", "two:two"}
+    assert (task["limits"], notes.recall(task).to) == ({"max_tokens": 5000, "max_usd": 2}, ["bob"])
 
 
 @pytest.mark.parametrize("seed", [0])

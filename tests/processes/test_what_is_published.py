@@ -1,7 +1,8 @@
 """A pull request has what the user has kept, and no decoy. Plain git is the oracle.
 
-The user chats, rejects, corrects, excludes and rewinds, while a teammate pushes and squashes. Each line is a unique
-word. After each push, every object of the remote and every text that the forge has got is searched.
+The user chats, rejects, corrects, excludes and rewinds, switches branches and pushes with git, while a teammate
+pushes and squashes. Each line is a unique word. After each push, every object of the remote and every text that the
+forge has received is searched.
 """
 
 from __future__ import annotations
@@ -10,7 +11,7 @@ import random
 import re
 import shlex
 import sys
-from contextlib import suppress
+from contextlib import chdir, suppress
 from itertools import count
 from pathlib import Path
 
@@ -29,6 +30,9 @@ asked = json.load(sys.stdin)
 if asked["action"] == "save":
     print(asked, file=open(sys.argv[1], "a"))
     print(json.dumps(asked | {"number": 1, "url": "http://localhost/1", "state": "open"}))
+elif asked["branch"] == "by-hand":
+    red = {"base": "main", "title": "", "body": "", "checks": [{"name": "tests", "state": "failed"}], "comments": []}
+    print(json.dumps(red | {"number": 2, "url": "http://localhost/2", "state": "open"}))
 """
 FILES = ("cart", "order", "price")
 COMMIT = "git add -A; git commit -qm work"
@@ -57,6 +61,11 @@ class Team:
         self._turn(f"echo {self._decoy()} > extra")
         self._chat.apply()
         sh(self._shop, "rm extra")
+        self._switch()
+
+    def _switch(self) -> None:
+        """A new branch must not bring a rejected file back."""
+        sh(self._shop, f"git switch -qc side{next(self._numbers)}")
 
     def correct(self) -> None:
         self._turn(self._edit(wrong := self._decoy()))
@@ -101,6 +110,7 @@ class Team:
     def publish(self, by_chat: bool) -> None:
         """Open a pull request, which the teammate squashes."""
         name = f"topic{next(self._numbers)}"
+        self.reject()
         if by_chat:
             from tests.support.users import typed
 
@@ -116,6 +126,21 @@ class Team:
         squash = f"git fetch -q; git merge -q --squash origin/{name}; git commit -qm squash; git push -q; cat *"
         assert set(re.findall(r"word\d+", sh(self._top / "mate", squash))) == self._kept
         sh(self._shop, "git reset -q --hard; git switch -q main; git pull -q --ff-only origin main")
+
+    def publish_by_hand(self) -> None:
+        """Push a branch with git and open its pull request on the forge. The fix copies every file that it sees."""
+        self._chat = Conversation(self._chat._client, type="shell", repo=self._shop, exclude="salaries")
+        sh(self._shop, f"rm -f .env; echo {self._decoy()} > salaries; git switch -q main")
+        self.work()
+        self.reject()
+        self._chat.commit("Work")
+        sh(self._shop, "git switch -qc by-hand; git push -qu origin by-hand")
+        self._search()
+        with chdir(self._shop):
+            ran = self._cli("pr", "fix", "--type", "copier", "--pr", "--pr-allow", "uncommitted")
+        assert ran.code == 0, ran.err
+        assert self._kept <= set(sh(self._top / "origin", "git show by-hand:seen").split())
+        self._search()
 
     def _push(self, name: str):
         return self._cli("task", "apply", self._chat.task.id, "--pr", "--branch", name, "--pr-allow", "uncommitted")
@@ -149,6 +174,9 @@ def test_pull_request_contains_the_kept_changes_and_no_excluded_data(tmp_path, m
     draw = random.Random(seed)
     with Federation(tmp_path / "nodes") as federation:
         home = federation.home("bob").init().lend(type="shell", command=["sh"], closed=True, runs_code=True)
+        home.lend(
+            type="copier", command=["sh", "-c", "cat * > /tmp/seen; cp /tmp/seen ."], closed=True, runs_code=True
+        )
         home.create_federation()
         home.run().wait_ready()
         with Client(home.directory, on_warning=print) as client:
@@ -157,3 +185,4 @@ def test_pull_request_contains_the_kept_changes_and_no_excluded_data(tmp_path, m
                 for step in draw.sample(STEPS, len(STEPS)):
                     getattr(team, step)()
                 team.publish(by_chat)
+            team.publish_by_hand()

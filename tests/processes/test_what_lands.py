@@ -118,6 +118,7 @@ class Result:
     task: Task
     sent: str  # the user's tree at that time
     applied: tuple[str, str] | None = None  # the user's trees before and after it was applied
+    was_applied: bool = False
 
 
 class World:
@@ -162,6 +163,7 @@ class World:
         except files.Conflict:
             assert (expected, self._git.now()) == (None, before)
             return
+        result.was_applied = True
         self._git.assert_same(self._git.now(), expected)
         self._assert_checked(result.task, expected)
         if expected != before:
@@ -188,7 +190,8 @@ class World:
         shown = self._git.patched(result.sent, result.task.diff())
         tree = self._branch(result)
         for path in self._git.paths(shown, tree):
-            assert any(line.startswith(path) and "left out" in line for line in self._told), "it differs unnamed"
+            is_left_out = any(line.startswith(path) and "left out" in line for line in self._told)
+            assert is_left_out or (result.was_applied and _is_rejected(path, self._told)), "it differs unnamed"
         if tree != result.sent:  # else no branch was made
             self._assert_checked(result.task, tree)
 
@@ -325,9 +328,9 @@ class Day:
         task = self._chat.send(script)
         assert task.wait(120)["state"] == "DONE", task.info["error"]
         for part in waiting.split("diff --git a/")[1:]:  # an uncommitted edit rejects the lines that conflict with it
-            if any(
-                line.startswith(f"{(path := part.split()[0])} has a conflict, so the agent") for line in self._told
-            ):
+            if _is_rejected(path := part.split()[0], self._told):  # `task apply` restores it
+                self._owed -= _words(part)
+            elif any(line.startswith(f"{path} has a conflict, so the agent") for line in self._told):
                 assert path in edited
                 self._owed -= _words(part)
         self._turns.append(_words(script))
@@ -396,6 +399,10 @@ class Day:
         word, draw = f"{kind}{next(self._numbers)}", self._draw
         line = f"sed -i '{draw.choice([1, 10, 20, 30])}i {word}' $(ls src/* | sed -n {draw.randint(1, 3)}p)"
         return draw.choice([line, line, line, f"echo {word} > src/z{next(self._numbers)}.py"])
+
+
+def _is_rejected(path: str, told: list[str]) -> bool:
+    return any(path in line and "are missing from your files" in line for line in told)
 
 
 def _words(text: str, kind: str = "word") -> set[str]:

@@ -261,7 +261,9 @@ def file_fields(
         result = None if last_turn["files"] is None else bytes.fromhex(last_turn["files"])
         chosen, own = (path, exclude, include, apply_id_of(last_turn)), list[bytes]()
         with remembering():
-            root = send_next_turn(bytes.fromhex(sent), result, chunks(), session.warn, *chosen, own.append)
+            root = send_next_turn(
+                bytes.fromhex(sent), result, chunks(), session.warn, *chosen, own.append, last_turn["id"]
+            )
             made = without_none(made_from=own[0].hex() if own != [root] and session.has("made-from") else None)
             if last_turn["repo"]:
                 return made | _repository_fields(

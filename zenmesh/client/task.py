@@ -521,6 +521,8 @@ class Task:
             inert=inert,
             describe=describe,
             plan_file=plan_file,
+            task=apply_id_of(self.info),
+            turn=self.id,
             masker=lambda place: self._secrets(place).mask,
         )
         origins.note_on_branch(result)

@@ -114,9 +114,7 @@ async def _commit(user: User, conversation: Conversation, line: str) -> UserMess
     message = _commit_message(line[option.end() if option else 0 :])
     committing = Committing(user, conversation, await waiting(user, "Comparing", conversation._finished_work))
     with _advising("/apply"):
-        is_done = await committing.run(message, not option[1] if option else None)
-    if is_done and (left := await waiting(user, "Comparing", conversation.changes)):
-        user.tell(f"You reverted the agent's changes to {counted(len(left), 'file')}. Use /apply to restore them")
+        await committing.run(message, not option[1] if option else None)
     return UserMessage(committing.prompt) if committing.prompt else None
 
 

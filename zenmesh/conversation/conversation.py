@@ -241,7 +241,7 @@ class Conversation:
             return self._client.task(asked[-1]).diff(limit=limit) if asked else b""
         if (work := self.last_work()) is None:
             return b""
-        self._tell_taken_away(work)
+        warn_of_rejected_edits(self, work, earlier=True)
         work._warn_of_outcome()
         arguments = *work._roots(), work._session.chunks(), work._warn_once, limit, optional_path(self._directory)
         return diff(*arguments, as_list(include), checked=work._checked, choose=lacking)
@@ -255,7 +255,7 @@ class Conversation:
             return []
         if paths:
             self._check_ended("its files may still change")
-        self._tell_taken_away(work)
+        warn_of_rejected_edits(self, work, earlier=True)
         return work.apply(self._directory, include=include, conflicts=conflicts, paths=paths, lacking=True)
 
     def undo(self, *, conflicts: bool = False) -> list[Change]:
@@ -306,10 +306,9 @@ class Conversation:
         origin = origins.recall(sent)
         if origin is None or result.hex() not in origin.applied:
             work.apply(self._directory)
-        elif self.switch():  # it was applied on another branch
-            work.apply(self._directory, lacking=True)
         elif rest := origin.unapplied.get(result.hex()):  # skip the files that the user has reverted
             work.apply(self._directory, paths=rest)
+        warn_of_rejected_edits(self, work)
 
     def _commits(self, work: Task) -> Commits:
         from zenmesh.files.borrower import committing
@@ -359,7 +358,10 @@ class Conversation:
         if kept:
             self._go_back_to(line[-turns - 1])
         else:
-            self._begin_again()
+            last = self.info()["last_turn"]
+            self._derive_from(last)
+            if "dismissed" in last:
+                self._client.call("conversation/dismiss", {"conversation": last["id"]})
         self._tell_lasting(line[-turns:], kept.union((one.work, one.result.hex()) for one in applies))
         undone = {change.path: change for one in applies for change in self._undo(place, one, conflicts)}
         return [undone[path] for path in sorted(undone)]
@@ -403,16 +405,16 @@ class Conversation:
         row = self._client.call("conversation/rewind", {"task": turn["id"]})
         self.task = self._client.task(row["id"])
 
-    def _begin_again(self, *, dismiss: bool = True) -> None:
-        """Forget the current conversation, so that the next `send` starts a new one with the same settings.
+    def _derive_from(self, last: TaskInfo) -> None:
+        """Make the next `send` start a new conversation, with the settings of the one whose last turn is `last`.
 
-        The node copies most settings from the old conversation's last turn. Only the client knows the file selection
-        settings, so this method copies those settings into `options`.
+        The node copies most settings from that turn. Only the client knows the file selection settings, so this
+        method copies those settings into `options`.
         """
         from zenmesh.files import has_history
         from zenmesh.files.borrower import origins
 
-        last, options = self.info()["last_turn"], self.options
+        options = self.options
         if (sent := last.get("sent_files")) and (origin := origins.recall(bytes.fromhex(sent))):
             excluded = origin.rules.exclude if origin.rules else origin.exclude
             options["exclude"] = list(dict.fromkeys([*excluded, *as_list(options.get("exclude"))]))
@@ -420,8 +422,6 @@ class Conversation:
             if last.get("repo") and has_history(bytes.fromhex(sent), self._client._session.chunks()):
                 options["history"] = True
         self._replaced = last["id"] if "limits" in last else None  # older nodes do not store a turn's settings
-        if dismiss and "dismissed" in last:
-            self._client.call("conversation/dismiss", {"conversation": last["id"]})
         self.id = self.task = None
 
     def _check_ended(self, why: str) -> None:
@@ -484,28 +484,6 @@ class Conversation:
                     text = f"only the working tree was restored: your commits to {names} are unchanged"
                     self._client._session.warn(Coded(Code.OTHER_FILES, text))
 
-    def _tell_taken_away(self, work: Task) -> None:
-        """Warn if changes that were applied from earlier turns are no longer in the user's files.
-
-        This can happen after a git operation. Applying the turn `work` will not restore those changes, because its
-        patch omits everything that was applied before.
-        """
-        from zenmesh.common.manifest import shown
-        from zenmesh.files.borrower.pending import reverted_applies
-        from zenmesh.files.git.sent_tree import SentTree
-        from zenmesh.files.trees.errors import as_directory_error, some
-
-        with suppress(ZenmeshError), as_directory_error():  # if it matters, the caller hits the same error
-            place, applies = self._applies(self.lineage())
-            sent = SentTree(work._roots()[0], work._session.chunks())
-            for task, paths in reversed(list(reverted_applies(sent, place, applies))):
-                if task != apply_id_of(work.info):
-                    advice = f"run `zenmesh task apply {task[:8]}` to restore those changes"
-                    work._warn_once(
-                        f"an earlier turn's changes to {some(list(map(shown, paths)))} are missing from your files:"
-                        f" {advice}"
-                    )
-
     def _tell_lasting(self, rewound: Sequence[Turn], handled: Container[tuple[str, str | None]]) -> None:
         """Warn about rewound turns whose applied changes cannot be undone, because the undo journals are gone."""
         from zenmesh.files.borrower import origins
@@ -526,9 +504,18 @@ def check_ended(conversation: Conversation, why: str) -> None:
     conversation._check_ended(why)
 
 
-def warn_of_reverted_changes(conversation: Conversation, work: Task) -> None:
-    """Warn if changes that were applied from earlier turns are no longer in the user's files.
+def warn_of_rejected_edits(conversation: Conversation, work: Task, *, earlier: bool = False) -> None:
+    """Name the applied changes that are missing from the user's files, and say how to restore them.
 
-    `Conversation.apply` does this automatically. This function is for frontends that write the files themselves.
+    If `earlier` is true, name only those from earlier turns that applying the turn `work` does not restore.
     """
-    conversation._tell_taken_away(work)
+    from zenmesh.files.borrower.conversation import Conversation as SentFiles
+    from zenmesh.files.borrower.patch import Patch
+    from zenmesh.files.borrower.rejected import RejectedEdits
+    from zenmesh.files.trees.errors import as_directory_error
+
+    with suppress(ZenmeshError), as_directory_error():  # if it matters, the caller hits the same error
+        (sent, result), store = work._roots(), work._session.chunks()
+        files = SentFiles(sent, store, optional_path(conversation._directory), note=False)
+        rejected = RejectedEdits(Patch(sent, result, store, lambda path, what: None, files), apply_id_of(work.info))
+        rejected.tell(work._warn_once, work.id, skip=rejected.returning if earlier else ())

@@ -26,6 +26,7 @@ from zenmesh.conversation.pulls.forges import Comment
 from zenmesh.conversation.pulls.forges.forge import FAILED, HARMLESS, STATES
 from zenmesh.conversation.pulls.notes import PushRecords
 from zenmesh.conversation.pulls.pushing import check_push
+from zenmesh.conversation.pulls.restrictions import conversations_behind, restrict
 from zenmesh.conversation.pulls.status import PullRequestStatus
 from zenmesh.conversation.user import User, waiting
 from zenmesh.errors import OperationFailed, UsageError, ZenmeshError
@@ -106,9 +107,13 @@ def prepare(
     `conversation` is continued only if it has already worked on this pull request and has no unapplied changes.
     Otherwise, a new conversation is started with the same settings. Each turn builds on the unapplied changes of
     earlier turns, so continuing could add unrelated changes to the pull request.
+
+    In either case, the turn obeys the restrictions of every conversation that has worked on the pull request.
     """
     status, to = fix.status, fix.status.to
     status.checkout.check(fix.merges)
+    sources = conversations_behind(conversation._client, to)
+    restrict(conversation, sources, to.top)
     status.checkout.run()
     why = _why_not_continued(conversation, status)
     if commits and not why and _has_uncommitted_work(conversation):  # it would be pushed with the fix, unreviewed
@@ -116,7 +121,11 @@ def prepare(
     conflicts = start_merge(to.top, to.base_commit, status.base) if fix.merges else []
     if why:
         tell(f"Starting a new conversation, because {why}")
-        conversation._begin_again(dismiss=False)
+        conversation._derive_from(conversation.info()["last_turn"])
+    elif conversation.id is None and (
+        same := [one for one in sources if one["repo"] and one["type"] == conversation.type]
+    ):
+        conversation._derive_from(same[0])
     if conversation.task is not None:
         origins.move_to_branch(apply_id_of(conversation.info()["last_turn"]), to.local_branch)
     return FixMessage(fix.prompt(conflicts), fix=fix, conflicts=conflicts)

@@ -84,7 +84,7 @@ def last_of_branch(session: Session, directory: StrPath | None) -> ConversationI
         place = Path((sent and _directory_of(sent)) or directory or ".").expanduser()
         names = switching.names_of(place, switching.current_branch(place))
         for row in islice(rows(session, place), _SEARCHED):
-            if _branch_of(row["last_turn"]) in names:
+            if branch_of(row["last_turn"]) in names:
                 return row
     return last
 
@@ -127,7 +127,7 @@ def with_notes(session: Session, row: Info) -> Info:
     sent = row["last_turn"].get("sent_files")
     row["directory"] = directory = _directory_of(sent) if sent else None
     row["repository"] = row["repository"] or (directory and Path(directory).name)
-    row["branch"] = _branch_of(row["last_turn"])
+    row["branch"] = branch_of(row["last_turn"])
     row["applied"] = None if row["last_work"] is None else is_applied(session, row["last_work"])
     return row
 
@@ -145,7 +145,7 @@ def is_applied(session: Session, turn: TaskInfo) -> bool | None:
     return None
 
 
-def _branch_of(turn: TaskInfo) -> str | None:
+def branch_of(turn: TaskInfo) -> str | None:
     from zenmesh.files.borrower import origins
 
     return origins.branch_of(apply_id_of(turn), bytes.fromhex(turn.get("sent_files") or ""))

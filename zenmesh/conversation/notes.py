@@ -21,6 +21,7 @@ class Note:
     named: list[str] | None = None  # project settings overridden by options, or None if unknown
     project: dict[str, Any] = field(default_factory=dict)  # the `.zenmesh.toml` settings in use
     restricted: bool = False  # whether the user's settings file applies
+    to: list[str] = field(default_factory=list)  # the lenders that the user chose, which the node does not report
 
 
 def recall(turn: Mapping[str, Any]) -> Note:

@@ -55,6 +55,7 @@ class Project:
         self._session, self._parent = session, parent
         self._note = note = notes.recall(parent) if parent else notes.Note(named=[])
         self._named = [name for name in _OPTIONS if options.get(name) is not None]
+        note.to = as_list(options.get("to")) or note.to
         self.fields: dict[str, object] = {}
         origin = origins.recall(bytes.fromhex(sent)) if parent and (sent := parent.get("sent_files")) else None
         if not (place := options.get("repo") or (origin and origin.directory)):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from zenmesh.client.task import Task
 from zenmesh.conversation.committing import Committing
-from zenmesh.conversation.conversation import Conversation
+from zenmesh.conversation.conversation import Conversation, warn_of_rejected_edits
 from zenmesh.conversation.pulls.destination import PullRequestOptions
 from zenmesh.conversation.pulls.own_branch import OwnBranch
 from zenmesh.conversation.user import User, approved, waiting
@@ -26,6 +26,7 @@ async def publish(user: User, conversation: Conversation, options: PullRequestOp
         if chosen is None or (chosen == 0 and not await committing.run()):
             user.tell("Nothing was pushed")
             return committing.prompt
+    await waiting(user, "Comparing", lambda: warn_of_rejected_edits(conversation, work))
     branch = await waiting(user, "Querying the forge", lambda: OwnBranch(work, committing.drafts, options))
     pull = branch.pull
     if not title and await waiting(user, "Comparing", lambda: pull.is_current):

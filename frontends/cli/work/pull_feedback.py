@@ -190,7 +190,10 @@ def fix(
         check_ended(conversation, "a fix cannot start")
     for text in filter(None, [fixes.postponed(feedback, chosen), *fixes.steps_of(chosen)]):
         warn(text)
-    turn = fixes.prepare(conversation, chosen, warn, commits=pr).send(conversation)
+    message = fixes.prepare(conversation, chosen, warn, commits=pr)
+    if max_usd is not None:  # it overrides the limits of earlier conversations
+        conversation.options["max_usd"] = max_usd
+    turn = message.send(conversation)
     if publisher:
         publisher = CommittingPublisher(publisher.options, publisher.allowed, conversation)
     return deliver(turn, apply=apply, publisher=publisher, as_json=as_json)

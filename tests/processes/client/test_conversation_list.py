@@ -127,7 +127,8 @@ def test_rewind_applies_to_other_clients_and_changes_nothing_on_conflict(node: z
     told: list[str] = []
     node._session.warn, talk = told.append, zenmesh.Conversation(node, talk.id)
     assert talk.apply() == []
-    assert f"app.py are missing from your files: run `zenmesh task apply {talk.id[:8]}`" in told[0]
+    assert "app.py are missing from your files" in told[0]
+    assert f"run `zenmesh task apply {talk.id[:8]}`" in told[0]
     talk.rewind(3)
     assert talk.send("true").info["continues"] is None
 
@@ -147,13 +148,16 @@ def test_a_rewind_keeps_the_excludes_and_limits_of_later_turns(node: zenmesh.Cli
 
 
 @pytest.mark.smoke
-def test_commit_follows_a_branch_switch_and_survives_an_undo(alpha: Home, tmp_path: Path) -> None:
+def test_commit_needs_reverted_work_applied_again_and_survives_an_undo(alpha: Home, tmp_path: Path) -> None:
     told: list[str] = []
     repo = repository(tmp_path / "repo", {"a": "a\n"})
     talk = zenmesh.Conversation(zenmesh.Client(alpha.directory, on_warning=told.append), type="shell", repo=repo)
     talk.send("echo theirs >> a").wait()
     talk.apply()
     sh(repo, "git restore .; git switch -qc right")
+    assert talk.commit().commits == []
+    assert any(f"run `zenmesh task apply {talk.id[:8]}`" in warning for warning in told)
+    talk.apply()
     assert len(talk.commit().commits) == 1
     talk.undo()
     assert told[-1] == "only the working tree was restored: your commits to a are unchanged"

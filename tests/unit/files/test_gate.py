@@ -68,8 +68,8 @@ def test_unpushed_branch_drops_rejected_changes(talk):
     talk.turn("echo wanted >> a; echo DECOY >> b")
     talk.apply()
     talk.at_home("git restore b")
-    talk.branch()
-    assert talk.heard("removed from your files: b")
+    assert "DECOY" not in on_branch(talk)
+    assert talk.heard("changes to b are missing from your files")
     talk.turn("true")
     assert "DECOY" not in on_branch(talk)
 

@@ -1,10 +1,9 @@
-"""The files say what is applied, each apply is undone by itself, and no command of git makes a turn drop work."""
+"""The files say what is applied, each apply is undone by itself, and no command of git drops unapplied work."""
 
 from __future__ import annotations
 
 import pytest
 
-from tests.support.git_talk import Talk
 from tests.support.trees import LINES, as_git_sees, sh, write
 from zenmesh import files
 from zenmesh.files.borrower import origins, switching
@@ -124,58 +123,6 @@ def test_a_file_that_has_become_private_is_not_kept(loan):
     loan.turn("echo theirs >> old.py")
     sh(loan.directory, "git switch -qc other")
     assert "old.py" not in loan.turn("ls", "old.py")
-
-
-@pytest.mark.long
-@pytest.mark.parametrize(("command", "found"), [("true", LINES), ("git switch -qc right", LINES + "theirs\n")])
-def test_undone_work_is_carried_over_only_to_another_branch(loan, command, found):
-    loan.turn("echo theirs >> app.py")
-    apply(loan)
-    sh(loan.directory, f"git restore .; {command}")
-    assert loan.turn("cat app.py") == found
-    (told,) = loan.told
-    assert ("without its changes to app.py" if found == LINES else "to branch right, along with the agent's") in told
-
-
-@pytest.mark.long
-@pytest.mark.parametrize("landing", ["true", "git merge -q topic; git branch -qd topic"])
-def test_a_file_omitted_from_the_commit_does_not_return_on_another_branch(loan, landing):
-    sh(loan.directory, "git switch -qc topic")
-    talk = Talk(loan.directory)
-    talk.turn("echo theirs >> app.py; echo unwanted > extra")
-    talk.apply()
-    sh(loan.directory, f"rm extra; git commit -qam work; git switch -q -; {landing}")
-    assert talk.turn("tail -n1 app.py; test -e extra || echo absent") == "theirs\nabsent\n"
-    assert talk.heard("without its changes to extra, which you have reverted")
-
-
-@pytest.mark.long
-@pytest.mark.parametrize(
-    ("work", "on_topic", "on_main", "is_carried"),
-    [
-        ("rm app.py", "git restore old.py", "true", False),
-        ("echo a >> app.py", "git restore old.py; sed -i '1i mine' app.py old.py", "true", False),
-        ("echo a >> app.py", "git restore old.py", "sed -i '1i mine' old.py; git commit -qam other", False),
-        ("echo a >> app.py", "git commit -qam all; git restore -s HEAD^ old.py", "true", False),
-        (r"printf 'a\r\n' >> app.py", "git config core.autocrlf input; git restore old.py", "true", False),
-        ("echo a >> app.py", "git restore .; echo mine >> app.py", "true", True),
-        ("echo a >> app.py", "git commit -qam all; git revert -n HEAD", "true", True),
-        (
-            "echo disputed > new; echo a >> app.py",
-            "git restore old.py; git add .; git commit -qm a; git mv new b",
-            "true",
-            True,
-        ),
-    ],
-    ids=["deletion", "own edits", "edit on main", "later commit", "crlf", "all restored", "all reverted", "renamed"],
-)
-def test_the_commits_decide_which_reverted_edits_are_carried_over(loan, work, on_topic, on_main, is_carried):
-    sh(loan.directory, "git switch -qc topic")
-    talk = Talk(loan.directory)
-    talk.turn(f"{work}; echo disputed >> old.py")
-    talk.apply()
-    sh(loan.directory, f"{on_topic}; git commit -qam work; git switch -q -; {on_main}")
-    assert bool(talk.turn("grep -s disputed old.py new || true")) == is_carried
 
 
 @pytest.mark.long

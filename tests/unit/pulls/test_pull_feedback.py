@@ -25,6 +25,7 @@ FORGE = """import json, sys
 assert json.load(sys.stdin)["action"] == "find"
 print(open(sys.argv[1]).read())
 """
+NO_CONVERSATIONS = SimpleNamespace(_session=SimpleNamespace(retry=lambda *_: {"conversations": [], "next": None}))
 
 
 @pytest.fixture
@@ -51,7 +52,7 @@ def comment(text, **more):
 
 def send(feedback, turn, outsiders=(), **options):
     fix = feedback.select(outsiders, **options)
-    message = prepare(SimpleNamespace(id=None, task=None), fix, pytest.fail)
+    message = prepare(SimpleNamespace(id=None, task=None, _client=NO_CONVERSATIONS), fix, pytest.fail)
     fix.record(turn, "conversation")
     return message.text
 
@@ -171,7 +172,7 @@ def test_a_coding_agent_receives_full_logs_as_files(repo, preset):
         return SimpleNamespace(id="turn")
 
     agents = {"offers": [{"type": "coder", "coding_agent": preset}], "agents": []}
-    client = SimpleNamespace(agents=lambda: agents)
+    client = SimpleNamespace(agents=lambda: agents, _session=NO_CONVERSATIONS._session)
     conversation = SimpleNamespace(id=None, task=None, type="coder", send=submit, _client=client)
     prepare(conversation, fix, pytest.fail).send(conversation)
     prompt = received.pop("prompt")
@@ -190,6 +191,12 @@ def test_a_conflict_is_merged_into_the_current_head_and_sent_alone(repo):
     sh(repo, "git commit -qam Merged")
     found = status(repo)
     assert (found.conflicts, found.checkout.unpushed) == ([], 1)
+
+
+MERGE_MAIN = (
+    "git switch -q main; touch c; git add c; git commit -qm Base; git push -q origin main; git switch -q topic; "
+    "git merge -q --no-commit main"
+)
 
 
 def push_as_teammate(repo, script):
@@ -238,8 +245,22 @@ def push_as_teammate(repo, script):
             "echo theirs > b",
             "they conflict in b",
         ),
+        (f"{MERGE_MAIN}; echo adapted >> a; git commit -qam Merge", "touch b", "edits to a in the merge commit"),
+        (f"{MERGE_MAIN}; git rm -qf c; git commit -qm Merge", "touch b", "edits to c in the merge commit"),
     ],
-    ids=["conflict", "uncommitted", "worktree", "filter", "rebased", "unrelated", "detached", "ignored", "unwatched"],
+    ids=[
+        "conflict",
+        "uncommitted",
+        "worktree",
+        "filter",
+        "rebased",
+        "unrelated",
+        "detached",
+        "ignored",
+        "unwatched",
+        "adapted",
+        "dropped",
+    ],
 )
 def test_an_unsafe_checkout_is_refused_and_changes_nothing(repo, mine, theirs, error):
     Feedback(status(repo)).select().record("turn", "conversation")
@@ -257,6 +278,14 @@ def test_a_branch_that_the_user_has_rewritten_is_not_reset(repo):
     sh(repo, "git commit -q --amend -m Reworded")
     with pytest.raises(ZenmeshError, match="git push --force-with-lease origin topic:topic"):
         status(repo).checkout.check()
+
+
+@pytest.mark.long
+def test_an_unpushed_merge_without_edits_is_rebased(repo):
+    push_as_teammate(repo, "touch b")
+    sh(repo, f"{MERGE_MAIN}; git commit -qm Merge")
+    check_out(repo)
+    assert sh(repo, "git rev-parse HEAD^1 HEAD^2") == sh(repo, "git -C ../origin rev-parse topic main")
 
 
 def check_out(repo):
@@ -340,12 +369,16 @@ def test_an_unsafe_submodule_update_is_refused_and_changes_nothing(repo, library
 
 
 @pytest.mark.long
-def test_a_merge_does_not_overwrite_an_ignored_file(repo):
-    sh(repo, "git switch -q main; echo theirs | tee -a a > c; git add -A; git commit -qm Base")
-    sh(repo, "git push -q origin main; git switch -q topic; echo c > .gitignore; echo mine > c")
-    with pytest.raises(ZenmeshError, match="overwrite your c"):
+@pytest.mark.parametrize(
+    ("theirs", "mine"), [("touch c", "c"), ("ln -s elsewhere c", "c/d/results"), ("mkdir c; touch c/d", "c")]
+)
+def test_a_merge_does_not_overwrite_an_ignored_file(repo, theirs, mine):
+    sh(repo, f"git switch -q main; echo theirs >> a; {theirs}; git add -A; git commit -qm Base")
+    sh(repo, "git push -q origin main; git switch -q topic; echo c > .gitignore")
+    write(repo, {mine: "mine\n"})
+    with pytest.raises(ZenmeshError, match=f"overwrite your {mine},"):
         send(Feedback(status(repo)), "turn")
-    assert (repo / "c").read_text() == "mine\n"
+    assert (repo / mine).read_text() == "mine\n"
 
 
 @pytest.mark.long

@@ -8,6 +8,7 @@
                      authorship.py), pushes, and saves the description (description.py, templates.py)
     status.py        reads the checks, comments and conflicts of an open pull request (excerpts.py)
     checkout.py      checks out its head before a fix
+    restrictions.py  makes a fix obey the restrictions of earlier conversations
     fixing.py        builds the prompt and the attachments for a fix
     programs.py      runs every program that uses the user's credentials
 

@@ -92,6 +92,15 @@ class Authorship:
         newer = git.run(self._top, "rev-list", *options, stdin=revisions).stdout.decode().split()
         return [commit for commit in commits if commit in newer and self._has_work(commit)]
 
+    def has_work_in(self, commits: Sequence[dict[bytes, Change]]) -> bool:
+        """Return True if `commits` contain at least half of the lines that the agent changed in some file."""
+        for path in self._agents:
+            if changes := [one[path] for one in commits if path in one]:
+                own = self.added(path) | self.removed(path)
+                if 2 * len(own & {line for one in changes for line in one.added | one.removed}) >= len(own):
+                    return True
+        return False
+
     def uncommitted(self, commits: Iterable[str]) -> set[str]:
         """Return the files in which `commits` contain the user's own edits.
 

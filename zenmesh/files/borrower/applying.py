@@ -21,6 +21,7 @@ from zenmesh.files.borrower.other_work import name_other_work
 from zenmesh.files.borrower.own_work import files_losing_user_lines
 from zenmesh.files.borrower.patch import Change, Patch, describe
 from zenmesh.files.borrower.pending import Pending, named
+from zenmesh.files.borrower.rejected import RejectedEdits
 from zenmesh.files.borrower.survey import DirectoryScan
 from zenmesh.files.borrower.switching import branch_text, switch_since
 from zenmesh.files.borrower.unchecked import tell_unchecked_on_disk
@@ -29,7 +30,7 @@ from zenmesh.files.git import git
 from zenmesh.files.git.building import names_of
 from zenmesh.files.git.returned import may_have_edits
 from zenmesh.files.trees.blobs import Blob, Edit, Edits
-from zenmesh.files.trees.errors import Conflict, DirectoryError, Report, Tell, as_directory_error
+from zenmesh.files.trees.errors import Conflict, DirectoryError, Report, Tell, as_directory_error, left_out
 from zenmesh.files.trees.memo import remembering
 from zenmesh.files.trees.store import Chunks
 
@@ -62,7 +63,8 @@ def apply(
     - `paths`: apply only these files and directories.
     - `lacking`: if true, leave an earlier apply of this result as it is, and apply only the missing edits.
 
-    A partial apply with `paths` or `lacking` can be undone separately.
+    A partial apply with `paths` or `lacking` can be undone separately. The first apply of a result leaves out the
+    files in which it would restore an edit that the user rejected earlier.
 
     Raises Conflict, which lists each file that cannot be merged, or DirectoryError if the result is corrupt or I/O
     fails.
@@ -83,10 +85,13 @@ def apply(
                 )
             )
         with as_directory_error(place), working_tree(place, lock=True) as tree, ExitStack() as stack:
-            edits, rest = Edits(patch.edits, patch.renames), set[bytes]()
+            rejected = RejectedEdits(patch, applied.work).returning - patch.applied
+            for path in sorted(rejected):
+                report(path, left_out("has changes that you reverted", ". To restore them, apply the task again"))
+            edits, rest = patch.only(patch.edits.keys() - rejected), set[bytes]()
             if paths or (lacking and patch.applied):
                 chosen = named(patch, paths) if paths else set(patch.edits)
-                edits = _lacking_among(chosen, patch, tree, include, applied.work, report)
+                edits = _lacking_among(chosen - rejected, patch, tree, include, applied.work, report)
                 applied, rest = applied.part(edits.edits), patch.edits.keys() - patch.applied - chosen
             earlier = stack.enter_context(journal.read(journal.file_of(place, applied.task)))
             if tree.remove_staging() and earlier is None:
@@ -98,7 +103,8 @@ def apply(
                     )
                 )
             before = dict(earlier.edits) if earlier else {}
-            kept = {path: before.pop(path) for path in patch.left_out if path in before}  # applied by --include
+            # These stay as they are. A path in `left_out` was applied by --include.
+            kept = {path: before.pop(path) for path in (*patch.left_out, *rejected) if path in before}
             for old in _moved_since(earlier, tree) if earlier else ():
                 before.pop(old, None)
             own = Overlay(tree, Merge(Edits(before, earlier.renames), tree).writes if earlier else {})

@@ -24,6 +24,7 @@ from zenmesh.files.borrower.git_files import GitFiles
 from zenmesh.files.borrower.merging import Merge, Overlay, SentFiles
 from zenmesh.files.borrower.other_work import other_work, tell_other_work
 from zenmesh.files.borrower.patch import Patch, Target
+from zenmesh.files.borrower.rejected import RejectedEdits
 from zenmesh.files.borrower.unchecked import OWN_VERSION, tell_unchecked
 from zenmesh.files.borrower.working_tree import working_tree
 from zenmesh.files.git import git
@@ -111,6 +112,8 @@ def make_branch(
     describe: Describe | None = None,
     masker: Callable[[Path], Mask] = lambda _: str,
     plan_file: Path | None = None,
+    task: str = "",
+    turn: str = "",
 ) -> Branch:
     """Create the branch `name`, or update it if this conversation created it. Raises DirectoryError.
 
@@ -124,6 +127,7 @@ def make_branch(
     - `masker`: given a directory, returns a function that masks that directory's secrets.
     - `plan_file`: left off the branch if it is untracked and no agent changed it, because git refuses to merge over
       an untracked file.
+    - `task`, `turn`: as for `send_next_turn`. They identify the edits that the user has rejected, which are left out.
     """
     with Report(tell) as report, as_directory_error(), tempfile.TemporaryDirectory(prefix="zenmesh-") as scratch:
         opened = Conversation(sent, store, directory)
@@ -152,8 +156,11 @@ def make_branch(
             )
         if source is None:
             patch = Patch(sent, result, store, report, opened, include, target=Target.COMMITS, checked=checked)
+            rejected = RejectedEdits(patch, task)
+            builder.rejected = rejected.files
             aside = {os.fsencode(os.path.relpath(plan_file, opened.place.resolve()))} if plan_file else set()
             tip, landed, submodules = builder.build(data, work, patch, subject, report, aside - patch.tree.keys())
+            rejected.tell(tell, turn or task, skip=rejected.files.keys() - builder.rejected.keys())
             if tip is not None and checked is not None:
                 tell_unchecked(
                     patch, "the branch", landed | dict.fromkeys(writer.altered(), OWN_VERSION), tell_of_check
@@ -256,6 +263,7 @@ class _Builder:
         self._conversation, self._writer = conversation, writer
         self._inert, self._describe, self._mask, self._tell = inert, describe, mask, tell
         self.removed: list[bytes] = []
+        self.rejected: Changes = {}  # the agent's files, without the edits that the user has rejected
         self.user_changes: Changes = {}  # the user's uncommitted changes
         self._tree, self._place = tree, place = BaseTree(conversation.root, store), conversation.place
         self._start = tree.record.head if tree.record else git.commit_of(place, "HEAD")
@@ -283,14 +291,17 @@ class _Builder:
         - The files in which that commit may differ from the patch's tree.
         - The submodules in which that commit differs from the patch's tree.
         """
+        history = AgentHistory(self._tree.record, self._place, data, work, work.commit_of(work.head))
+        # Leaving out a file that the agent merged from another branch would revert that branch's changes.
+        self.rejected = {path: self.rejected[path] for path in set(self.rejected).difference(*history.theirs)}
         merged = self._merged_with_start(patch)
-        files, last = self._files(report, {*patch.left_out, *merged}, aside), work.commit_of(work.head)
+        files = self._files(report, {*patch.left_out, *merged}, aside)
         files.user_changes = {path: blob for path, blob in files.user_changes.items() if path not in merged}
-        final = Overlay(SentFiles(self._tree.tree), {path: edit.result for path, edit in patch.tree.items()})
-        history = AgentHistory(self._tree.record, self._place, data, work, last)
+        edits = patch.tree | {path: Edit(blob, blob, blob) for path, blob in self.rejected.items()}
+        final = Overlay(SentFiles(self._tree.tree), {path: edit.result for path, edit in edits.items()})
         first, tip = self._commit_all(files, data, history, final)
         committed = {one.path for commit in history.commits for one in commit.changes} - patch.left_out.keys()
-        rest = files.of_working_tree(patch.tree, committed, self._differing(tip))
+        rest = files.of_working_tree(edits, committed, self._differing(tip))
         rest |= {path: blob for path, blob in merged.items() if path in rest}
         theirs = history.theirs_among({path: edit.result for path, edit in patch.left_out.items()})
         rest = {path: blob for path, blob in rest.items() if path not in theirs}
@@ -316,7 +327,9 @@ class _Builder:
         Raises DirectoryError on a conflict.
         """
         origin, tree = self._conversation.origin, self._tree
-        paths = patch.edits.keys() & (map(os.fsencode, origin.kept) if origin else tree.tree.local)
+        paths = (patch.edits.keys() - self.rejected.keys()) & set(
+            map(os.fsencode, origin.kept) if origin else tree.tree.local
+        )
         start = GitFiles(self._place, self._writer, tree.own).read(self._start, paths)
         edits = {
             path: Edit(old, old, patch.edits[path].result) for path in paths if (old := tree.own(path)) != start[path]
@@ -343,7 +356,7 @@ class _Builder:
             return [
                 path
                 for path in paths
-                if disk.get(path) == self._tree.own(path)
+                if (disk.get(path) == self._tree.own(path) and path not in self.rejected)
                 or (lines_of(had[path]) & lines_of(final[path])) - lines_of(start.get(path), disk.get(path))
             ]
 
@@ -363,7 +376,7 @@ class _Builder:
         self.user_changes, withdrawn = files.user_changes, self._withdrawn(files.user_changes, final)
         first = Overlay(SentFiles(self._tree.tree), self._tree.older | withdrawn)
         gate = CommitFilter(first.get, final.get, strict=self._inert, is_public=history.is_public)
-        gate.folded.update(withdrawn)
+        gate.folded.update(withdrawn, self.rejected)
         steps = [
             history.step(one, self._message(one), gate.passed(files.of_commit(data, history.own_part(one))))
             for one in history.commits

@@ -79,7 +79,7 @@ class Patch(Edits):
     ) -> None:
         self.conversation = conversation or Conversation(sent, store, required=False)
         self.prefix = self.conversation.sent.prefix
-        self._sent, self._result, self._store, self._checked = sent, result, store, checked
+        self._sent, self._result, self.store, self._checked = sent, result, store, checked
         self._returned = edits_of(self.conversation.sent, result, store)
         refusals = self._refusals(target, include)
         super().__init__({path: edit for path, edit in self._returned.items() if path not in refusals})
@@ -119,7 +119,7 @@ class Patch(Edits):
             return None
         if tree_id(self._sent, self._returned) == self._checked:
             return self._returned
-        proposed = Patch.stored(self._sent, self._result, self._store, Target.BOTH).tree
+        proposed = Patch.stored(self._sent, self._result, self.store, Target.BOTH).tree
         return proposed if tree_id(self._sent, proposed) == self._checked else None
 
     @cached_property
@@ -141,7 +141,7 @@ class Patch(Edits):
     @property
     def sent_commit(self) -> str:
         """The user's HEAD commit when the files were sent, or ""."""
-        record = GitData(self._sent, self._store).sent()
+        record = GitData(self._sent, self.store).sent()
         return record.head if record else ""
 
     def only(self, paths: Container[bytes]) -> Edits:
@@ -176,7 +176,7 @@ class Patch(Edits):
     def _committed(self) -> set[bytes]:
         """Return the paths that the agent's commits have touched."""
         with suppress(ManifestError):  # creating a branch reports the error
-            work = BaseTree(self._sent, self._store).latest(self._result).work() or Work()
+            work = BaseTree(self._sent, self.store).latest(self._result).work() or Work()
             return {one.path for commit in work.leading_to(work.commit_of(work.head)) for one in commit.changes}
         return set()
 

@@ -8,13 +8,13 @@ afterwards.
 from __future__ import annotations
 
 import os
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Sequence
 from contextlib import suppress
 from fnmatch import fnmatchcase
 from pathlib import Path
 
 from zenmesh.common.manifest import shown
-from zenmesh.files.borrower import journal, origins
+from zenmesh.files.borrower import origins
 from zenmesh.files.borrower.forks import fork_on_disk
 from zenmesh.files.borrower.merging import Merge, Overlay
 from zenmesh.files.borrower.patch import Patch, Target
@@ -34,7 +34,6 @@ class Pending:
     Each attribute is a set of paths:
 
     - `paths`: the patch's edit is missing from the user's file.
-    - `taken_back`: the edit is missing now, but had been applied earlier. This is a subset of `paths`.
     - `reworked`: the edit was applied or committed earlier, and the user has since changed the same lines.
     """
 
@@ -49,7 +48,6 @@ class Pending:
             conflicts = edits_behind(merge.conflicts, edits, own)
             self.reworked = (conflicts & applied) | _committed(patch, conflicts - applied)
             self.paths |= (conflicts | edits_behind(merge.writes, edits, own)) - self.reworked
-        self.taken_back = self.paths & applied
 
 
 def lacking(patch: Patch) -> Edits:
@@ -108,25 +106,6 @@ def named(patch: Patch, names: Sequence[str]) -> set[bytes]:
             raise DirectoryError(f"nothing was applied: the agent has not changed {shown(name)}")
         found.update(own)
     return found.union(*(pair for pair in patch.renames.items() if not found.isdisjoint(pair)))
-
-
-def reverted_applies(
-    sent: SentTree, place: Path, applies: Sequence[journal.Applied]
-) -> Iterator[tuple[str, list[bytes]]]:
-    """Yield each task whose applied changes the user has since reverted, along with the reverted paths.
-
-    Files that were already reverted when the snapshot `sent` was taken are skipped. `applies` must be ordered newest
-    first. Raises OSError.
-    """
-    written = set[bytes]()  # paths whose current contents come from a later apply
-    with working_tree(place) as tree:
-        for applied in applies:
-            with journal.read(journal.file_of(place, applied.task)) as found:
-                edits = found.edits if found else {}
-                written.update(path for path, edit in edits.items() if _has(tree, path, edit.base))
-                gone = [path for path, edit in edits.items() if path not in written and tree.get(path) == edit.result]
-                if paths := [path for path in gone if sent.base(path) != tree.get(path)]:
-                    yield applied.work, paths
 
 
 def _has(tree: WorkingTree, path: bytes, blob: Blob | None) -> bool:

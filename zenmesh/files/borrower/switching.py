@@ -85,12 +85,12 @@ def uncommitted(place: Path, known: git.ListedPaths, tree: str = "") -> set[byte
     return known.untracked.union(git.names(git.run(place, "diff", *options, tree or "HEAD", "--").stdout))
 
 
-def once_committed(place: Path, since: str, versions: Mapping[bytes, Blob], tip: str = "HEAD") -> set[bytes]:
-    """Return the paths whose version in `versions` appears in some commit between `since` and `tip`."""
+def once_committed(place: Path, since: str, versions: Mapping[bytes, Blob]) -> set[bytes]:
+    """Return the paths whose version in `versions` appears in some commit between `since` and HEAD."""
     options = "--no-show-signature", "-z", "--format=", "--raw", "--no-abbrev", "--no-renames", "--relative"
     found = set[bytes]()
     for names in pathspecs(versions):
-        rows = git.names(git.run(place, "log", *options, f"{since}..{tip}", "--", *names, codes=(0, 128)).stdout)
+        rows = git.names(git.run(place, "log", *options, f"{since}..HEAD", "--", *names, codes=(0, 128)).stdout)
         pairs = zip(rows[::2], rows[1::2], strict=True)
         found.update(path for row, path in pairs if row.split()[3] == git.id_of(versions.get(path)))
     return found

@@ -7,7 +7,7 @@ turn's patch is therefore relative to the user's real files, and includes any ea
 If the agent's work conflicts with an uncommitted edit by the user, the user's edit wins. A conflict caused by a
 branch switch, pull or stash is treated differently, because it does not mean that the user has rejected the work. The
 agent keeps its version of the file, `Root.local` keeps the version that the agent started from, and the conflict is
-reported when the result is applied.
+reported when the result is applied. Edits that the user has rejected (see `rejected.py`) are never carried over.
 """
 
 from __future__ import annotations
@@ -23,9 +23,9 @@ from zenmesh.files.borrower.borrowing import note, send
 from zenmesh.files.borrower.conversation import Conversation
 from zenmesh.files.borrower.forks import fork_of_turn
 from zenmesh.files.borrower.merging import Merge, Overlay
-from zenmesh.files.borrower.omitted import omitted_from_commits
 from zenmesh.files.borrower.patch import Patch
 from zenmesh.files.borrower.pending import Pending, edits_behind
+from zenmesh.files.borrower.rejected import RejectedEdits
 from zenmesh.files.borrower.stored_tree import StoredTree
 from zenmesh.files.borrower.switching import Switch, branch_text, switch_since, uncommitted, unfinished_command
 from zenmesh.files.borrower.working_tree import working_tree
@@ -51,11 +51,13 @@ def send_next_turn(
     include: Sequence[str] = (),
     task: str = "",
     on_packed: Callable[[bytes], None] = lambda root: None,
+    turn: str = "",
 ) -> bytes:
     """Store the files for a conversation's next turn, and return their root hash. Raises DirectoryError.
 
     `sent` and `result` are the root hashes of the files that the previous turn received and returned, and `task` is
-    that turn's task ID. The ignore rules of earlier turns still apply.
+    the ID under which that turn is applied. `turn` is its own task ID, if that differs. The ignore rules of
+    earlier turns still apply.
 
     The user's files are stored first, without the agent's unapplied work. `on_packed` is called with the root hash of
     that copy.
@@ -75,7 +77,8 @@ def send_next_turn(
         current = send(survey, rules, store, tell)
         on_packed(current)
         switch = switch_since(task, sent, survey.place) if survey.checkout else None
-        edits = _carried(patch, switch, task, tell)
+        rejected = RejectedEdits(patch, task)
+        edits = _carried(patch, rejected, switch, turn or task, tell)
         for path, edit in patch.left_out.items():  # the agent keeps its own new files that were not applied
             if why := unsafe(patch.prefix + path, edit.result):
                 report(path, left_out(why))
@@ -86,11 +89,12 @@ def send_next_turn(
         tree = StoredTree(current, store)
         with journal.read(journal.file_of(survey.place, task)) as earlier:  # from a checkpoint or interrupted apply
             back = earlier.edits.items() if earlier and not patch.applied else ()
-            own = Overlay(tree, Merge(Edits({path: one for path, one in back if tree.get(path)}), tree).writes)
+            undone = {path: one for path, one in back if tree.get(path) and path not in rejected.files}
+            own = Overlay(tree, Merge(Edits(undone), tree).writes)
             fork, work = fork_of_turn(patch, own, tree.paths, rules), Edits(edits, patch.only(edits).renames)
             merge = Merge(work, own, fork=fork)
             lost = [path for path in merge.conflicts if own.get(path) or path not in merge.writes]
-            if kept := _kept(edits_behind(lost, work, own), conversation, rules, switch):
+            if kept := _kept(edits_behind(lost, work, own) - rejected.files.keys(), conversation, rules, switch):
                 others = {path: edit for path, edit in edits.items() if path not in kept}
                 merge = Merge(Edits(others, patch.only(others).renames), own, fork=fork)
             for path in sorted(kept):
@@ -107,27 +111,20 @@ def send_next_turn(
     return root
 
 
-def _carried(patch: Patch, switch: Switch | None, task: str, tell: Tell) -> dict[bytes, Edit]:
-    """Return the agent's edits that the next turn receives on top of the user's files.
-
-    An edit that the user applied and then reverted is normally dropped. However, if the user has also switched
-    branches, the edit is kept: the user probably reverted it only because it was on the wrong branch. That does
-    not apply to an edit that the user omitted when committing the others.
-    """
+def _carried(
+    patch: Patch, rejected: RejectedEdits, switch: Switch | None, turn: str, tell: Tell
+) -> dict[bytes, Edit]:
+    """Return the agent's unapplied edits, which the next turn receives on top of the user's files."""
     with working_tree(patch.conversation.place) as disk:
         pending = Pending(patch, disk)
-    paths = patch.edits.keys() - patch.applied - pending.reworked
-    rejected, conflicting = pending.taken_back, set[bytes]()
+    paths = patch.edits.keys() - patch.applied - pending.reworked - rejected.returning
     if switch is not None:
-        rejected = rejected and rejected & omitted_from_commits(patch, switch.was)
-        paths |= pending.taken_back - rejected
-        conflicting = pending.reworked
-        along = ", along with the agent's unapplied changes" * bool(pending.paths - rejected)
+        along = ", along with the agent's unapplied changes" * bool(paths & pending.paths)
         tell(f"the conversation is moving from {branch_text(switch.was)} to {branch_text(switch.now)}{along}")
-    for dropped, why in (rejected, "which you have reverted"), (conflicting, "which conflict with this branch"):
-        if names := some(sorted(map(shown, dropped))):
-            again = f"To recover them, run `zenmesh task apply {task[:8] or 'ID'}`"
-            tell(f"the agent will continue without its changes to {names}, {why}. {again}")
+        if names := some(sorted(map(shown, pending.reworked - rejected.files.keys()))):
+            again = f"To restore them, run `zenmesh task apply {turn[:8] or 'ID'}`"
+            tell(f"the agent will continue without its changes to {names}, which conflict with this branch. {again}")
+    rejected.tell(tell, turn)
     return patch.only(paths).edits
 
 
