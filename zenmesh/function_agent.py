@@ -2,8 +2,8 @@
 
     python -P -m zenmesh.function_agent module:function DIRECTORY...
 
-The directories are prepended to `sys.path`. Do not rename this module: its name is stored in users' config.toml
-files.
+The directories are prepended to `sys.path`, except for those after a `...` argument, which are appended. Do not
+rename this module: its name is stored in users' config.toml files.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ from importlib import import_module
 
 from zenmesh.agent import Agent, agent
 from zenmesh.common.launch import IMPORTING
+from zenmesh.common.release_imports import RELEASE_VARIABLE, import_from_release, split_search_path
 
 
 def load(reference: str) -> Agent:
@@ -30,7 +31,11 @@ def load(reference: str) -> Agent:
 
 
 def main(reference: str, *directories: str) -> None:
-    sys.path[:0] = directories
+    del sys.argv[1:]  # the user's module may parse the command line
+    before, after = split_search_path(directories)
+    sys.path[:] = dict.fromkeys([*before, *sys.path, *after])
+    if release := os.environ.pop(RELEASE_VARIABLE, ""):
+        import_from_release(release)
     sys.dont_write_bytecode = True  # a .pyc file would hide an edit of the same size in the same second
     os.environ[IMPORTING] = reference
     with redirect_stdout(sys.stderr):  # standard output is the channel to the node

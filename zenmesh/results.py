@@ -72,6 +72,8 @@ class Attempt(TypedDict):
     """Why the attempt ended; null if no reason was recorded."""
     cause_code: NotRequired[str | None]
     """The code of `cause`; null if it has none."""
+    release: NotRequired[str]
+    """The ID of the release that ran the attempt. Only present if the agent is a Python function."""
 
 
 class ProjectCheck(TypedDict):
@@ -964,6 +966,8 @@ class PoolStatus(TypedDict):
     """What the pool's gateway removed from requests, or could not meter."""
     requests: NotRequired[list[PoolRequest]]
     """What borrowers' projects required, but the pool does not provide."""
+    release: NotRequired[str]
+    """The ID of the current release. Only present if the pool runs a Python function."""
 
 
 class Reloaded(TypedDict):

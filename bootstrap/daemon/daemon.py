@@ -533,7 +533,7 @@ class Daemon:
         """
         assert self._loop is not None, "the node loop must be running to serve API requests"
         if isinstance(operation, ReloadAgents):
-            reloaded = await self._pools.reload()
+            reloaded = await self._pools.reload(operation.deploy)
             self._record_settings()
             return reloaded
         if isinstance(operation, ReloadRelays):

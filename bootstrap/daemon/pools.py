@@ -5,7 +5,6 @@ from __future__ import annotations
 import math
 import os
 import shlex
-import tempfile
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
@@ -15,13 +14,15 @@ from typing import TYPE_CHECKING
 import trio
 from msgspec import Struct
 
-from bootstrap.daemon.package_copies import remove_unused_copies, update_copies
-from bootstrap.daemon.worker_code import code_version, importable_paths
+from bootstrap.daemon.releases.deployment import Deployment, settings_of
+from bootstrap.daemon.releases.startup import scratch_agent
+from bootstrap.daemon.releases.store import ReleaseStore
+from bootstrap.daemon.worker_code import function_of
 from bootstrap.home.config import Config
 from bootstrap.home.home import Home
 from bootstrap.home.socket_path import socket_directory
 from mesh.agents.calls import CallServer
-from mesh.agents.context import AgentContext, Host, PoolContext, Report
+from mesh.agents.context import Report
 from mesh.agents.gateway.private.tokens import IndexToken
 from mesh.agents.gateway.refused import allow_command
 from mesh.agents.pool import Agents
@@ -42,7 +43,6 @@ from mesh.runtime.loop import Worker
 from mesh.runtime.reporting import LOGGER
 from mesh.storage.chunks import ChunkStore
 from wire.errors import ConfigError, ZenmeshError
-from zenmesh import files
 from zenmesh.codes import Code, Coded
 from zenmesh.common import own_files
 from zenmesh.images.names import ANY
@@ -79,9 +79,10 @@ class Pools:
         self.workers: Mapping[type[Struct], Worker] = {StartChecker: self._ask.send_nowait}
         self._config, self._checks = config, False
         self.notify = config.notify  # a reload updates the node's notify command as well as those of the pools
-        self._copies = home.agents / ".private" / "packages"
+        self._reloads = 0  # the number of reloads that have been requested
+        self._releases = ReleaseStore(home)
         pools, sandbox = self._prepare(config)
-        remove_unused_copies((copy for pool in pools for _, copy in pool.copies), self._copies)
+        pools = Deployment(self._releases, sandbox).resume(pools)
         self.agents = Agents(pools, home.agents, report, chunks, sandbox, CALL_SERVER)
 
     @property
@@ -96,14 +97,23 @@ class Pools:
         )
 
     async def serve(self) -> None:
-        """Handle `StartChecker` requests by starting the built-in pool that runs project checks locally.
+        """Delete unused releases, and start the built-in pool that runs project checks locally when it is needed.
 
-        The node requests the pool when it first needs to check a task's result.
+        The node sends `StartChecker` when it first needs to check a task's result.
         """
-        async for _ in self._asked:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._remove_unused_releases)
+            async for _ in self._asked:
+                async with self._reloading:
+                    problem = await self._start_checker()
+                self._report(CheckerStarted(problem=problem))
+
+    async def _remove_unused_releases(self) -> None:
+        while True:
             async with self._reloading:
-                problem = await self._start_checker()
-            self._report(CheckerStarted(problem=problem))
+                running = self.agents.code_versions()
+                await trio.to_thread.run_sync(self._releases.remove_unused, running)
+            await self.agents.wait_for_code_change(running)
 
     async def _start_checker(self) -> str:
         sandbox, pools = self.agents.sandbox, self.agents.pools
@@ -118,22 +128,43 @@ class Pools:
         checker = replace(BUILT_IN, images_mib=limit_of(pools))
         return (*pools, checker) if self._checks and all(pool.type != CHECKER for pool in pools) else pools
 
-    async def reload(self) -> Outcome:
-        """Apply the pools in the current config.toml. If the file is invalid, nothing changes."""
+    async def reload(self, deploy: Sequence[str] | None = None) -> Outcome:
+        """Apply the pools in the current config.toml, and deploy the edited code of the agent types in `deploy`.
+
+        By default, the code of all types is deployed. If the file is invalid or new code fails to start, nothing
+        changes.
+        """
+        number = self._reloads = self._reloads + 1
+
+        def is_cancelled() -> bool:
+            try:
+                trio.from_thread.check_cancelled()
+            except trio.Cancelled:  # the node is stopping
+                return True
+            return number != self._reloads  # a worker that hangs at startup must not delay its own fix
+
         async with self._reloading:
             try:
-                pools, sandbox = await trio.to_thread.run_sync(lambda: self._prepare(self._home.config()))
+                config = replace(self._home.config(), secret_file=self._config.secret_file)  # it may be an option
+                pools, sandbox = await trio.to_thread.run_sync(self._prepare, config)
+                if sandbox.problem and self.agents.sandbox.program:
+                    message = f"reload cancelled, because agents would lose their sandbox: {sandbox.problem}"
+                    return Failure(kind=FailureKind.FAILED, message=message)
+                deployment = Deployment(self._releases, sandbox, self.agents.pools, is_cancelled)
+                try:
+                    pools = await trio.to_thread.run_sync(deployment.deploy, pools, deploy)
+                except ZenmeshError:
+                    await trio.to_thread.run_sync(self._releases.remove_unused, self.agents.code_versions())
+                    raise
             except ZenmeshError as error:
                 return Failure(kind=FailureKind.USAGE, message=error.coded_message)
-            if sandbox.problem and self.agents.sandbox.program:
-                message = f"reload cancelled, because agents would lose their sandbox: {sandbox.problem}"
-                return Failure(kind=FailureKind.FAILED, message=message)
+            self._config = config
             old, new = ({pool.type: pool for pool in each} for each in (self.agents.pools, pools))
             self.agents.change(pools, sandbox, self._config.blocked)
             self.notify = self._config.notify
             self._report(NotifyConfigured(bool(self.notify)))
         kept = [(old[name], pool) for name, pool in new.items() if name in old]
-        changed = [pool.type for before, pool in kept if replace(before, code_version=pool.code_version) != pool]
+        changed = [pool.type for before, pool in kept if settings_of(before) != settings_of(pool)]
         result: Reloaded = {
             "added": sorted(new.keys() - old),
             "changed": changed,
@@ -161,6 +192,8 @@ class Pools:
 
     def _row(self, pool: Pool) -> PoolStatus:
         row = status_of(pool, self.agents.sandbox, self.agents.on_ray(pool.type))
+        if pool.release:
+            row["release"] = pool.code_version
         if refused := self.agents.refused_hosts(pool.type):
             row["refused_hosts"] = [{"host": host, "command": allow_command(pool, host)} for host in refused]
         if lacks := self.agents.requests(pool.type):
@@ -174,13 +207,10 @@ class Pools:
         return row
 
     def _prepare(self, config: Config) -> tuple[tuple[Pool, ...], Sandbox]:
-        config = replace(config, secret_file=self._config.secret_file)  # it may have been set on the command line
         sandbox = sandbox_of(self._home, config) if config.agents or self._checks else Sandbox()
         for warning in _warnings(config.agents, sandbox):
             LOGGER.warning("%s", warning)
-        pools, self._config = pools_of(self._home, config, sandbox, self._copies), config
-        pools = tuple(replace(pool, code_version=code_version(pool)) for pool in pools)
-        return self._with_checker(pools), sandbox
+        return self._with_checker(pools_of(self._home, config, sandbox)), sandbox
 
 
 def _warnings(pools: Sequence[Pool], sandbox: Sandbox) -> list[str]:
@@ -259,20 +289,12 @@ def trial(
     """
     sandbox = sandbox_of(home, config)
     pool = next(pool for pool in pools_of(home, config, sandbox) if pool.type == type_)
-    if sandbox.problem and wants_closed(pool):
-        raise ConfigError(f"agents[{type_}].closed", True, f"{sandbox.problem}: {sandbox.remedy}")
-    scratch = Path(tempfile.mkdtemp(prefix="zenmesh-trial-"))
-    try:
-        host = Host(scratch / "agents", ChunkStore(scratch / "chunks"), lambda report: None, None)
-        context = AgentContext(f"{type_}-1", PoolContext(host, pool, sandbox))
-        context.workspace.reset()
+    with scratch_agent(pool, sandbox) as context:
         program = context.setup.program(context.workspace, {"ZENMESH_AGENT": context.name}, tuple(command or ()))
         yield program.command, dict(program.environment)
-    finally:
-        files.remove(scratch)
 
 
-def pools_of(home: Home, config: Config, sandbox: Sandbox, copies: Path | None = None) -> tuple[Pool, ...]:
+def pools_of(home: Home, config: Config, sandbox: Sandbox) -> tuple[Pool, ...]:
     """Return the pools in config.toml, with their program paths resolved. Raises ConfigError.
 
     - A command argument that names a file in the home's `agents/` directory resolves to that file, and `~/` expands
@@ -280,7 +302,6 @@ def pools_of(home: Home, config: Config, sandbox: Sandbox, copies: Path | None =
     - A script with a relative name always resolves to `agents/`, even if the file does not exist. Otherwise, a
       borrower could supply a script with that name.
     - If no sandbox is available, pools that execute borrowers' code are not lent.
-    - If `copies` is given, the packages of lent Python functions are copied to that directory for the closed sandbox.
     """
     pools = []
     keys = {pool.key_env for pool in config.agents}
@@ -301,11 +322,8 @@ def pools_of(home: Home, config: Config, sandbox: Sandbox, copies: Path | None =
         command = tuple(_located(word, home, needed=context == script) for context, word in enumerate(pool.command))
         shown = [_readable(path, pool, home) for path in pool.readable]
         tools = tuple(_readable(path, pool, home, "tools") for path in pool.tools)
-        shown += [path for word in command if (path := _to_show(word, home))]
-        modules = [path for path in importable_paths(command) if path not in shown] if pool.confined else []
-        shown += modules
-        if copies is not None and pool.engine is Engine.LOCAL:
-            pool = replace(pool, copies=update_copies(pool.type, modules, copies))
+        named = command[:1] if function_of(command)[0] else command  # a function's files are in its release
+        shown += [path for word in named if (path := _to_show(word, home))]
         if pool.runs_code and pool.lend_to and sandbox.problem and pool.engine is Engine.LOCAL:
             why = f"no sandbox is available: {sandbox.problem}"
             LOGGER.warning(

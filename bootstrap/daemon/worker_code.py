@@ -1,7 +1,4 @@
-"""Finds the source files of a pool's program.
-
-The node exposes these files in the pool's sandbox, and checks them for edits.
-"""
+"""Recognize the command of a Python worker, and detect edits to the code of other long-running programs."""
 
 from __future__ import annotations
 
@@ -25,7 +22,7 @@ _SOURCES = (*_MODULES, ".pyz", ".js", ".mjs", ".cjs", ".ts", ".rb", ".pl", ".pm"
 
 
 def function_of(command: Sequence[str]) -> tuple[str, Sequence[str]]:
-    """Return the Python function (`module:function`) that `command` runs, and its import directories.
+    """Return the Python function (`module:function`) that `command` runs, and its module search path.
 
     Return ("", ()) if the command does not run a Python function.
     """
@@ -33,24 +30,14 @@ def function_of(command: Sequence[str]) -> tuple[str, Sequence[str]]:
     return (command[4], command[5:]) if is_function else ("", ())
 
 
-def importable_paths(command: Sequence[str]) -> list[str]:
-    """Return the paths that a sandboxed agent needs in order to import the Python function that `command` runs.
-
-    These are the modules and packages in the function's import directories, excluding hidden files, `.env` files and
-    private keys.
-    """
-    return [str(path) for entry in _importable(command) for path in _without_secrets(entry)]
-
-
 def code_version(pool: Pool) -> str:
-    """Return a fingerprint that changes when the code of a long-running agent is edited.
+    """Return a fingerprint that changes when the code of a long-running program is edited.
 
-    Returns "" for pools that start a new process for each task.
+    Returns "" for pools that start a new process for each task. A Python function has a release ID instead.
     """
     if pool.mode is not Mode.LINES:
         return ""
     paths = [*(Path(word) for word in pool.command if os.path.isabs(word) and os.path.isfile(word))]
-    paths += _importable(pool.command)
     # Include the files next to the script, except in a closed sandbox, which does not expose them.
     if not pool.confined and (index := script_of(pool.command)) is not None:
         script = Path(pool.command[index])
@@ -59,21 +46,15 @@ def code_version(pool: Pool) -> str:
     environment = Path(pool.command[0]).parent.parent
     installed = list(environment.glob("lib/python*/site-packages")) if environment.is_absolute() else []
     paths += (*installed, *map(Path, pool.readable))
-    if not pool.confined:  # any directory may be a namespace package; these come last because they may be large
-        directories = map(Path, function_of(pool.command)[1])
-        paths += (path for one in directories for path in _children(one) if _may_be_package(path))
+    if not pool.confined:
         paths += (path for one in installed for path in _editable_code(one))
+    return fingerprint(paths)
+
+
+def fingerprint(paths: Iterable[Path]) -> str:
+    """Return a hash that changes when a source file in `paths` is edited, or a package is installed there."""
     stamps = (stamp for path in dict.fromkeys(paths) for stamp in _stamps(path, is_named=True))
     return hashlib.sha256(os.fsencode("".join(islice(stamps, MAX_ENTRIES)))).hexdigest()[:16]
-
-
-def _importable(command: Sequence[str]) -> Iterator[Path]:
-    reference, directories = function_of(command)
-    top = reference.partition(":")[0].partition(".")[0]  # it may be a namespace package
-    for directory in directories:
-        for path in _children(Path(directory)):
-            if path.suffix in _MODULES or path.name == top or os.path.isfile(path / "__init__.py"):
-                yield path
 
 
 def _editable_code(site_packages: Path) -> Iterator[Path]:
@@ -86,17 +67,13 @@ def _editable_code(site_packages: Path) -> Iterator[Path]:
                 yield from (path for path in _children(project) if path.suffix in _MODULES or _has_code(path))
 
 
-def _may_be_package(path: Path) -> bool:
-    return path.name.isidentifier() and os.path.isdir(path)
-
-
 def _has_code(directory: Path) -> bool:
     return directory.name in ("lib", "src", "node_modules") or os.path.isfile(directory / "__init__.py")
 
 
-def _children(directory: Path, *, hidden: bool = False) -> list[Path]:
+def _children(directory: Path) -> list[Path]:
     with suppress(OSError):
-        names = sorted(name for name in os.listdir(directory) if hidden or not name.startswith("."))
+        names = sorted(name for name in os.listdir(directory) if not name.startswith("."))
         return [directory / name for name in names if name != "__pycache__"]
     return []
 
@@ -122,22 +99,3 @@ def _stamps(path: Path, *, is_named: bool = False) -> Iterable[str]:
             yield f"{path} {status.st_size} {status.st_mtime_ns}\n"
     else:
         yield ""
-
-
-def _without_secrets(path: Path) -> list[Path]:
-    """Return the parts of `path` that are safe to expose to an agent, excluding secrets and hidden files.
-
-    If nothing needs to be excluded, the result is `[path]`.
-    """
-    from zenmesh.files.borrower.secret_files import looks_secret
-
-    if path.name.startswith(".") or os.path.exists(path / "keys/node.key"):  # the home of any node
-        return []
-    if not os.path.isdir(path):
-        with suppress(OSError):
-            is_data = path.suffix not in _MODULES and path.is_file()
-            return [] if is_data and looks_secret(bytes(path), path.stat().st_size, path.read_bytes) else [path]
-        return []
-    children = [child for child in _children(path, hidden=True) if not child.is_symlink()]
-    parts = [part for child in children for part in _without_secrets(child)]
-    return [path] if parts == children else parts

@@ -29,13 +29,13 @@ Result = Mapping[str, Any]
 class _HomeTransport(SocketTransport):
     """Connects to the node of a validated home, and detects whether the node is still starting or not running."""
 
-    def __init__(self, option: str | None) -> None:
+    def __init__(self, option: str | None, timeout_s: float = TIMEOUT_S) -> None:
         from bootstrap.home.format import check_format, locate
         from bootstrap.home.socket_path import find_socket
 
         self._home = locate(option).resolve()
         check_format(self._home)
-        super().__init__(lambda: find_socket(self._home), keep_alive=True)
+        super().__init__(lambda: find_socket(self._home), timeout_s, keep_alive=True)
 
     def request(self, method: str, target: str, body: bytes = b"") -> tuple[int, bytes]:
         from bootstrap.home.format import holder_of
@@ -93,12 +93,12 @@ def client_of(home: Home, timeout_s: float = TIMEOUT_S) -> zenmesh.Client:
     return zenmesh.Client(SocketTransport(lambda: find_socket(home.path), timeout_s))
 
 
-def client_to(option: str | None) -> zenmesh.Client:
+def client_to(option: str | None, timeout_s: float = TIMEOUT_S) -> zenmesh.Client:
     """Return a client for a local home. Use this for operations that remote clients may not perform.
 
     Raises the same errors as `home_of`.
     """
-    return zenmesh.Client(_HomeTransport(option), on_warning=warn)
+    return zenmesh.Client(_HomeTransport(option, timeout_s), on_warning=warn)
 
 
 def ask(option: str | None, operation: str, fields: Mapping[str, object] | None = None) -> dict[str, Any]:

@@ -7,7 +7,7 @@
     agents/.private/interrupted/   what tasks saved for their next attempt
     agents/.private/workspaces/    files kept between the turns of conversations, and setup results
     agents/.private/images/        unpacked images, with their own size limit (`sandbox/images/store.py`)
-    agents/.private/packages/      copies of the packages of lent Python functions
+    agents/.private/releases/      copies of the code of lent Python functions
     agents/.private/trash/         files that are waiting to be deleted
 
 `workspaces/cache.py` manages the cached repositories, and the `interrupted` and `workspaces` directories.

@@ -136,6 +136,7 @@ class Agents:
         self._nursery: trio.Nursery | None = None
         self._changes = Notifier()
         self._current: dict[str, _Generation] = {}  # by type
+        self._generations: set[_Generation] = set()  # including earlier ones whose agents are finishing their runs
         self._wanted: dict[str, _Generation] = {}  # by agent
         self._kept: set[str] = set()  # agents for which `_keep` is running
         self._delete, self._deletions = trio.open_memory_channel[DeleteKept](math.inf)
@@ -193,6 +194,15 @@ class Agents:
         for agent in self._agents.values():
             if isinstance(agent, RayAgent) and self._nursery is not None:
                 self._nursery.start_soon(agent.retire_if_outdated)
+
+    def code_versions(self) -> set[str]:
+        """Return the `code_version` of every pool, including replaced pools whose agents are still running."""
+        pools = (*self.pools, *(generation.shared.setup.pool for generation in self._generations))
+        return {pool.code_version for pool in pools}
+
+    async def wait_for_code_change(self, versions: set[str]) -> None:
+        """Wait until the code versions in use differ from `versions`."""
+        await self._changes.until(lambda: self.code_versions() != versions)
 
     def upstream_errors(self) -> dict[str, UpstreamError]:
         """Return the latest model server error for each agent type. A later successful response clears the error."""
@@ -263,13 +273,14 @@ class Agents:
         sandbox, directory = self.sandbox, self._host.directory
         if not is_below(directory, sandbox.hidden):  # no agent sees another's files
             sandbox = replace(sandbox, hidden=(*sandbox.hidden, directory))
-        settings = (_without_terms(pool), sandbox, self._covered)
+        settings = (without_terms(pool), sandbox, self._covered)
         generation = self._current.get(pool.type)
         if generation is None or generation.settings != settings:
             shared = self._make_shared(self._host, pool, sandbox)
             cluster = Cluster(pool.address) if pool.engine is Engine.RAY else None
             standbys = Standbys(shared) if pool.standby or shared.setup.stays_warm else None
             generation = _Generation(settings, shared, standbys, cluster)
+            self._generations.add(generation)
             nursery.start_soon(self._serve, pool.type, generation)
         return generation
 
@@ -296,6 +307,7 @@ class Agents:
         await generation.shared.trees.clear()
         with suppress(OSError, ZenmeshError):
             await in_thread(self._host.trash.take, generation.shared.directory)
+        self._generations.remove(generation)
         self._changes.notify()
 
     async def _keep(self, name: str) -> None:
@@ -601,7 +613,7 @@ def _free_disk(directory: Path) -> int:
     return min(free, disk.f_favail * INODE_BYTES) if disk.f_files else free
 
 
-def _without_terms(pool: Pool) -> Pool:
+def without_terms(pool: Pool) -> Pool:
     """Return a copy of `pool` without the settings that only the node uses, such as prices and quotas.
 
     Pools are compared in this form, so that changing those settings does not restart any agent.

@@ -127,10 +127,11 @@ class Pool:
     price_table: str = ""  # directory of a downloaded `genai-prices` table; empty uses the bundled one
     project: str = ""  # the name under which borrowers find the repository of `works_on` or `knows`
     follow: bool = False  # fetch `base` from its remote, and start agents from the fetched commit
-    code_version: str = ""  # set by the node; it changes when the code of a long-running program is edited
-    copies: tuple[
-        tuple[str, str], ...
-    ] = ()  # set by the node: a readable directory, and the copy to mount in its place
+    # The node sets the fields below.
+    code_version: str = ""  # changes when new code of a long-running program is deployed; for a release, its ID
+    release: str = ""  # the directory of the release that a Python function runs
+    released: tuple[str, ...] = ()  # the paths at which a closed sandbox shows the release's copies
+    libraries: tuple[str, ...] = ()  # other paths that the function imports from, readable in a closed sandbox
 
     @property
     def confined(self) -> bool:
@@ -688,6 +689,7 @@ class AgentReady(msgspec.Struct, frozen=True, kw_only=True):
     type: str
     version: str = ""
     dependencies: tuple[str, ...] = ()  # required by its checkpoints, for example "program:git" or "variable:TOKEN"
+    release: str = ""  # the ID of the release that its process runs, if it is a Python function
 
 
 class AgentGone(msgspec.Struct, frozen=True, kw_only=True):

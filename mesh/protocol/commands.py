@@ -359,10 +359,22 @@ class TakeOver(ServiceOperation):
     """One hex string for each signer: its swarm ID followed by its root key's signature."""
 
 
+RELOAD_S = 3600  # the time limit of a reload, which includes starting each worker whose code was edited
+
+
 @operation("agents/reload")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ReloadAgents(ServiceOperation):
-    """Reload the pools from config.toml. Running tasks continue."""
+    """Reload the pools from config.toml, and deploy edited code. Running tasks continue.
+
+    If the new code of a worker fails to start, the operation fails and nothing changes.
+    """
+
+    deploy: tuple[str, ...] | None = None
+    """The agent types whose edited code is deployed. If null, the code of all types is deployed."""
+
+    def patience_s(self) -> float:
+        return RELOAD_S
 
 
 @operation("relays/reload")

@@ -458,9 +458,9 @@ class Client:
 
         `worker` is "module:function", a top-level function of a module, or a command as a list. A function receives a
         `zenmesh.agent.Task`, and runs in a separate process with this program's interpreter and `sys.path`. If the
-        type already exists, only the arguments that you specify are changed. Workers whose code has changed are
-        restarted after their current task. If there are any such workers, the result lists their agent types under
-        "code_changed".
+        type already exists, only the arguments that you specify are changed. If its code has changed, its workers
+        restart after their current task, and the result lists the type under "code_changed". If the new code cannot
+        be imported, this raises `UsageError` and the old code keeps serving.
 
         - `count`: the number of agents that run concurrently.
         - `to`: the swarms that may borrow the agents. Defaults to all members.

@@ -202,7 +202,7 @@ def lend(
 
     This command tests the program in its sandbox, writes config.toml, and updates the running node. If TYPE already
     exists, only the options that you specify are changed. An empty value, such as --available "", removes a setting.
-    Workers whose code has changed are restarted after their current task.
+    If the code of TYPE has changed, its workers restart after their current task. Other types are not redeployed.
     """
     from frontends.cli.lending.lend_change import change_pool, remove_pool
     from mesh.protocol.agent_io import Lack
@@ -288,8 +288,9 @@ def lend(
 def reload(home: HomeOption = None, as_json: JsonOption = False) -> None:
     """Reload the agent settings from config.toml.
 
-    Running tasks continue. Workers whose code has changed are restarted after their current task. The `notify`
-    setting is also reloaded. Changing any other setting requires a restart.
+    Running tasks continue. Workers whose code has changed are restarted after their current task. If new code fails
+    its startup test, nothing changes. The `notify` setting is also reloaded. Changing any other setting requires a
+    restart.
     """
     from frontends.cli.lending.lend_change import reload_pools
 

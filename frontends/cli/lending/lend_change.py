@@ -10,12 +10,14 @@ from pathlib import Path
 from typing import Any, NotRequired, TypedDict
 
 from bootstrap.daemon.pools import BUILT_IN, pools_of, sandbox_of
-from bootstrap.daemon.worker_code import function_of
+from bootstrap.daemon.releases.deployment import Deployment
+from bootstrap.daemon.releases.store import ReleaseStore
 from bootstrap.home.config import Config
 from bootstrap.home.config_edit import ConfigFile, editing
+from bootstrap.home.format import holder_of
 from bootstrap.home.home import Home
 from bootstrap.system.agents import newest_of
-from frontends.cli.asking import Result, ask, warn
+from frontends.cli.asking import Result, ask, client_to, warn
 from frontends.cli.lending.borrowers import Members, access_warnings, edited, losing
 from frontends.cli.lending.lend_function import function_command, names_function, shell_python
 from frontends.cli.lending.lend_indexes import allowed_indexes, index_hints, token_entry
@@ -34,8 +36,10 @@ from mesh.agents.sandbox.launch import FIRST_FREE_PORT, GATEWAY_PORT, is_bridged
 from mesh.agents.sandbox.sandbox import Sandbox, wants_closed
 from mesh.agents.sandbox.tool_search import find_tools
 from mesh.protocol.agent_io import Engine, Lack, Pool
+from mesh.protocol.commands import RELOAD_S
 from mesh.protocol.work.check_io import CHECKER
 from wire.errors import ConfigError, NotRunning, UsageError, ZenmeshError
+from zenmesh.client.transport import TIMEOUT_S
 from zenmesh.codes import Code
 from zenmesh.common.coded_rows import warnings_in
 from zenmesh.common.old_sentences import gaps_in
@@ -164,12 +168,13 @@ def change_pool(
                 raise UsageError(f"--read {path}: no such file or directory")
         sandbox = sandbox_of(home, config)
         pools_of(home, config, sandbox)  # raises if the node could not start with this configuration
-        warnings = [] if trusted else list(_sandbox_warnings(pool, sandbox, given))
+        warnings = [] if trusted else list(_sandbox_warnings(pool, sandbox))
         warnings += _warnings(pool, sandbox)
         warnings += name_warnings(pool, config.agents)
         warnings += environment_warnings(pool, before.get("tools", ()))
         # A broken agent must not prevent removing a borrower.
-        if pool.engine is Engine.LOCAL and given.keys() != {"lend_to"}:
+        deploys = given.keys() != {"lend_to"}
+        if pool.engine is Engine.LOCAL and deploys:
             warnings += try_pool(home, config, pool)
         warnings += read_warnings(table.get("readable", ()) if "readable" in given else ())
         warnings += _key_warnings(home, config.agents) if {"key_file", "readable"} & given.keys() else ()
@@ -178,7 +183,9 @@ def change_pool(
             warnings += try_tools(home, config, pool)
         trial = _trial(home, config, pool) if with_trial else None
         edited_types: list[str] = []
-        running = save_and_reload(home, file, edited_types.extend)
+        running = save_and_reload(home, file, edited_types.extend, [type_] if deploys else [])
+    if wants_closed(pool) and "command" in given and not trusted:
+        warnings[:0] = _release_warnings(home, type_)
     lost = losing(old, pool, members)
     warnings += [
         *access_warnings(type_, lost, pool, members),
@@ -288,9 +295,14 @@ def _trial(home: Home, config: Config, pool: Pool) -> str:
     return str(tried)
 
 
-def _sandbox_warnings(pool: Pool, sandbox: Sandbox, given: Mapping[str, Any]) -> Iterator[str]:
-    if wants_closed(pool) and "command" in given and (directories := function_of(pool.command)[1]):
-        yield f"agents of type {pool.type} can read the Python modules and packages in {', '.join(directories)}"
+def _release_warnings(home: Home, type_: str) -> Iterator[str]:
+    if release := ReleaseStore(home).current().get(type_):
+        directories = ", ".join(dict.fromkeys(map(os.path.dirname, release.manifest.entries)))
+        if directories:
+            yield f"agents of type {type_} can read the Python modules and packages in {directories}"
+
+
+def _sandbox_warnings(pool: Pool, sandbox: Sandbox) -> Iterator[str]:
     if not wants_closed(pool):
         yield (
             "an agent without a closed sandbox can use the network, and can read and write all your files outside the"
@@ -346,9 +358,15 @@ def _key_warnings(home: Home, pools: Sequence[Pool]) -> Iterator[str]:
             )
 
 
-def reload_pools(home: str | None) -> Result:
-    """Make the node reload its pools, and warn if their agents cannot start."""
-    reloaded = ask(home, "agents/reload")
+def reload_pools(home: str | None, deploy: Sequence[str] | None = None) -> Result:
+    """Make the node reload its pools, and deploy the edited code of the types in `deploy`, or else of all types."""
+    client = client_to(home, TIMEOUT_S + RELOAD_S)
+    try:
+        reloaded = client.call("agents/reload", None if deploy is None else {"deploy": list(deploy)})
+    except UsageError as error:
+        if error.error_code != Code.UNKNOWN_FIELD:
+            raise
+        reloaded = client.call("agents/reload")  # a node of version 0.8 or earlier
     if reloaded.get("needs_restart"):
         warn(RESTART)
     return reloaded
@@ -358,17 +376,27 @@ def restart_notice(types: Sequence[str]) -> str:
     return f"the code of {', '.join(types)} has changed: each worker restarts after its current task"
 
 
-def save_and_reload(home: Home, file: ConfigFile, on_edited: Callable[[list[str]], None] | None = None) -> bool:
-    """Save the config file and reload the node. Return False if no node is running.
+def save_and_reload(
+    home: Home, file: ConfigFile, on_edited: Callable[[list[str]], None] | None = None, deploy: Sequence[str] = ()
+) -> bool:
+    """Save the config file, reload the node, and deploy the code of the agent types in `deploy`.
 
-    If the reload fails, the previous file is restored. If the reload finds that the code of some agent types has
-    changed, `on_edited` is called with those types. Without that callback, a notice is printed.
+    Return False if no node is running. If the reload or the deployment fails, the previous file is restored. If the
+    code of some agent types has changed, `on_edited` is called with those types. Without that callback, a notice is
+    printed.
     """
     file.save()
     try:
-        types = reload_pools(str(home.path)).get("code_changed")
-    except NotRunning:
-        return False
+        try:
+            types = reload_pools(str(home.path), deploy).get("code_changed")
+        except NotRunning:
+            _deploy_without_node(home, file.checked(), deploy)
+            return False
+    except KeyboardInterrupt:
+        file.restore()
+        with suppress(ZenmeshError):
+            reload_pools(str(home.path), ())  # this cancels the node's test of the new code
+        raise
     except ZenmeshError as error:
         file.restore()
         if error.error_code == Code.UNKNOWN_SETTING:
@@ -380,6 +408,20 @@ def save_and_reload(home: Home, file: ConfigFile, on_edited: Callable[[list[str]
     elif types:
         warn(restart_notice(types))
     return True
+
+
+def _deploy_without_node(home: Home, config: Config, types: Sequence[str]) -> None:
+    """Create and test the releases that the node will run when it starts."""
+    if not types:
+        return
+    sandbox, store = sandbox_of(home, config), ReleaseStore(home)
+    try:
+        for pool in pools_of(home, config, sandbox):
+            if pool.type in types:
+                Deployment(store, sandbox).deploy_one(pool)
+    finally:
+        if holder_of(home.path) is None:  # a node that is starting may be using an earlier release
+            store.remove_unused()
 
 
 def _unknown_borrower_warnings(home: Home, pool: Pool) -> list[str]:

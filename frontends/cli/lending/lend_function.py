@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
+import json
 import os
 import re
 import sys
 from collections.abc import Sequence
-from importlib.machinery import PathFinder
 
-from bootstrap.daemon.worker_code import FUNCTION_AGENT, INSTALLED
+from bootstrap.daemon.worker_code import FUNCTION_AGENT
 from mesh.agents.sandbox.tool_search import ask_program
 from wire.errors import UsageError
-from zenmesh.common import own_files
+from zenmesh.common.release_imports import DEFAULT_PATH
 
 _REFERENCE = re.compile(r"[\w.-]+:[^\W\d][\w.]*")
 
@@ -28,7 +28,7 @@ def shell_python() -> tuple[str, list[str]]:
     """
     active = os.path.join(os.environ.get("VIRTUAL_ENV", ""), "bin", "python")
     python = active if os.path.isabs(active) and os.path.exists(active) else sys.executable
-    return python, [os.getcwd(), *ask_program(python, "-P", "-c", "import sys; print(*sys.path, sep='\\n')")]
+    return python, [os.getcwd(), *_search_path_of(python)]
 
 
 def function_command(reference: str, python: str, search: Sequence[str]) -> list[str]:
@@ -39,15 +39,17 @@ def function_command(reference: str, python: str, search: Sequence[str]) -> list
     module, _, function = reference.partition(":")
     if module.endswith(".py") and any(os.path.isfile(os.path.join(directory, module)) for directory in search):
         raise UsageError(f"specify a module name instead of a file name: {module.removesuffix('.py')}:{function}")
-    top = module.partition(".")[0]
-    directories = [directory for directory in dict.fromkeys(map(os.path.abspath, search)) if _is_own(directory)]
-    # The node provides `zenmesh`, so its source tree is only needed if the function is defined there.
-    if own_files.ROOT in directories and PathFinder.find_spec(top, [own_files.ROOT]) is None:
-        directories.remove(own_files.ROOT)
-    return [python, *FUNCTION_AGENT, reference, *directories]
+    entries = list(dict.fromkeys(map(os.path.abspath, search)))
+    default = list(dict.fromkeys(map(os.path.abspath, _search_path_of(python, "-E"))))
+    # The interpreter's own entries are not saved, because they change when Python is upgraded or a project installed.
+    for start in range(len(entries)):
+        if entries[start : start + len(default)] == default:
+            after = entries[start + len(default) :]
+            entries[start:] = [DEFAULT_PATH, *after] if after else []
+            break
+    return [python, *FUNCTION_AGENT, reference, *entries]
 
 
-def _is_own(directory: str) -> bool:
-    """Return True if a directory on the search path contains the user's code, rather than installed packages."""
-    is_installed = os.path.basename(directory) in (*INSTALLED, "lib-dynload") or os.path.exists(f"{directory}/os.py")
-    return os.path.isdir(directory) and not is_installed
+def _search_path_of(python: str, *options: str) -> list[str]:
+    script = "import json, sys; print(); print(json.dumps(sys.path))"  # a .pth file may have printed something
+    return list(json.loads(ask_program(python, "-P", *options, "-c", script)[-1]))

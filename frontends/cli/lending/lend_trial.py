@@ -10,6 +10,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 
 from bootstrap.daemon.pools import trial
+from bootstrap.daemon.releases.startup import READY
 from bootstrap.daemon.worker_code import function_of
 from bootstrap.home.config import Config
 from bootstrap.home.home import Home
@@ -19,7 +20,6 @@ from wire.errors import UsageError
 
 TRIAL_TIMEOUT_S = {Mode.ONCE: 3.0, Mode.LINES: 15.0, Mode.ACP: 90.0}
 MAX_OUTPUT = 64 * 1024
-_READY = re.compile(r'"op"\s*:\s*"ready"')
 MISSING = re.compile(
     r"^bwrap: .*|.*(ModuleNotFoundError|No module named|ImportError|Cannot find (module|package)|shared libraries"
     r"|cannot start in the sandbox|Fatal Python error|JAVA_HOME).*",
@@ -46,30 +46,25 @@ def try_pool(home: Home, config: Config, pool: Pool) -> list[str]:
     """Test a pool's agent by starting it once, and return any warnings.
 
     Agents that are not confined to the closed sandbox are skipped, because a test run could modify the user's files.
-    Python functions are always tested, because the test only imports them.
+    Python functions are skipped too, because they are tested when their release is deployed.
 
     Raises UsageError or ConfigError if the agent is unusable.
     """
-    function, _ = function_of(pool.command)
-    # An open agent can access the user's files, so a test run could modify them. A function is only imported.
-    if not (wants_closed(pool) or function):
+    if not wants_closed(pool) or function_of(pool.command)[0]:
         return []
     ran = run_in_sandbox(home, config, pool, (), TRIAL_TIMEOUT_S[pool.mode])
     if pool.mode is Mode.ACP:
         answer = json.loads(ran.output.splitlines()[-1]) if ran.output else {}
         if answer.get("op") != "result":
             raise _failed(f"{answer.get('message', 'the agent did not start')} ({ran.complaint})")
-    elif pool.mode is Mode.LINES and not _READY.search(ran.output):
+    elif pool.mode is Mode.LINES and not READY.search(ran.output):
         if ran.status is None:
             return [
                 f"the agent was not ready after {TRIAL_TIMEOUT_S[pool.mode]:.0f} s: check its state with `zenmesh"
                 " agents`"
             ]
-        if function:
-            hint = ". If it needs more files, add --read PATH" if wants_closed(pool) else ""
-            raise UsageError(f"failed to import {function}: {ran.complaint}{hint}")
         raise _failed(f'it exited before writing {{"op": "ready"}} ({ran.complaint})')
-    elif pool.mode is Mode.ONCE and _READY.search(ran.output):
+    elif pool.mode is Mode.ONCE and READY.search(ran.output):
         raise UsageError("this program uses the JSON lines protocol: add --mode lines")
     elif pool.mode is Mode.ONCE and ran.status:
         if not pool.runs_code and (ran.status in (126, 127) or MISSING.search(ran.errors)):

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from frontends.cli.asking import Result, client_of, home_of, print_result
+from frontends.cli.asking import Result, home_of, print_result
 from frontends.cli.console import say
 from frontends.cli.options import HomeOption, JsonOption
 from wire.errors import NotRunning, UsageError, ZenmeshError
@@ -96,13 +96,14 @@ def _try(home: Home, words: Sequence[str]) -> None:
 def _save(home: Home, words: Sequence[str]) -> None:
     """Save the command in config.toml. A running node uses it immediately."""
     from bootstrap.home.config_edit import editing
+    from frontends.cli.lending.lend_change import reload_pools
 
     with editing(home.config_file) as file:
         file.set_field("notify", list(words) or None)
         file.checked()
         file.save()
         try:
-            client_of(home).call("agents/reload")
+            reload_pools(str(home.path), ())
         except NotRunning:
             pass
         except ZenmeshError as error:

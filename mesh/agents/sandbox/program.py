@@ -44,6 +44,7 @@ from mesh.agents.sandbox.system import SYSTEM, closed_path, follow_visible_links
 from mesh.agents.sandbox.tools import ToolMounts, activation_scripts, needs_of
 from mesh.agents.workspaces.workspace import Retention, Workspace
 from mesh.protocol.agent_io import Mode, Pool
+from zenmesh.common.release_imports import FILES, RELEASE_VARIABLE
 from zenmesh.personal.places import links_of
 from zenmesh.presets import PRESETS
 
@@ -157,7 +158,8 @@ class Setup:
     def view(self, space: Workspace) -> View:
         """Return the paths at which the agent sees the directories of `space`."""
         if self._has_fixed_paths:  # move one below /zenmesh if programs live there, as for a user named "agent"
-            taken = [fixed for fixed in _FIXED if any(is_below(Path(path), [fixed]) for path in self._readable)]
+            shown = (*self._readable, *self.pool.released)
+            taken = [fixed for fixed in _FIXED if any(is_below(Path(path), [fixed]) for path in shown)]
             return View(*(Path(f"/zenmesh{fixed}" if fixed in taken else fixed) for fixed in _FIXED))
         top = space.top
         if self.pool.standby and self.sandbox.program:  # a standby is mounted before it becomes a specific agent
@@ -182,10 +184,12 @@ class Setup:
         sandbox = self.sandbox
         if self._closed:
             sandbox = replace(sandbox, hidden=(*sandbox.hidden, *activation_scripts(self._readable)))
+        if pool.release:  # a file may have become a secret, such as a pool's key file, after it was copied
+            copies = (self._copy_of(os.path.realpath(path)) for path in sandbox.hidden)
+            sandbox = replace(sandbox, hidden=(*sandbox.hidden, *filter(os.path.isfile, copies)))
+            mounts += self._release_mounts()
         if self.image is None:
-            copies = dict(pool.copies)
-            shown = [Mount(Path(copies.get(path, path)), Path(path)) for path in self._readable]
-            around = sandbox.around(pool, [*shown, *mounts], seen, variables=chosen)
+            around = sandbox.around(pool, [*read_only(self._readable), *mounts], seen, variables=chosen)
         else:
             mounts += lender.mounts(self._readable)
             of_image = self._of_image(self.image, environment, view) | chosen
@@ -250,7 +254,8 @@ class Setup:
         """The paths to mount read-only in addition to the system directories, with nested paths removed."""
         pool = self.pool
         python = PYTHON if pool.closed or pool.command[0] == sys.executable else ()
-        paths = list(dict.fromkeys((*python, *pool.readable, *self._tools.readable, *launch_of(pool).readable)))
+        named = (*pool.readable, *pool.libraries, *self._tools.readable, *launch_of(pool).readable)
+        paths = list(dict.fromkeys((*python, *named)))
         return [
             path
             for path in paths
@@ -281,6 +286,19 @@ class Setup:
         else:
             shown = read_only([space.sockets, self.shared / "python", _PACKAGE])
         return [*shown, *(Mount(source, target, writable=True) for source, target in own.items())]
+
+    def _release_mounts(self) -> list[Mount]:
+        """Return the mounts for the pool's release, and for its modules and packages at their original paths.
+
+        A path that the sandbox already exposes is not mounted over, because the user might delete the mount point.
+        The worker still imports its code from the release.
+        """
+        exposed, released = (*SYSTEM, *self._readable), self.pool.released
+        paths = [path for path in released if not (is_below(Path(path), exposed) or _is_shown(path, [*released]))]
+        return [*read_only([self.pool.release]), *(Mount(self._copy_of(path), Path(path)) for path in paths)]
+
+    def _copy_of(self, path: str) -> Path:
+        return Path(self.pool.release, FILES, path.lstrip("/"))
 
     def _ca_store_mounts(self, space: Workspace) -> list[Mount]:
         """Return mounts that replace the system's CA bundle with one that also contains the gateway's CA certificate.
@@ -313,6 +331,8 @@ class Setup:
         sockets = _SOCKETS if self._closed else space.sockets
         environment |= {"ZENMESH_TYPE": self.pool.type, "ZENMESH_SOCKET": str(sockets / TASK_SOCKET)}
         environment |= {"ZENMESH_AFTER": str(sockets / AFTER_FILE)}
+        if self.pool.release:
+            environment[RELEASE_VARIABLE] = self.pool.release
         if self.pool.mode is Mode.ONCE:
             environment["ZENMESH_STATE"] = str(view.state)
         else:

@@ -1,0 +1,119 @@
+"""Decide which code each pool runs, and test new code before it replaces the code that is serving."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, nullcontext
+from dataclasses import replace
+
+from bootstrap.daemon.releases.startup import startup_problem
+from bootstrap.daemon.releases.store import Release, ReleaseStore
+from bootstrap.daemon.worker_code import code_version, function_of
+from mesh.agents.pool import without_terms
+from mesh.agents.sandbox.sandbox import Sandbox
+from mesh.protocol.agent_io import Engine, Mode, Pool
+from mesh.runtime.reporting import LOGGER
+from wire.errors import UsageError, ZenmeshError
+
+
+class Deployment:
+    """One change of the code that a node's pools run. All methods block.
+
+    `running` lists the pools that are serving. When `is_cancelled` returns True, the current test fails.
+    """
+
+    def __init__(
+        self,
+        store: ReleaseStore,
+        sandbox: Sandbox,
+        running: Sequence[Pool] = (),
+        is_cancelled: Callable[[], bool] = lambda: False,
+    ) -> None:
+        self._store = store
+        self._sandbox = sandbox
+        self._running = {pool.type: pool for pool in running}
+        self._is_cancelled = is_cancelled
+        self._releases: dict[str, Release] = {}
+
+    def resume(self, pools: Sequence[Pool]) -> tuple[Pool, ...]:
+        """Return the pools of a starting node, each with the release that it ran before.
+
+        A pool that has no matching release, for example because config.toml was edited, gets a new one. That release
+        is not tested, because it replaces no running worker. If it cannot be created, the node starts regardless.
+        """
+
+        def resumed(pool: Pool) -> Pool:
+            try:
+                return self._with_code(pool, is_deployed=False)
+            except ZenmeshError as error:
+                LOGGER.error("agents of type %s have no release: %s", pool.type, error)
+                return pool
+
+        with self._changing(pools):
+            return tuple(map(resumed, pools))
+
+    def deploy(self, pools: Sequence[Pool], types: Sequence[str] | None) -> tuple[Pool, ...]:
+        """Return the pools, with new code for `types`, or for all types if it is None. Raises ZenmeshError.
+
+        The new releases become current together, and only if all of them start.
+        """
+        with self._changing(pools):
+            pools = tuple(self._with_code(pool, is_deployed=types is None or pool.type in types) for pool in pools)
+            for pool in pools:
+                if self._needs_test(pool, types):
+                    self._test(pool)
+            return pools
+
+    def deploy_one(self, pool: Pool) -> None:
+        """Give one pool of a stopped node a new release, if it runs a Python function. Raises ZenmeshError."""
+        if function_of(pool.command)[0]:
+            with self._store.locked():
+                self._test(self._with_code(pool, is_deployed=True))
+                self._store.set_current(self._store.current() | self._releases)
+
+    @contextmanager
+    def _changing(self, pools: Sequence[Pool]) -> Iterator[None]:
+        has_releases = self._store.exists() or any(function_of(pool.command)[0] for pool in pools)
+        with self._store.locked() if has_releases else nullcontext():
+            yield
+            self._store.set_current(self._releases)
+
+    def _with_code(self, pool: Pool, *, is_deployed: bool) -> Pool:
+        before, release = self._running.get(pool.type), self._store.current().get(pool.type)
+        is_function = bool(function_of(pool.command)[0])
+        is_unchanged = before is not None and without_terms(settings_of(before)) == without_terms(pool)
+        if before and is_unchanged and not (is_deployed or before.release or release):
+            return replace(pool, code_version=before.code_version)
+        if not is_function:
+            return replace(pool, code_version=code_version(pool))
+        if is_deployed or release is None or not release.fits(pool):
+            release = self._store.create(pool, self._sandbox.hidden)
+        self._releases[pool.type] = release
+        return release.applied_to(pool)
+
+    def _needs_test(self, pool: Pool, types: Sequence[str] | None) -> bool:
+        before = self._running.get(pool.type)
+        restarts = before is None or without_terms(before) != without_terms(pool)
+        if function_of(pool.command)[0]:
+            return restarts or pool.type in (types or ())
+        # `lend` tests other programs itself. Outside a closed sandbox, a test could modify the user's files.
+        return types is None and before is not None and restarts and pool.mode is Mode.LINES and pool.confined
+
+    def _test(self, pool: Pool) -> None:
+        if pool.engine is not Engine.LOCAL:
+            return
+        problem = startup_problem(pool, self._sandbox, self._is_cancelled)
+        if self._is_cancelled():
+            raise UsageError(
+                f"{pool.type} was not deployed, because another reload started while it was being tested"
+            )
+        if problem:
+            function, _ = function_of(pool.command)
+            what = f"failed to import {function}" if function else "the program failed to start"
+            hint = ". If it needs more files, add --read PATH" if pool.confined else ""
+            raise UsageError(f"{pool.type} was not deployed, and nothing was changed: {what}: {problem}{hint}")
+
+
+def settings_of(pool: Pool) -> Pool:
+    """Return `pool` without the fields that identify its code."""
+    return replace(pool, code_version="", release="", released=(), libraries=())

@@ -1,0 +1,116 @@
+"""Test that a long-running agent starts, before it replaces the agents that are serving.
+
+The test process starts exactly as a serving one does, with the same sandbox, environment and resource limits. It has
+temporary directories, and receives no task.
+"""
+
+from __future__ import annotations
+
+import re
+import tempfile
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from itertools import dropwhile
+from pathlib import Path
+
+import trio
+
+from mesh.agents.context import AgentContext, Host, PoolContext
+from mesh.agents.sandbox.processes import Process
+from mesh.agents.sandbox.sandbox import Sandbox
+from mesh.protocol.agent_io import Pool
+from mesh.storage.chunks import ChunkStore
+from wire.errors import ConfigError
+from zenmesh import files
+
+START_S = 300.0  # generous, because a worker may load a model when it is imported
+EXIT_S = 2.0  # how long a process that became ready has to exit
+POLL_S = 0.1  # the interval between checks for cancellation
+MAX_OUTPUT = 64 * 1024  # bytes that are kept from the end of each stream
+MAX_REASON = 500  # characters
+READY = re.compile(r'"op"\s*:\s*"ready"')
+
+
+@contextmanager
+def scratch_agent(pool: Pool, sandbox: Sandbox) -> Iterator[AgentContext]:
+    """Yield an agent of `pool` that has temporary directories.
+
+    Raises ConfigError if the pool requires a sandbox that cannot start.
+    """
+    if sandbox.problem and pool.confined:
+        raise ConfigError(f"agents[{pool.type}].closed", True, f"{sandbox.problem}: {sandbox.remedy}")
+    scratch = Path(tempfile.mkdtemp(prefix="zenmesh-trial-"))
+    try:
+        host = Host(scratch / "agents", ChunkStore(scratch / "chunks"), lambda report: None, None)
+        context = AgentContext(f"{pool.type}-1", PoolContext(host, pool, sandbox))
+        context.workspace.reset()
+        yield context
+    finally:
+        files.remove(scratch)
+
+
+def startup_problem(pool: Pool, sandbox: Sandbox, is_cancelled: Callable[[], bool]) -> str:
+    """Start one of a pool's agents. Return "" if it becomes ready, or else the reason why it did not. This blocks."""
+    try:
+        with scratch_agent(pool, sandbox) as context:
+            try:
+                return context.setup.obstacle() or trio.run(_start, context, is_cancelled)
+            except* KeyboardInterrupt:
+                raise KeyboardInterrupt from None
+    except OSError as error:
+        return str(error)
+
+
+async def _start(context: AgentContext, is_cancelled: Callable[[], bool]) -> str:
+    try:
+        process = await context.start(ZENMESH_EPOCH="1")
+        try:
+            return await _watch(process, is_cancelled)
+        finally:
+            await process.close()
+    finally:
+        with trio.CancelScope(shield=True):
+            await context.host.launcher.close()
+
+
+async def _watch(process: Process, is_cancelled: Callable[[], bool]) -> str:
+    problem, errors = f"it was not ready after {START_S:.0f} s", b""
+
+    async def read_output() -> None:
+        nonlocal problem
+        output = b""
+        async for part in process.output:
+            output = output[-MAX_OUTPUT:] + part
+            if problem and READY.search(output.decode(errors="replace")):
+                problem, nursery.cancel_scope.deadline = "", trio.current_time() + EXIT_S
+                process.close_input()  # an agent exits at the end of its input
+                await process.pump()
+
+    async def read_errors() -> None:
+        nonlocal errors
+        async for part in process.errors:
+            errors = errors[-MAX_OUTPUT:] + part
+
+    async def poll_cancellation() -> None:
+        while not is_cancelled():  # noqa: ASYNC110  another thread cancels the test
+            await trio.sleep(POLL_S)
+        nursery.cancel_scope.cancel()
+
+    async with trio.open_nursery() as nursery:
+        nursery.cancel_scope.deadline = trio.current_time() + START_S
+        nursery.start_soon(poll_cancellation)
+        async with trio.open_nursery() as readers:
+            readers.start_soon(read_output)
+            readers.start_soon(read_errors)
+            ended = await process.wait()
+        problem = problem and (ended.failure or _reason(errors.decode(errors="replace")) or str(ended))
+        nursery.cancel_scope.cancel()
+    return problem
+
+
+def _reason(errors: str) -> str:
+    """Return the exception at the end of a Python traceback, or else the last line of `errors`."""
+    _, traceback, rest = errors.rpartition("Traceback (most recent call last):\n")
+    lines = rest.strip("\n").splitlines()
+    message = dropwhile(lambda line: line.startswith(" "), lines) if traceback else lines[-1:]
+    return " ".join(" ".join(message).split())[:MAX_REASON]

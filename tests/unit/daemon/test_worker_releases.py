@@ -1,0 +1,200 @@
+"""A release has the code that a worker imports and no secrets, and does not change when the original files do."""
+
+from __future__ import annotations
+
+import base64
+import json
+import os
+import subprocess
+import sys
+import zipfile
+from pathlib import Path
+
+import pytest
+from cryptography.hazmat.primitives import serialization
+from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
+from cryptography.hazmat.primitives.serialization import Encoding, PrivateFormat, PublicFormat, pkcs12
+from jwt.algorithms import ECAlgorithm
+
+from bootstrap.daemon.releases import contents
+from bootstrap.daemon.releases.contents import Contents, Imports, SearchDirectory
+from bootstrap.daemon.releases.deployment import Deployment
+from bootstrap.daemon.releases.private_keys import contains_private_key
+from bootstrap.daemon.releases.store import ReleaseStore
+from bootstrap.daemon.worker_code import FUNCTION_AGENT
+from bootstrap.home.home import Home
+from frontends.cli.lending.lend_function import function_command
+from mesh.agents.sandbox.sandbox import Sandbox
+from mesh.protocol.agent_io import Engine, Mode, Pool
+from tests.support.needs import found_sandbox
+from wire.errors import UsageError
+from zenmesh.common.release_imports import RELEASE_VARIABLE
+
+KEY = ed25519.Ed25519PrivateKey.generate().private_bytes(
+    Encoding.PEM, PrivateFormat.PKCS8, serialization.NoEncryption()
+)
+
+
+def write(top: Path, files: dict[str, str]) -> None:
+    for name, text in files.items():
+        (top / name).parent.mkdir(parents=True, exist_ok=True)
+        (top / name).write_text(text)
+
+
+def pool_of(*search: object, **fields) -> Pool:
+    command = (sys.executable, *FUNCTION_AGENT, "app:work", *map(str, search))
+    return Pool(type="work", command=command, mode=Mode.LINES, **fields)
+
+
+def contents_of(project: Path, live=(), hidden=(), namespaces=()) -> Contents:
+    return Contents(Imports({str(project): SearchDirectory(["app"], list(namespaces))}, [], [], []), live, hidden)
+
+
+def names_in(found: Contents, project: Path) -> set[str]:
+    return {str(path.relative_to(project)) for path in found.files}
+
+
+@pytest.fixture
+def project(tmp_path: Path) -> Path:
+    write(tmp_path / "project", {"app/__init__.py": "def work(task): pass"})
+    return tmp_path / "project"
+
+
+@pytest.fixture
+def store(tmp_path: Path) -> ReleaseStore:
+    (tmp_path / "home/agents").mkdir(parents=True)
+    return ReleaseStore(Home(tmp_path / "home"))
+
+
+def test_private_keys_are_recognized_in_common_formats_and_public_keys_are_not() -> None:
+    plain, encrypted = serialization.NoEncryption(), serialization.BestAvailableEncryption(b"made-up")
+    curve = ec.generate_private_key(ec.SECP256R1())
+    private = [ECAlgorithm.to_jwk(curve).encode(), json.dumps({"private_key": KEY.decode()}).encode()]
+    public = [ECAlgorithm.to_jwk(curve.public_key()).encode(), b"", b"0123 is not DER", b"Keep your PRIVATE KEY safe"]
+    for key in (rsa.generate_private_key(65537, 1024), curve):
+        for encoding in (Encoding.PEM, Encoding.DER):
+            private += [key.private_bytes(encoding, PrivateFormat.PKCS8, how) for how in (plain, encrypted)]
+            private.append(key.private_bytes(encoding, PrivateFormat.TraditionalOpenSSL, plain))
+            public.append(key.public_key().public_bytes(encoding, PublicFormat.SubjectPublicKeyInfo))
+        private += [pkcs12.serialize_key_and_certificates(b"a", key, None, None, how) for how in (plain, encrypted)]
+        for form in (PrivateFormat.PKCS8, PrivateFormat.TraditionalOpenSSL, PrivateFormat.OpenSSH):
+            pem = key.private_bytes(Encoding.PEM, form, plain)
+            private += [pem, b"client-key-data: " + base64.b64encode(pem)]
+    assert [content for content in private if not contains_private_key(content)] == []
+    assert [content for content in public if contains_private_key(content)] == []
+
+
+def test_a_package_is_copied_with_its_data_but_without_secrets(project: Path, monkeypatch) -> None:
+    monkeypatch.setattr(contents, "_PART", 100)
+    kept = {"app/__init__.py": f"HEADER = {KEY[:27]}", "app/prompts/system.txt": ""}
+    secret = {"app/.gitignore": "", "app/prod.env": "", "app/bundle.pem": "x" * 290 + KEY.decode(), "app/api": ""}
+    write(project, kept | secret | {"app/state/keys/node.key": "", "app/state/tasks.db": "", "notes.txt": ""})
+    os.mkfifo(project / "app/pipe")
+    assert names_in(contents_of(project, hidden=[project / "app/api"]), project) == set(kept)
+
+
+def test_only_symlinks_to_code_or_to_the_projects_data_are_followed(project: Path, tmp_path: Path) -> None:
+    write(tmp_path, {"shared/rules.py": "", "outside.txt": "", "project/prompt.txt": "", "project/.aws/config": ""})
+    followed = {"shared": "../../shared", "rules.py": "../../shared/rules.py", "prompt.txt": "../prompt.txt"}
+    refused = {"outside": "../../outside.txt", "aws": "../.aws/config", "up": "..", "loop": "loop", "gone": "none"}
+    for name, target in (followed | refused).items():
+        (project / "app" / name).symlink_to(target)
+    found = contents_of(project)
+    assert names_in(found, project / "app") == {"__init__.py", "shared/rules.py", "rules.py", "prompt.txt"}
+    assert {path.name for path in found.links} == set(refused)
+
+
+def test_a_namespace_package_is_copied_only_if_the_code_refers_to_it(project: Path) -> None:
+    code = "import os, utils.text\nimport docker\nimport_module('plugins.' + name)"
+    kept = {"app/__init__.py": code, "utils/text.py": "def f():\n    from deep.er import x", "utils/words.txt": ""}
+    kept |= {"deep/er/x.py": "", "plugins/one.py": ""}
+    write(project, kept | {"plugins/orders.csv": "", "docker/compose.yml": "", "private/taxes.py": ""})
+    found = contents_of(project, namespaces=["utils", "deep", "plugins", "docker", "private"])
+    assert names_in(found, project) == set(kept)
+
+
+def test_data_that_exceeds_the_limit_can_be_read_in_place(project: Path, monkeypatch) -> None:
+    monkeypatch.setattr(contents, "MAX_BYTES", 100)
+    write(project, {"app/models/weights": "x" * 101})
+    with pytest.raises(UsageError, match=r"app/models.*--read"):
+        contents_of(project)
+    assert names_in(contents_of(project, live=[str(project / "app/models")]), project) == {"app/__init__.py"}
+
+
+@pytest.mark.long
+def test_the_command_keeps_the_order_of_the_search_path() -> None:
+    script = "import sys; print(*sys.path, sep='\\n')"
+    default = subprocess.check_output([sys.executable, "-E", "-P", "-c", script], text=True).splitlines()
+    for search, saved in [
+        (["/app", *default], ["/app"]),
+        (["/app", *default, "/last.zip"], ["/app", "...", "/last.zip"]),
+        ([default[0], "/app", *default[1:]], list(dict.fromkeys([default[0], "/app", *default[1:]]))),
+    ]:
+        assert function_command("app:work", sys.executable, search)[5:] == saved
+
+
+@pytest.mark.long
+def test_a_worker_imports_its_release_after_the_files_have_changed(project: Path, store: ReleaseStore) -> None:
+    report = """
+import inspect, json, pkgutil, sys, zipfile
+import app.parts, taxes, utils.text
+found = [one.name for one in pkgutil.iter_modules(__path__)]
+members = zipfile.ZipFile(taxes.__loader__.archive).namelist()
+sys.exit(json.dumps([__file__, found, inspect.getsource(app.parts), utils.text.V, taxes.V, members, sys.argv[1:]]))
+"""
+    write(project, {"app/__init__.py": report, "app/parts.py": "V = 1", "utils/text.py": "V = 1"})
+    with zipfile.ZipFile(project / "deps.zip", "w") as archive:
+        archive.writestr("taxes.py", "V = 1")
+        archive.writestr("client.pem", KEY)
+    pool = pool_of(project, "...", project / "deps.zip")
+    (pool,) = Deployment(store, Sandbox()).resume([pool])
+    (project / "deps.zip").unlink()
+    (project / "utils").rename(project / "renamed")
+    write(project, {"app/__init__.py": "edited", "app/parts.py": "V = 2", "app/new.py": ""})
+    ran = subprocess.run(pool.command, env={RELEASE_VARIABLE: pool.release}, capture_output=True, text=True)
+    file, *rest = json.loads(ran.stderr)
+    assert (file, rest[0], rest[1].strip()) == (str(project / "app/__init__.py"), ["parts"], "V = 1")
+    assert rest[2:] == [1, 1, ["taxes.py"], []]
+
+
+@pytest.mark.long
+def test_a_release_is_replaced_only_by_one_that_starts(project: Path, store: ReleaseStore) -> None:
+    pool = pool_of(project)
+    Deployment(store, Sandbox()).deploy_one(pool)
+    first = store.current()["work"]
+    write(project, {"app/__init__.py": "raise ValueError('two\\nlines')"})
+    with pytest.raises(UsageError, match="app:work: ValueError: two lines"):
+        Deployment(store, Sandbox()).deploy([pool], None)
+    assert Deployment(store, Sandbox()).resume([pool])[0].code_version == first.id
+
+    write(project, {"app/__init__.py": "def work(task): return 2"})
+    (second,) = Deployment(store, Sandbox()).deploy([pool], None)
+    store.remove_unused([first.id])
+    assert set(os.listdir(first.directory.parent)) == {"current.json", first.id, second.code_version}
+    store.remove_unused()
+    assert set(os.listdir(first.directory.parent)) == {"current.json", second.code_version}
+
+
+@pytest.mark.long
+@pytest.mark.sandbox
+def test_a_closed_worker_reads_live_data_inside_its_package(project: Path, store: ReleaseStore) -> None:
+    check = """
+import pathlib
+here = pathlib.Path(__file__).parent
+assert [(here / name).read_text() for name in (".settings", "data/orders.csv", "prompt.txt")] == ["a", "b", "c"]
+assert sorted(path.name for path in here.iterdir()) == [".settings", "__init__.py", "data", "prompt.txt"]
+def work(task): pass
+"""
+    files = {"__init__.py": check, ".settings": "a", "data/orders.csv": "b", "prompt.txt": "c", ".env": ""}
+    write(project / "app", files)
+    readable = str(project / "app/.settings"), str(project / "app/data")
+    Deployment(store, found_sandbox()).deploy_one(pool_of(project, closed=True, readable=readable))
+    assert list(store.current()) == ["work"]
+
+
+@pytest.mark.long
+def test_a_closed_ray_worker_reads_the_original_files_except_secrets(project: Path, store: ReleaseStore) -> None:
+    write(project, {"app/.env": "", "app/prompts/system.txt": ""})
+    (pool,) = Deployment(store, Sandbox()).resume([pool_of(project, closed=True, engine=Engine.RAY)])
+    exposed = [path for path in pool.libraries if path.startswith(str(project))]
+    assert (pool.release, exposed) == ("", [str(project / "app/__init__.py"), str(project / "app/prompts")])
