@@ -8,6 +8,7 @@ import subprocess
 import sys
 import tomllib
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
 
@@ -92,6 +93,8 @@ def test_edited_code_runs_after_the_current_task(mesh: zenmesh.LocalFederation, 
     queued = shop.submit("version")
     (project / "finish").touch()
     assert (running.result(60), queued.result(60)) == ("v1", "v2")
+    old, new = (task.refresh()["attempts"][-1]["release"] for task in (running, queued))
+    assert old != new == search.agents()["pools"][0]["release"]
 
     (project / "release.py").write_text("NAME = 'v3'")
     assert "the code of version has changed" in run_cli("reload", "--home", mesh.directory / "search")
@@ -100,20 +103,40 @@ def test_edited_code_runs_after_the_current_task(mesh: zenmesh.LocalFederation, 
     assert "version" not in [pool["type"] for pool in search.agents()["pools"]]
 
 
-def test_lend_replaces_an_idle_worker_and_a_broken_one(mesh: zenmesh.LocalFederation, project: Path) -> None:
+def test_a_release_that_fails_to_start_changes_nothing(mesh: zenmesh.LocalFederation, project: Path) -> None:
     search, shop = mesh.nodes
-    search.lend("idle", "workers:version")
+    for type_ in ("idle", "other"):
+        search.lend(type_, "workers:version")
     (project / "release.py").write_text("NAME = 'v2'")
-    assert search.lend("idle", "workers:version")["code_changed"] == ["idle"]
+    assert search.lend("idle")["code_changed"] == ["idle"]
 
     (project / "release.py").write_text("raise ValueError('broken')")
-    search.call("agents/reload")
-    rows = (row for _ in patiently(60) for row in search.agents()["agents"] if row["type"] == "idle")
-    assert any(row["problem"] and row["problem_code"] != "agent_restarting" for row in rows)
-    (project / "fixed.py").write_text("def version(task): return 'v3'")
-    search.lend("idle", "fixed:version")
-    assert shop.submit("idle").result(60) == "v3"
-    search.stop_lending("idle")
+    config = (mesh.directory / "search/config.toml").read_text()
+    for deploy in (lambda: search.call("agents/reload"), lambda: search.lend("idle", count=3)):
+        with pytest.raises(zenmesh.UsageError, match="ValueError: broken"):
+            deploy()
+    assert (mesh.directory / "search/config.toml").read_text() == config
+    search.lend("idle", to="shop")  # broken code does not prevent a change of borrowers
+    assert [shop.submit(type_).result(60) for type_ in ("idle", "other")] == ["v2", "v1"]
+    for type_ in ("idle", "other"):
+        search.stop_lending(type_)
+    releases = mesh.directory / "search/agents/.private/releases"
+    assert any(os.listdir(releases) == ["current.json"] for _ in patiently(60))
+
+
+def test_a_worker_that_hangs_at_import_does_not_delay_its_fix(mesh: zenmesh.LocalFederation, project: Path) -> None:
+    search, shop = mesh.nodes
+    search.lend("hanging", "workers:version")
+    (project / "release.py").write_text(f"import signal\nopen({str(project / 'hangs')!r}, 'w')\nsignal.pause()")
+    with ThreadPoolExecutor() as threads:
+        first = threads.submit(run_cli, "reload", "--home", mesh.directory / "search")
+        assert any((project / "hangs").exists() for _ in patiently(60))
+        assert shop.submit("hanging").result(60) == "v1"
+        (project / "release.py").write_text("NAME = 'v2'")
+        assert search.lend("hanging")["code_changed"] == ["hanging"]
+        assert "another reload" in first.exception().output
+    assert shop.submit("hanging").result(60) == "v2"
+    search.stop_lending("hanging")
 
 
 @pytest.mark.sandbox
@@ -128,6 +151,7 @@ def test_cli_exposes_only_code_to_a_closed_function(mesh: zenmesh.LocalFederatio
     assert f"type visible can read the Python modules and packages in {project}" in output
     visible = mesh["shop"].submit("visible").result(60)
     assert visible == ["__init__.py", "__init__.py", "prompt.txt", "release.py", "workers.py"]
+    mesh["shop"].stop_lending("visible")
 
 
 @pytest.mark.parametrize(
@@ -173,6 +197,7 @@ async def test_a_directory_keeps_memory_and_pools(project: Path, tmp_path: Path)
     async with zenmesh.LocalFederation("one", "two", directory=state) as first:
         await first["one"].lend("version", "workers:version")
         await first["one"].memory.put("kept", 7)
+        (project / "release.py").write_text("NAME = 'edited, but not deployed'")
         with pytest.raises(zenmesh.Busy, match="already running"):
             zenmesh.LocalFederation("one", "two", directory=state).start()
     with pytest.raises(zenmesh.UsageError, match="contains the swarms one, two"):

@@ -320,7 +320,11 @@ class Dialogue:
         )
         context, version = self._context, _text(said.version)[:64]
         self.ready = AgentReady(
-            agent=context.name, type=context.pool.type, version=version, dependencies=dependencies
+            agent=context.name,
+            type=context.pool.type,
+            version=version,
+            dependencies=dependencies,
+            release=context.pool.code_version if context.pool.release else "",
         )
         self.uses_state = said.state is True
         context.changes.notify()

@@ -106,6 +106,7 @@ Presence = Annotated[int, Meta(ge=0, le=300)]  # seconds for which a client stay
 Comment = Annotated[str, Meta(max_length=16_000)]  # from a project's owner
 BranchName = Annotated[str, Meta(max_length=255)]
 ProjectName = Annotated[str, Meta(max_length=MAX_NAME, pattern=rf"^[{LETTERS}]*\Z")]
+Release = Annotated[str, Meta(max_length=32, pattern=r"^[0-9a-f]*\Z")]  # identifies a worker's code; may be empty
 Commit = Annotated[str, Meta(max_length=70, pattern=r"^(?:[0-9a-f]+(?:-dirty)?)?\Z")]  # empty: not known
 Ahead = Annotated[int, Meta(ge=0, le=BOOKING_AHEAD_MS)]  # milliseconds from now
 MAX_TRUSTED = 256
@@ -529,6 +530,7 @@ class TaskProgress(Struct, frozen=True, array_like=True):
     note: Sentence = ""
     usage: Usage = NO_USAGE  # of the whole run so far, at earlier lenders too
     checkpoint: Checkpoint | None = None  # the latest
+    release: Release = ""
 
     EARLIER_FIELDS = 4
 
@@ -582,6 +584,7 @@ class TaskResult(Struct, frozen=True, array_like=True):
     ended_ms: Natural = 0  # by the lender's wall clock; 0 if not reported
     commit: Commit = ""  # the commit of the lender's project that the agent saw
     error_code: ErrorCode = ""
+    release: Release = ""
 
     EARLIER_FIELDS = 16
 

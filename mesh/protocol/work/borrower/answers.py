@@ -305,7 +305,7 @@ def _of_review(warning: str) -> Coded:
 
 
 def _attempt_row(attempt: Attempt) -> AttemptRow:
-    return {
+    row: AttemptRow = {
         "swarm": attempt.swarm,
         "agent": attempt.agent,
         "started_ms": attempt.started_ms,
@@ -313,6 +313,9 @@ def _attempt_row(attempt: Attempt) -> AttemptRow:
         "cause": attempt.cause or None,
         "cause_code": attempt.cause_code or recognise("cause", attempt.cause) or None,
     }
+    if attempt.release:
+        row["release"] = attempt.release
+    return row
 
 
 def _unknown(id_: str) -> Refused:

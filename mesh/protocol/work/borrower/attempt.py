@@ -27,6 +27,7 @@ class Attempt(Struct, array_like=True, kw_only=True):
     checkpoint: Natural = 0  # the number of this attempt's last checkpoint; LAST once its result has arrived
     unfit: bool = False  # its pool lacks what the project needs
     cause_code: str = ""
+    release: str = ""  # the ID of the worker's release, if the lender has reported one
 
     def answer(self, result: TaskResult) -> None:
         """Record that the lender has returned a result for this attempt, and whether the agent failed.

@@ -126,6 +126,7 @@ class Reports(Service):
             return
         task, attempt = held
         works = task.state is TaskState.RUNNING and task.run == progress.run
+        self._record_release(task, attempt, progress.release, now)
         self._book(task, attempt, progress.usage, now, out, works=works)
         if works:
             if progress.usage.total and task.budget.allowance and self._direct.knows(peer, Feature.ALLOWANCES):
@@ -140,6 +141,11 @@ class Reports(Service):
         elif not attempt.answered and not self._is_current(progress.run):
             self._direct.send(peer, MessageType.TASK_CANCEL, TaskCancel(run=progress.run), now, out)
         self._limit_tokens(task, now, out)
+
+    def _record_release(self, task: Task, attempt: Attempt, release: str, now: Instant) -> None:
+        if release and release != attempt.release:
+            attempt.release = release
+            self._store.save(task, now)
 
     def _turn_away_progress(self, peer: PeerId, progress: TaskProgress, now: Instant, out: Outbox) -> None:
         """Handle a progress report for an unknown or outdated run by cancelling the run.
@@ -240,6 +246,10 @@ class Reports(Service):
             return
         task, attempt = held
         self._grants.on_run_ended(peer, result.run, now)
+        if task.ended:
+            self._record_release(task, attempt, result.release, now)
+        else:  # it is saved with the result
+            attempt.release = result.release or attempt.release
         self._book(task, attempt, result.usage, now, out, works=False)
         # This node's own runs report their usage immediately.
         if not result.uncounted or peer == self._context.me.peer:

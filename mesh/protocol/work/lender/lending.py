@@ -509,6 +509,7 @@ class Lending(Service):
         if agent is None or agent.retired:
             return
         agent.ready, agent.worked, agent.problem = True, False, ""
+        agent.release = notice.release
         agent.version, agent.dependencies = (
             clipped(notice.version, 64),
             tuple(clipped(one, 128) for one in notice.dependencies),

@@ -72,6 +72,7 @@ class Agent:
     used: int = 0  # the number of that run; 0 if it leaves no warm process
     booked: tuple[bytes, SwarmId] | None = None  # the open booking for which it is set aside, and its swarm
     problem_code: str = ""
+    release: str = ""  # as in `AgentReady`
 
     @property
     def free(self) -> bool:
@@ -156,6 +157,7 @@ class Run:
     edits: dict[str, tuple[int, int]] = field(default_factory=dict)  # the lines added and removed so far, by path
     checking: bool = False
     preface: int = 0  # bytes of instructions for the agent that this node has put before the input
+    release: str = ""  # that of its agent, once it has started
 
     @property
     def borrower(self) -> PeerId:

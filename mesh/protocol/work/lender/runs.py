@@ -291,6 +291,9 @@ class Runs(Service):
         run.started = True
         agent.ready = False
         agent.worked = True
+        run.release = agent.release
+        if run.release:  # a short task needs no extra message, because its result names the release
+            self._context.timers.set(("release", run.name), now + SECOND, partial(self._tell_progress, run))
         run.confined |= bool(run.pool.knows or agent.pool.knows or order.works_on)
         run.saves_progress = self._saves_progress(run)
         progress = _progress_for(run)
@@ -638,7 +641,7 @@ class Runs(Service):
     def _tell_progress(self, run: Run, now: Instant, out: Outbox) -> None:
         if self._is_revision(run):
             return
-        progress = TaskProgress(run.order.run, run.permille, run.note, run.usage)
+        progress = TaskProgress(run.order.run, run.permille, run.note, run.usage, release=run.release)
         progress = replace(progress, checkpoint=run.saved[-1]) if run.saved else progress
         self._direct.send(run.borrower, MessageType.TASK_PROGRESS, progress, now, out)
 
@@ -745,7 +748,7 @@ class Runs(Service):
         """End a run: store its result until the borrower acknowledges it, and start the next task in the backlog."""
         if stopped := self._why_stopped(run.borrower, run.order.task):
             ended = replace(ended, value=None, error=stopped, lost=False, trouble=False, out_of_tokens=False)
-        lent, result = run.lent, _fitting(self._result(run, ended, now))
+        lent, result = run.lent, _fitting(replace(self._result(run, ended, now), release=run.release))
         outcome = "stopped" if stopped else "lost" if result.lost else "failed" if result.error else "done"
         self._roster.vacate(run, outcome, out)
         if (turn := self._unfinished.get(run.name)) is not None:
@@ -837,6 +840,7 @@ class Runs(Service):
         self._lender.history.ended(run, outcome, error, now, out)
         self._expect(run, out, comes=False)
         self._context.timers.cancel(("on its way", run.name))
+        self._context.timers.cancel(("release", run.name))
         self._output.close(run, now, out)
         self._withdraw_saved(run, 0)
         self._questions.close(run)

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from mesh.protocol.agent_io import Mode
+from mesh.protocol.agent_io import AgentReady, Mode
+from mesh.protocol.events import Notice
 from mesh.protocol.spending import Usage
 from mesh.protocol.work.borrower.live import MAX_CHARACTERS
 from mesh.protocol.work.commands import Drain, GetLeases, TaskEvents, TaskStop, TaskSubmit
@@ -59,6 +60,16 @@ def test_third_party_that_knows_all_ids_cannot_affect_a_task() -> None:
     writes(sim, run, 0, "forged", sender="gamma")
     assert (show(sim, task), read(sim, task)[0]) == (before, [])
     assert (wait(sim, task)["result"], agents.runs[0].granted) == ({"by": "beta"}, [("mail", True, "")])
+
+
+def test_an_attempt_records_its_release_before_it_ends() -> None:
+    sim, agents = sim_of({"beta": (only := pool(mode=Mode.LINES),)})
+    ready = AgentReady(agent=only.agents()[0], type=only.type, release="0123abcd")
+    sim.world.deliver(sim.hosts["beta"], Notice(body=ready))
+    task, _ = running(sim, agents)
+    sim.world.run(2 * SECOND)
+    restart(sim)
+    assert show(sim, task)["attempts"][0]["release"] == "0123abcd"
 
 
 @pytest.mark.long
