@@ -12,6 +12,7 @@ if __name__ == "__main__":
     for program in claude_flow.PROGRAMS:
         claude_flow.install(program)
     pypi.uv()
+    pypi.build_backends()
     pypi.ray()
     pypi.pre_commit()
     pypi.litellm()

@@ -50,6 +50,11 @@ def uv() -> Path:
     return installed("uv", "uv==0.12.21").with_name("uv")
 
 
+def build_backends() -> Path:
+    """Return a Python with the build backends of setuptools and uv. Hatchling is in the running environment."""
+    return installed("build-backends", "setuptools==80.9.0", "uv_build==0.12.21")
+
+
 def ray() -> Path:
     """Return a Python with Ray. Run it with `loopback_only`: Ray contacts a public address to learn its own."""
     return installed("ray", "ray==2.61.0")
