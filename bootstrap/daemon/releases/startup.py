@@ -9,13 +9,13 @@ from __future__ import annotations
 import re
 import tempfile
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import AsyncExitStack, contextmanager
 from itertools import dropwhile
 from pathlib import Path
 
 import trio
 
-from mesh.agents.context import AgentContext, Host, PoolContext
+from mesh.agents.context import AgentContext, Host, PoolContext, first_error
 from mesh.agents.sandbox.processes import Process
 from mesh.agents.sandbox.sandbox import Sandbox
 from mesh.protocol.agent_io import Pool
@@ -53,24 +53,27 @@ def startup_problem(pool: Pool, sandbox: Sandbox, is_cancelled: Callable[[], boo
     """Start one of a pool's agents. Return "" if it becomes ready, or else the reason why it did not. This blocks."""
     try:
         with scratch_agent(pool, sandbox) as context:
-            try:
-                return context.setup.obstacle() or trio.run(_start, context, is_cancelled)
-            except* KeyboardInterrupt:
-                raise KeyboardInterrupt from None
+            return context.setup.obstacle() or trio.run(_start, context, is_cancelled)
     except OSError as error:
         return str(error)
+    except BaseExceptionGroup as group:
+        if group.subgroup(KeyboardInterrupt):
+            raise KeyboardInterrupt from None
+        if isinstance(cause := first_error(group), OSError):
+            return str(cause)
+        raise
 
 
 async def _start(context: AgentContext, is_cancelled: Callable[[], bool]) -> str:
-    try:
+    async with AsyncExitStack() as stack, trio.open_nursery() as nursery:
+        stack.push_async_callback(context.host.launcher.close)
+        if context.shared.gateway is not None:  # it provides the CA certificates
+            nursery.start_soon(context.shared.gateway.serve)
         process = await context.start(ZENMESH_EPOCH="1")
-        try:
-            return await _watch(process, is_cancelled)
-        finally:
-            await process.close()
-    finally:
-        with trio.CancelScope(shield=True):
-            await context.host.launcher.close()
+        stack.push_async_callback(process.close)
+        problem = await _watch(process, is_cancelled)
+        nursery.cancel_scope.cancel()
+    return problem
 
 
 async def _watch(process: Process, is_cancelled: Callable[[], bool]) -> str:

@@ -292,7 +292,7 @@ def reload(home: HomeOption = None, as_json: JsonOption = False) -> None:
     its startup test, nothing changes. The `notify` setting is also reloaded. Changing any other setting requires a
     restart.
     """
-    from frontends.cli.lending.lend_change import reload_pools
+    from frontends.cli.lending.reloading import reload_pools
 
     print_result(reload_pools(home), as_json, _show_reloaded)
 

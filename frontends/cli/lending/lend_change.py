@@ -17,7 +17,7 @@ from bootstrap.home.config_edit import ConfigFile, editing
 from bootstrap.home.format import holder_of
 from bootstrap.home.home import Home
 from bootstrap.system.agents import newest_of
-from frontends.cli.asking import Result, ask, client_to, warn
+from frontends.cli.asking import ask, warn
 from frontends.cli.lending.borrowers import Members, access_warnings, edited, losing
 from frontends.cli.lending.lend_function import function_command, names_function, shell_python
 from frontends.cli.lending.lend_indexes import allowed_indexes, index_hints, token_entry
@@ -26,6 +26,7 @@ from frontends.cli.lending.lend_project import knows_warnings, name_warnings, pr
 from frontends.cli.lending.lend_quota import cache_warnings, price_warnings, with_quota
 from frontends.cli.lending.lend_tools import environment_warnings, read_warnings, try_tools
 from frontends.cli.lending.lend_trial import try_pool
+from frontends.cli.lending.reloading import reload_pools
 from mesh.agents.gateway.addresses import is_loopback
 from mesh.agents.gateway.apis import APIS
 from mesh.agents.gateway.control import key_problem
@@ -36,14 +37,11 @@ from mesh.agents.sandbox.launch import FIRST_FREE_PORT, GATEWAY_PORT, is_bridged
 from mesh.agents.sandbox.sandbox import Sandbox, wants_closed
 from mesh.agents.sandbox.tool_search import find_tools
 from mesh.protocol.agent_io import Engine, Lack, Pool
-from mesh.protocol.commands import RELOAD_S
 from mesh.protocol.work.check_io import CHECKER
 from wire.errors import ConfigError, NotRunning, UsageError, ZenmeshError
-from zenmesh.client.transport import TIMEOUT_S
 from zenmesh.codes import Code
 from zenmesh.common.coded_rows import warnings_in
 from zenmesh.common.old_sentences import gaps_in
-from zenmesh.common.own_files import RESTART
 from zenmesh.common.version import node_too_old
 from zenmesh.images.registry import has_login
 from zenmesh.presets import PRESETS
@@ -356,20 +354,6 @@ def _key_warnings(home: Home, pools: Sequence[Pool]) -> Iterator[str]:
                 f"{key} is in a directory that agents can read. If an editor or `mv` replaces the file, a running"
                 f" task could read the key. To prevent this, move the file to {home.path}"
             )
-
-
-def reload_pools(home: str | None, deploy: Sequence[str] | None = None) -> Result:
-    """Make the node reload its pools, and deploy the edited code of the types in `deploy`, or else of all types."""
-    client = client_to(home, TIMEOUT_S + RELOAD_S)
-    try:
-        reloaded = client.call("agents/reload", None if deploy is None else {"deploy": list(deploy)})
-    except UsageError as error:
-        if error.error_code != Code.UNKNOWN_FIELD:
-            raise
-        reloaded = client.call("agents/reload")  # a node of version 0.8 or earlier
-    if reloaded.get("needs_restart"):
-        warn(RESTART)
-    return reloaded
 
 
 def restart_notice(types: Sequence[str]) -> str:

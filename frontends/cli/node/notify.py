@@ -96,7 +96,7 @@ def _try(home: Home, words: Sequence[str]) -> None:
 def _save(home: Home, words: Sequence[str]) -> None:
     """Save the command in config.toml. A running node uses it immediately."""
     from bootstrap.home.config_edit import editing
-    from frontends.cli.lending.lend_change import reload_pools
+    from frontends.cli.lending.reloading import reload_pools
 
     with editing(home.config_file) as file:
         file.set_field("notify", list(words) or None)

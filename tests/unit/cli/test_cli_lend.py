@@ -374,7 +374,7 @@ def test_node_without_block_support_is_reported_as_too_old(home, monkeypatch):
         message = "blocked = ['bob']: no such field; known are swarm, project"
         bytes_of(400, json.dumps({"error": {"code": 2, "message": message, "retry_after_s": None}}).encode())
 
-    monkeypatch.setattr("frontends.cli.lending.lend_change.ask", refuse)
+    monkeypatch.setattr("frontends.cli.lending.lend_change.reload_pools", refuse)
     assert "your node is too old" in command("lent", "block", "bob").error(2)
     assert home.config().blocked == ()
 

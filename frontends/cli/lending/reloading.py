@@ -1,0 +1,26 @@
+"""Ask a running node to apply its config.toml."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from frontends.cli.asking import Result, client_to, warn
+from mesh.protocol.commands import RELOAD_S
+from wire.errors import UsageError
+from zenmesh.client.transport import TIMEOUT_S
+from zenmesh.codes import Code
+from zenmesh.common.own_files import RESTART
+
+
+def reload_pools(home: str | None, deploy: Sequence[str] | None = None) -> Result:
+    """Make the node reload its pools, and deploy the edited code of the types in `deploy`, or else of all types."""
+    client = client_to(home, TIMEOUT_S + RELOAD_S)
+    try:
+        reloaded = client.call("agents/reload", None if deploy is None else {"deploy": list(deploy)})
+    except UsageError as error:
+        if error.error_code != Code.UNKNOWN_FIELD:
+            raise
+        reloaded = client.call("agents/reload")  # a node of version 0.8 or earlier
+    if reloaded.get("needs_restart"):
+        warn(RESTART)
+    return reloaded
