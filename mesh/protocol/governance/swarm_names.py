@@ -9,7 +9,7 @@ from consensus.governance.actions import plain_details
 from consensus.governance.proposals import ProposalBody, Subject
 from mesh.protocol.core.names import NOBODY, no_member, swarm_named
 from mesh.protocol.governance.proofs import name_of
-from wire.errors import UsageError
+from wire.errors import DecodeError, UsageError
 
 _FIELDS = ("swarm", "lender", "borrower", "inviter")
 
@@ -40,8 +40,11 @@ def with_swarm_ids(chain: Chain, details: Mapping[str, object]) -> dict[str, obj
 
 
 def swarms_in(chain: Chain, body: ProposalBody) -> dict[str, str]:
-    """Return the names of the swarms that a valid proposal is about, by field. Lists are joined with commas."""
-    details = {} if body.subject is Subject.CUSTOM else plain_details(body.subject, body.details)
+    """Return the names of the swarms that a proposal is about, by field. Lists are joined with commas."""
+    try:
+        details = {} if body.subject is Subject.CUSTOM else plain_details(body.subject, body.details)
+    except DecodeError:  # a proposal that is not on the chain yet may be malformed
+        return {}
     names = {}
     for field in (*swarm_fields(details), "old", "new", "swarms"):
         if value := details.get(field):
