@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import os
 import socket
-from collections.abc import Mapping
 
 
 def notify(state: str) -> None:
@@ -17,11 +16,3 @@ def notify(state: str) -> None:
         address = "\0" + address[1:]
     with contextlib.suppress(OSError), socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as channel:
         channel.sendto(state.encode(), address)
-
-
-def for_child_node(environment: Mapping[str, str]) -> dict[str, str]:
-    """Return `environment` without the service manager's socket.
-
-    A node that an application starts is not the service, and must not report the application as ready or stopping.
-    """
-    return {name: value for name, value in environment.items() if name != "NOTIFY_SOCKET"}

@@ -11,7 +11,6 @@ from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
 
-from bootstrap.daemon.systemd import for_child_node
 from bootstrap.home.format import holder_of
 from wire.errors import ZenmeshError
 from zenmesh.common import launch
@@ -30,7 +29,7 @@ def start(home: Path, variables: Mapping[str, str] | None = None) -> subprocess.
     with suppress(FileNotFoundError):
         (home / LOG).replace(home / f"{LOG}.1")
     (home / LOG).touch(0o600)
-    variables = for_child_node(environment_with_absolute_paths() if variables is None else variables)
+    variables = launch.node_environment(environment_with_absolute_paths() if variables is None else variables)
     command = launch.command("frontends.cli", "run", "--home", str(home), "--log-format", "text")
     with (home / LOG).open("ab") as log:
         return subprocess.Popen(

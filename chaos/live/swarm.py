@@ -16,7 +16,6 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from bootstrap.daemon.systemd import for_child_node
 from bootstrap.home.config import read_fields, render_config
 from bootstrap.home.home import Home
 from bootstrap.home.socket_path import find_socket
@@ -82,7 +81,7 @@ class Swarm:
     def start(self) -> None:
         """Start the node in the background. Its log file is next to the home directory."""
         command = [*self.command, "--home", str(self.path), *self.arguments]
-        env = {**for_child_node(os.environ), **self.environment}
+        env = {**launch.node_environment(os.environ), **self.environment}
         with self.log_file.open("ab") as log:
             self.process = self.launch(
                 command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, env=env, start_new_session=True

@@ -1,6 +1,7 @@
-"""Build the command line for a child process that runs a zenmesh module."""
+"""Build the command line and environment for a child process that runs a zenmesh module."""
 
 import sys
+from collections.abc import Mapping
 from pathlib import Path
 
 from zenmesh.common import own_files
@@ -18,3 +19,11 @@ def command(module: str, *arguments: str) -> list[str]:
     if own_files.look():
         raise own_files.FilesChanged
     return [sys.executable, "-P", LAUNCHER, module, *arguments]
+
+
+def node_environment(environment: Mapping[str, str]) -> dict[str, str]:
+    """Return `environment` without the service manager's socket.
+
+    A node that an application starts is not the service, and must not report the application as ready or stopping.
+    """
+    return {name: value for name, value in environment.items() if name != "NOTIFY_SOCKET"}
