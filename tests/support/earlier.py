@@ -28,10 +28,11 @@ BEFORE_ONE_TREE = "ae92933"  # the last version whose tasks do not record which 
 BEFORE_LAUNCHER = "492ce47"  # the last version that starts its child processes with `python -m`
 BEFORE_FLEETS = "5b59583"  # the last version that cannot join by a secret
 BEFORE_MESSAGES = "fae74d2"  # the last version without publish and subscribe
+BEFORE_RELEASES = "456f792"  # the last version whose Python workers do not run from immutable releases
 # These offered every public name. Later releases offer what docs/reference/stability.md lists.
 ALL_NAMES_OFFERED = ("8eff742", BEFORE_FEATURES, BEFORE_CHECKPOINTS, BEFORE_ONE_TREE)
 # Programs written against these keep working. The newest is last.
-SUPPORTED = (*ALL_NAMES_OFFERED, BEFORE_LAUNCHER, BEFORE_FLEETS, BEFORE_MESSAGES)
+SUPPORTED = (*ALL_NAMES_OFFERED, BEFORE_LAUNCHER, BEFORE_FLEETS, BEFORE_MESSAGES, BEFORE_RELEASES)
 _PIP = [
     "-m",
     "pip",
