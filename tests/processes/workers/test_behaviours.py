@@ -10,6 +10,7 @@ import json
 import shutil
 import subprocess
 import sys
+import zipfile
 from contextlib import ExitStack
 from functools import cache
 from pathlib import Path
@@ -27,12 +28,17 @@ pytestmark = pytest.mark.processes
 def project(tmp_path_factory: pytest.TempPathFactory):
     """A copy of the workers' project, which is the working directory and is on `sys.path`."""
     directory = shutil.copytree(Path(__file__).parent / "project", tmp_path_factory.mktemp("workers") / "project")
-    (directory / "shared").mkdir()
+    for name in ("shared", "namespace"):
+        (directory / name).mkdir()
+    (directory / "namespace/part.py").touch()
+    with zipfile.ZipFile(archive := directory.with_name("library.zip"), "w") as library:
+        library.writestr("zipped.py", "")
     with pytest.MonkeyPatch.context() as patch:
+        patch.syspath_prepend(archive)
         patch.syspath_prepend(directory)
         patch.chdir(directory)
         yield directory
-    for name in ("behaviours", "sibling", "package"):
+    for name in ("behaviours", "sibling", "package", "namespace", "namespace.part", "zipped"):
         sys.modules.pop(name, None)
 
 
@@ -61,9 +67,13 @@ def assert_failed_once(outcome: Outcome, reason: str) -> None:
 # modules and arguments
 
 
-@pytest.mark.parametrize("module", ["sibling", "package", "msgspec"])
+@pytest.mark.parametrize("module", ["sibling", "package", "zipped", "msgspec"])
 def test_a_running_worker_imports_what_its_program_imports(runner, module: str) -> None:
     assert runner.run("import_late", module) == Outcome(module)
+
+
+def test_a_running_worker_imports_a_namespace_package_that_its_code_names(runner) -> None:
+    assert runner.run("import_from_namespace") == Outcome("namespace.part")
 
 
 def test_a_missing_module_fails_the_task(runner) -> None:
@@ -72,6 +82,10 @@ def test_a_missing_module_fails_the_task(runner) -> None:
 
 def test_package_data_is_readable(runner) -> None:
     assert runner.run("read_package_data") == Outcome("package data\n")
+
+
+def test_a_worker_has_no_command_line_arguments(runner) -> None:
+    assert runner.run("parse_arguments") == Outcome([])
 
 
 # files

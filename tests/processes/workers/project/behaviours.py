@@ -34,6 +34,12 @@ def import_late(task, name):
     return importlib.import_module(name).__name__
 
 
+def import_from_namespace(task):
+    from namespace import part
+
+    return part.__name__
+
+
 def read_package_data(task):
     return importlib.resources.files("package").joinpath("data.txt").read_text()
 
