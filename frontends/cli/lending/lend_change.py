@@ -295,8 +295,8 @@ def _trial(home: Home, config: Config, pool: Pool) -> str:
 
 def _release_warnings(home: Home, type_: str) -> Iterator[str]:
     if release := ReleaseStore(home).current().get(type_):
-        directories = ", ".join(dict.fromkeys(map(os.path.dirname, release.manifest.entries)))
-        if directories:
+        parents = dict.fromkeys(map(os.path.dirname, release.manifest.entries))
+        if directories := ", ".join(path for path in parents if path not in release.manifest.installed):
             yield f"agents of type {type_} can read the Python modules and packages in {directories}"
 
 
