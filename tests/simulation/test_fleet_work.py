@@ -8,6 +8,8 @@ from msgspec import structs
 from chaos.simulator.fleet_world import member_node
 from chaos.workloads import workers
 from mesh.protocol.effects import RecordKind
+from mesh.protocol.outbox import Outbox
+from mesh.protocol.work.backups.takeovers import Takeovers
 from mesh.protocol.work.commands import GetAgents, TaskShow, TaskSubmit, TaskWait
 from mesh.protocol.work.lender.runs import Runs
 from tests.simulation.test_autopilot import decide, fleet_of, is_ready, members, stop
@@ -72,10 +74,13 @@ def test_a_task_that_an_expiry_stopped_runs_again(runs: list[str]) -> None:
     assert runs == ["s1", "s1"]
 
 
-def test_expelling_an_expired_worker_deletes_its_results(runs: list[str]) -> None:
+def test_results_of_an_expired_worker_survive_a_restart_and_a_takeover_but_not_an_expulsion(runs: list[str]) -> None:
     fleet, _ = expire_with_a_task(("s1",))
     stop(fleet, "s1")
     fleet.settle("s1")
+    assert kept_results(fleet, "s1") == 1
+    member_node(fleet.hosts["s1"]).services.find(Takeovers)._repeat_departures(fleet.now, Outbox())
+    fleet.wait(5)
     assert kept_results(fleet, "s1") == 1
     details = {"swarm": fleet.hosts["s4"].home.swarm.hex(), "reason": "retired"}
     decide(fleet, "expel", **details)

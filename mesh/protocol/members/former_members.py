@@ -10,7 +10,7 @@ delete their data.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 
 from msgspec import Struct
 
@@ -31,6 +31,14 @@ class Handled(Struct, frozen=True, array_like=True):
     swarm: Bytes16
     gone: bool = True  # False: it is a member again
     may_return: bool = False  # it had only expired
+
+
+def departures(context: Context) -> Iterator[Departed]:
+    """Yield a notice for each swarm that no longer shares a federation with this one."""
+    membership, is_out = context.chain.state.membership, context.is_out()
+    for swarm, member in sorted(membership.everyone.items()):
+        if swarm != context.me.swarm and (is_out or membership.member(swarm) is None):
+            yield Departed(swarm, member.name, context.nodes_of(member), membership.has_expired(swarm) and not is_out)
 
 
 class FormerMembers(Service):
@@ -55,17 +63,16 @@ class FormerMembers(Service):
         return [(RecordKind.DEPARTED, cbor.encode_struct(one)) for _, one in sorted(self._handled.items())]
 
     def chain_grew(self, now: Instant, out: Outbox) -> None:
-        membership, me = self._context.chain.state.membership, self._context.me
+        membership = self._context.chain.state.membership
         if membership is self._seen:
             return
         self._seen = membership
-        for swarm, member in sorted(membership.everyone.items()):
-            gone = swarm != me.swarm and (self._context.is_out() or membership.member(swarm) is None)
-            may_return = membership.has_expired(swarm) and not self._context.is_out()
-            handled = self._handled.get(swarm)
-            if gone and (handled is None or (handled.may_return and not may_return)):
-                out.notify(Departed(swarm, member.name, self._context.nodes_of(member), may_return))
-            elif handled is not None and not gone:
+        gone = {one.swarm: one for one in departures(self._context)}
+        for swarm in sorted(membership.everyone):
+            departed, handled = gone.get(swarm), self._handled.get(swarm)
+            if departed and (handled is None or (handled.may_return and not departed.may_return)):
+                out.notify(departed)
+            elif handled and not departed:
                 self._save(Handled(swarm, gone=False), out)
 
     def _save(self, handled: Handled, out: Outbox) -> None:

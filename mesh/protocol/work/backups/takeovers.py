@@ -20,6 +20,7 @@ from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct
 from mesh.protocol.core.notices import Departed, Probed, QueenReplaced
 from mesh.protocol.core.service import OnNotice, Service
+from mesh.protocol.members.former_members import departures
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
 from mesh.protocol.work.backups.borrowed import BorrowedWork
@@ -96,13 +97,10 @@ class Takeovers(Service):
 
         This is done after a takeover, because the previous queen may have missed a departure.
         """
-        chain = self._context.chain
         handlers = [handle for one in self._work.services if (handle := one.notices().get(Departed))]
-        for swarm, member in sorted(chain.state.membership.everyone.items()):
-            if swarm != self._context.me.swarm and (self._context.is_out() or chain.member(swarm) is None):
-                departed = Departed(swarm, member.name, self._context.nodes_of(member))
-                for handle in handlers:
-                    handle(departed, now, out)
+        for departed in departures(self._context):
+            for handle in handlers:
+                handle(departed, now, out)
 
     def _step_down(self, now: Instant, out: Outbox) -> None:
         store = self._work.store
