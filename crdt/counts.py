@@ -85,7 +85,11 @@ class Count:
 
     def remembers(self, id_: bytes, taken: PNCounter) -> bool:
         """Return True if this log has a recent addition with the ID `id_` that is not among the `taken` amounts."""
-        return id_ in self.ids and id_ in self.ids[self._count_forgotten(taken) * _ID :]
+        return id_ in self.ids and id_ in self.remembered_ids(taken)
+
+    def remembered_ids(self, taken: PNCounter) -> bytes:
+        """Return the IDs of the recent additions that are not among the `taken` amounts."""
+        return self.ids[self._count_forgotten(taken) * _ID :]
 
     def _count_forgotten(self, taken: PNCounter) -> int:
         """Return how many of the oldest IDs belong to additions that have been removed."""

@@ -213,9 +213,9 @@ class Shared:
 
     def count_ids(self, key: str) -> bytes:
         """Return the idempotency keys of the counter at `key`. Those of the latest writer come last."""
-        return b"".join(
-            one.value.ids for one in sorted(self._entries_at(key, (COUNTS, None)).values(), key=_by_stamp)
-        )
+        entries = sorted(self._entries_at(key, (COUNTS, None)).values(), key=_by_stamp)
+        taken = taken_of(one.value for one in entries)
+        return b"".join(one.value.remembered_ids(taken) for one in entries)
 
     def _entries_at(self, key: str, slot: Slot) -> Words:
         return self._slots(key).get(slot, {})

@@ -49,6 +49,25 @@ def test_import_is_repeated_after_a_crash_without_counting_twice() -> None:
         assert not service.records()
 
 
+def test_import_keeps_only_the_idempotency_keys_that_a_counter_remembers() -> None:
+    old = formed("alpha", "beta")
+    for name, operation in [
+        ("alpha", SharedIncrement(key="count", by=1, id="removed")),
+        ("beta", SharedRemove(key="count")),
+        ("beta", SharedIncrement(key="count", by=10, id="counted")),
+    ]:
+        ask(old, name, operation)
+        old.settle()
+    new = formed("alpha")
+    service = new.node("alpha").services.find(CarriedEntries)
+    for record in shared_records(old.node("alpha").context.replica):
+        service.restore(*record)
+    service._write(new.world.now, Outbox())
+    ask(new, "alpha", SharedIncrement(key="count", by=1, id="removed"))
+    ask(new, "alpha", SharedIncrement(key="count", by=10, id="counted"))
+    assert new.node("alpha").context.replica.shared.count("count") == 11
+
+
 @pytest.mark.parametrize(
     ("entries", "size", "expected"), [(10, 100, (10_000, 4 << 20)), (30_000, 9 << 20, (60_000, 18 << 20))]
 )
