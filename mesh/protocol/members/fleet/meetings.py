@@ -101,7 +101,7 @@ class FleetMeetings(Service):
             command = (
                 f"run this on each machine in this federation: `{shlex.join(words)}{context.config.home_option}`"
             )
-            if self._is_chosen(said.federation):
+            if self._is_successor(met):
                 yield Coded(
                     Code.OTHER_FEDERATION,
                     f"this node's recovery secret is for the federation {said.federation_name}. The node moves there"
@@ -126,6 +126,10 @@ class FleetMeetings(Service):
                     f"{twice}. To merge the federations, run `zenmesh status` on each machine in the other"
                     " federation. It shows the command for joining this federation",
                 )
+
+    def _is_successor(self, met: _Met) -> bool:
+        """During a second recovery, the secret still identifies the federation that this node has just abandoned."""
+        return self._is_chosen(met.said.federation) and met.peer not in self._context.may_follow
 
     def _is_chosen(self, federation: bytes) -> bool:
         return self._holder.secret is not None and self._holder.secret.recovers_to(federation)
@@ -191,8 +195,8 @@ class FleetMeetings(Service):
         if len(self._met) >= MAX_MET:
             del self._met[next(iter(self._met))]
         address = f"{_address_of(link, said)}/p2p/{link.peer}"
-        self._met[link.peer] = _Met(link.peer, said, address, now, self._context.live_population())
-        if self._is_chosen(said.federation) and link.peer not in self._context.may_follow:  # never move back
+        met = self._met[link.peer] = _Met(link.peer, said, address, now, self._context.live_population())
+        if self._is_successor(met):
             out.notify(SuccessorMet(said.federation, address))
 
     def _help_to_return(self, peer: PeerId, out: Outbox) -> None:
