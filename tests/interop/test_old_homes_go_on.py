@@ -20,6 +20,7 @@ def test_old_home_without_a_quorum_creates_a_new_federation(release, tmp_path):
         ran = server.cli("federation", "create", "--name", "anew", "--abandon", check=False)
         assert "is running an older zenmesh: stop the node" in ran.json["error"]["message"]
         server.stop()
+        server.cli("federation", "create", "--name", "anew", "--abandon")
         server.run().wait_until(all_vote, "its vote")
         old = federation.home("old").init()
         old.join(server.invite())

@@ -210,7 +210,10 @@ def create_and_switch(
 def _with_room_for_import(params: Params, leaving: MembershipStatus) -> Params:
     """Raise the quota if necessary, because the entries that all swarms wrote are imported into one swarm's log."""
     if (usage := leaving.memory_usage) is None:
-        return params
+        raise Rejected(
+            "this swarm's node is running an older zenmesh: stop the node and repeat the command. That version would"
+            " not import the shared memory"
+        )
     return msgspec.structs.replace(
         params,
         entries_per_owner=max(params.entries_per_owner, min(2 * usage["entries"], MAX_ENTRIES_PER_OWNER)),

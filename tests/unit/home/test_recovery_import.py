@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import pytest
 
 from bootstrap.identity.switching import MembershipStatus
@@ -13,6 +15,7 @@ from mesh.protocol.replication.carried_entries import CarriedEntries
 from mesh.protocol.replication.shared import SharedAdd, SharedDiscard, SharedIncrement, SharedPut, SharedRemove
 from tests.support.lenders import ask
 from tests.support.small_swarms import formed
+from wire.errors import Rejected
 
 
 def test_import_is_repeated_after_a_crash_without_counting_twice() -> None:
@@ -78,3 +81,5 @@ def test_quota_leaves_room_after_the_import(entries: int, size: int, expected: t
     )
     params = _with_room_for_import(Params(), leaving)
     assert (params.entries_per_owner, params.bytes_per_owner) == expected
+    with pytest.raises(Rejected, match="older zenmesh"):  # its status has no `memory_usage`
+        _with_room_for_import(Params(), replace(leaving, memory_usage=None))
