@@ -208,7 +208,10 @@ def test_a_fix_obeys_each_conversation_whose_work_was_pushed_with_git(world):
     world.git("mkdir sub; touch sub/.keep; git add sub; git commit -qm sub; git push -q origin main")
     world.git("echo private > excluded; echo private > sub/excluded")
     world.submit("echo one >> notes", "--apply", "--exclude", "/excluded", "--max-tokens", "5000", "--to", "bob")
-    world.submit("echo two > two", "--apply", "--exclude", "sub/excluded", "--max-tokens", "9000", "--max-usd", "2")
+    world.git("git worktree add -q --detach ../worktree")
+    limits = "--max-tokens", "9000", "--max-usd", "2"
+    world.submit("echo two > two", "--apply", "--repo", "../worktree", "--exclude", "sub/excluded", *limits)
+    world.git("mv ../worktree/two .; git worktree remove ../worktree")
     world.submit("echo unrelated >> cart", "--wait", "--exclude", "notes", "--max-usd", "1")
     world.git("git add two")
     world.open("user")

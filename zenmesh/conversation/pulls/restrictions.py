@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from contextlib import suppress
 from itertools import islice
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, cast
@@ -16,9 +17,12 @@ from zenmesh.conversation.pulls.authorship import Authorship, changes_of
 from zenmesh.conversation.pulls.destination import Destination
 from zenmesh.conversation.pulls.notes import PushRecords
 from zenmesh.conversation.settings import CAPS
-from zenmesh.errors import UsageError
+from zenmesh.errors import UsageError, ZenmeshError
 from zenmesh.files.borrower import origins
 from zenmesh.files.git import git
+from zenmesh.files.git.base_tree import BaseTree
+from zenmesh.files.trees.errors import as_directory_error
+from zenmesh.files.trees.store import Chunks
 
 if TYPE_CHECKING:
     from zenmesh.results import TaskInfo
@@ -38,7 +42,7 @@ def conversations_behind(client: Client, to: Destination) -> list[TaskInfo]:
     commits = [changes_of(to.top, one) for one in git.run(to.top, "rev-list", *tips, "--").stdout.decode().split()]
     for row in islice(listing.rows(session, None), _SEARCHED):
         last = row["last_turn"]
-        if (origin := _origin_of(last)) and Path(origin.directory).is_relative_to(to.top):
+        if _directory_in(to.top, last, session.chunks):
             has_pushed = any(one.url == to.open.url for one in PushRecords(to.top, row["id"]).read().values())
             turns = listing.show(session, row["id"], results=False)["turns"]
             is_on_branch = listing.branch_of(last) == to.local_branch
@@ -53,7 +57,9 @@ def restrict(conversation: Conversation, turns: Sequence[TaskInfo], top: Path) -
     if all(turn["id"] in [one["id"] for one in own] for turn in turns):
         return
     options: dict[str, Any] = dict(conversation.options)
-    place = conversation._directory or next((origin.directory for origin in map(_origin_of, own) if origin), top)
+    chunks = conversation._client._session.chunks
+    chosen = conversation._directory or next((origin.directory for origin in map(_origin_of, own) if origin), top)
+    place = os.path.realpath(chosen)
     for turn in (*own, *turns):
         limits, lenders = limits_after(turn), notes.recall(turn).to
         options |= {name: min(limits[name], options.get(name) or limits[name]) for name in CAPS if name in limits}
@@ -66,14 +72,29 @@ def restrict(conversation: Conversation, turns: Sequence[TaskInfo], top: Path) -
                     f" {', '.join(lenders)}, which your other restrictions rule out. Use `zenmesh task submit --to`"
                 )
         if turn not in own and (origin := _origin_of(turn)):
-            options["exclude"] = list(dict.fromkeys([*as_list(options.get("exclude")), *_excludes(origin, place)]))
+            below = os.path.relpath(place, _directory_in(top, turn, chunks) or origin.directory)
+            options["exclude"] = list(dict.fromkeys([*as_list(options.get("exclude")), *_excludes(origin, below)]))
     conversation.options = cast(Any, options)
 
 
-def _excludes(origin: origins.Origin, place: str | os.PathLike[str]) -> list[str]:
-    """Return patterns for the directory `place` that exclude at least the files that `origin` excludes."""
+def _directory_in(top: Path, turn: TaskInfo, chunks: Callable[[], Chunks]) -> Path | None:
+    """Return the directory in the working tree `top` that a turn worked on, or None if it is for another project.
+
+    A turn that was sent from another worktree or clone is recognized by its commit.
+    """
+    if (origin := _origin_of(turn)) is None:
+        return None
+    with suppress(ZenmeshError), as_directory_error():  # an old turn's files may have expired
+        sent = BaseTree(bytes.fromhex(turn["sent_files"] or ""), chunks())
+        if sent.record and sent.record.head and git.commit_of(top, sent.record.head):
+            return top / os.fsdecode(sent.tree.prefix)
+    return Path(origin.directory) if Path(origin.directory).is_relative_to(top) else None
+
+
+def _excludes(origin: origins.Origin, below: str) -> list[str]:
+    """Return patterns that exclude at least what `origin` excludes, for a directory at the relative path `below`."""
     patterns = [one for one in (origin.rules.exclude if origin.rules else origin.exclude) if not one.startswith("!")]
-    if (below := os.path.relpath(os.path.realpath(place), origin.directory)) == ".":
+    if below == ".":
         return patterns
     return [f"**/{one.lstrip('/').removeprefix(below + '/')}" for one in patterns]
 
