@@ -16,6 +16,7 @@ from zenmesh.conversation.pulls.finding import find_pull_request
 from zenmesh.conversation.pulls.fixing import Feedback
 from zenmesh.conversation.pulls.forges.forge import all_pages
 from zenmesh.conversation.pulls.status import PullRequestStatus
+from zenmesh.files.borrower.own_merge import start_merge
 from zenmesh.files.borrower.survey import Survey
 from zenmesh.handover.masking import Secrets
 
@@ -366,6 +367,32 @@ def test_an_unsafe_submodule_update_is_refused_and_changes_nothing(repo, library
     with pytest.raises(ZenmeshError, match=error):
         check_out(repo)
     assert sh(library, state) == before
+
+
+@pytest.mark.long
+def test_a_submodule_is_not_replaced_by_a_symlink(repo, library):
+    sh(repo.parent / "mate", "git rm -q lib; ln -s a lib; git add lib; git commit -qm Link; git push -q")
+    with pytest.raises(ZenmeshError, match="replaces lib with a file"):
+        check_out(repo)
+    assert (library / "version").is_file()
+
+
+@pytest.mark.long
+def test_a_submodule_that_another_branch_left_behind_is_not_in_the_way(repo, library):
+    found = status(repo).to
+    sh(repo, "git switch -q main")
+    Checkout(found).check()
+
+
+@pytest.mark.long
+def test_a_merge_does_not_move_a_new_file_over_an_ignored_file(repo):
+    sh(repo, "git switch -q main; mkdir old; seq 20 > old/file; git add old; git commit -qm Old")
+    sh(repo, "git switch -q topic; git merge -q --no-edit main; touch old/log; git add old; git commit -qm Log")
+    sh(repo, "git switch -q main; git mv old new; git commit -qm Rename; git switch -q topic")
+    write(repo, {".gitignore": "log\n", "new/log": "mine\n"})
+    with pytest.raises(ZenmeshError, match="overwrite your new/log,"):
+        start_merge(repo, sh(repo, "git rev-parse main").strip(), "main")
+    assert (repo / "new/log").read_text() == "mine\n"
 
 
 @pytest.mark.long

@@ -19,13 +19,13 @@ from zenmesh.conversation.pulls.notes import PullRequestRecord
 from zenmesh.conversation.pulls.sharing import REFLOG_ENTRIES, earlier_tips
 from zenmesh.conversation.pulls.submodules import SubmoduleUpdate, plan_updates, submodule_commits
 from zenmesh.errors import OperationFailed, UsageError
-from zenmesh.files.borrower.own_merge import merge_heads, merged_paths
+from zenmesh.files.borrower.own_merge import merge_heads, merged_paths, merged_tree
 from zenmesh.files.borrower.survey import DirectoryScan
 from zenmesh.files.borrower.switching import unfinished_command
 from zenmesh.files.git import git
 from zenmesh.files.git.building import names_of
+from zenmesh.files.git.checkout_check import check_checkout
 from zenmesh.files.git.commit_writer import missing_identity
-from zenmesh.files.git.hooks import check_checkout
 from zenmesh.files.git.versions import changed_between
 from zenmesh.files.project.own_repository import OwnRepository
 from zenmesh.files.trees.errors import DirectoryError, as_directory_error
@@ -95,7 +95,7 @@ class Checkout:
             raise UsageError(f"cannot check out the pull request: finish or abort your {command} first")
         if merges and not is_resumed:
             merged = merged_paths(top, self.tip or self._head, to.base_commit)
-            check_checkout(top, merged, f"{to.target.name}/{to.base}")
+            check_checkout(top, merged, [to.base_commit], f"{to.target.name}/{to.base}")
         if self.moves:
             self._check_move()
         for update in self._submodule_updates:
@@ -113,11 +113,14 @@ class Checkout:
             )
         if not self.tip:
             self._check_rebase()
-        paths = set(changed_between(top, "HEAD", self.tip or self._head))
+        commits = [self.tip or self._head]
+        paths = set(changed_between(top, "HEAD", commits[0]))
         if not self.tip:
             names = "-z", "--format=", "--name-only", "--no-renames", "-m", f"{self._published}..{self._local}", "--"
             paths.update(git.names(self._repository.run("log", *names)), changed_between(top, "HEAD", self._local))
-        check_checkout(top, paths, self._name)
+            paths.update(merged_paths(top, self._local, self._head))
+            commits += self._ask("rev-list", f"{self._published}..{self._local}", "--").split()
+        check_checkout(top, paths, commits, self._name)
         edited = set(git.names(git.run(top, "diff", "-z", "--name-only", "--ignore-submodules", "HEAD", "--").stdout))
         if self._current == to.local_branch and self.tip:  # git keeps the edits to all other files
             edited &= paths
@@ -183,9 +186,7 @@ class Checkout:
             "rev-list", "--merges", "--parents", self._local, "--not", self._published, to.base_commit, "--"
         ).splitlines():
             merge, *parents = row.split()
-            # There is no tree for an octopus merge, or before git 2.38.
-            plain = git.run(to.top, "merge-tree", "--write-tree", *parents, codes=(0, 1, 128, 129)).stdout.split()
-            if edited := changed_between(to.top, plain[0].decode() if plain else parents[0], merge):
+            if edited := changed_between(to.top, merged_tree(to.top, *parents) or parents[0], merge):
                 pull = shlex.join(["git", "pull", "--no-rebase", to.source.name, to.branch])
                 raise UsageError(
                     f"cannot rebase your unpushed commits onto {self._name}: that could drop the edits to"

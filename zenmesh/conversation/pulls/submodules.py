@@ -16,7 +16,8 @@ from zenmesh.conversation.pulls.programs import Programs
 from zenmesh.errors import OperationFailed, UsageError
 from zenmesh.files.git import git
 from zenmesh.files.git.building import names_of
-from zenmesh.files.git.hooks import changed_program, check_checkout
+from zenmesh.files.git.checkout_check import check_checkout
+from zenmesh.files.git.hooks import changed_program
 from zenmesh.files.git.versions import changed_between
 
 _FETCH = "fetch", "--quiet", "--no-tags", "--no-write-fetch-head", "--no-recurse-submodules"
@@ -38,7 +39,7 @@ class SubmoduleUpdate:
             raise UsageError(
                 f"nothing was checked out: {name} changes {change}. Review that change, then check it out with git"
             )
-        check_checkout(place, paths, name)
+        check_checkout(place, paths, [self.new], name)
         edited = git.names(git.run(place, "diff", "-z", "--name-only", "--ignore-submodules", "HEAD", "--").stdout)
         if overwritten := set(edited).intersection(paths):
             raise UsageError(

@@ -16,8 +16,8 @@ from zenmesh.files.borrower.switching import unfinished_command
 from zenmesh.files.borrower.working_tree import WorkingTree
 from zenmesh.files.git import git
 from zenmesh.files.git.building import names_of
+from zenmesh.files.git.checkout_check import check_checkout
 from zenmesh.files.git.commit_writer import CommitWriter, missing_identity, plain_message
-from zenmesh.files.git.hooks import check_checkout
 from zenmesh.files.git.versions import changed_between
 from zenmesh.files.trees.errors import DirectoryError
 
@@ -33,7 +33,7 @@ def start_merge(top: Path, commit: str, name: str) -> list[str]:
     if merge_heads(top) != [commit]:
         if command := unfinished_command(top):
             raise DirectoryError(f"{name} was not merged: finish your {command} first, or abort it")
-        check_checkout(top, merged_paths(top, "HEAD", commit), name)
+        check_checkout(top, merged_paths(top, "HEAD", commit), [commit], name)
         message = f"Merge {name} into {git.branch_of(top) or 'HEAD'}"
         done = git.run(
             top, "merge", *_OPTIONS, "-m", message, commit, codes=(0, 1, 2, 128), variables=missing_identity(top)
@@ -48,7 +48,19 @@ def merged_paths(top: Path, ours: str, theirs: str) -> list[bytes]:
     """Return the paths that merging `theirs` into `ours` may write."""
     forks = git.run(top, "merge-base", "--all", ours, theirs, codes=(0, 1)).stdout.decode().split()
     differing = set(changed_between(top, ours, theirs))
-    return [path for fork in forks for path in changed_between(top, fork, theirs) if path in differing]
+    paths = [path for fork in forks for path in changed_between(top, fork, theirs) if path in differing]
+    # If one side has renamed a directory, git also moves the other side's new files, to paths that neither side has.
+    tree = merged_tree(top, ours, theirs)
+    return [*paths, *changed_between(top, ours, tree)] if tree else paths
+
+
+def merged_tree(top: Path, *commits: str) -> str:
+    """Return the tree that git produces by merging `commits`, including any conflict markers.
+
+    Return "" for an octopus merge, for unrelated commits, and before git 2.38.
+    """
+    done = git.run(top, "merge-tree", "--write-tree", *commits, codes=(0, 1, 128, 129))
+    return done.stdout.partition(b"\n")[0].decode() if done.returncode in (0, 1) else ""
 
 
 def merge_heads(place: Path) -> list[str]:

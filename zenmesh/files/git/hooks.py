@@ -1,23 +1,21 @@
 """Finds the hooks and other programs that the user's git runs outside the sandbox.
 
 zenmesh trusts such a program only if the user committed or checked out its files with git. zenmesh therefore never
-moves HEAD to a commit that changes those files. `check_programs` enforces this for commits, and `check_checkout` for
-checkouts.
+moves HEAD to a commit that changes those files. `check_programs` enforces this for commits, and
+`checkout_check.py` for checkouts.
 """
 
 from __future__ import annotations
 
 import os
-from collections.abc import Collection, Container, Iterable, Sequence
+from collections.abc import Container, Iterable, Sequence
 from pathlib import Path
 
 from zenmesh.common.manifest import shown
 from zenmesh.files.git import git
 from zenmesh.files.git.command import Setting, changed_files, named_programs, refusal
 from zenmesh.files.git.loading import Loaded, files_within, loaded_by
-from zenmesh.files.trees.disk import opened, walk
 from zenmesh.files.trees.errors import DirectoryError
-from zenmesh.files.trees.paths import parents
 
 OF_A_COMMIT = (
     "pre-commit",
@@ -70,30 +68,6 @@ def check_programs(place: Path, sections: Container[str] = ("filter",), outcome:
     settings = [one for one in named_programs(place, environment) if one.section in sections]
     for setting, file in changed_files(place, settings, environment).items():
         raise DirectoryError(f"nothing was {outcome}: {refusal(setting, file)}")
-
-
-def check_checkout(top: Path, paths: Collection[bytes], source: str) -> None:
-    """Raise DirectoryError if checking out `paths` from the branch `source` could run code from that branch."""
-    check_programs(top, ENABLED_PROGRAMS, "checked out")
-    if change := changed_program(top, paths):
-        raise DirectoryError(
-            f"nothing was checked out: {source} changes {change}. Review that change, then check it out with git"
-        )
-    # A merge or rebase overwrites ignored files, even with `--no-overwrite-ignore`.
-    tracked = set(git.names(git.run(top, "ls-files", "-z").stdout))
-    in_the_way = {one for path in paths for one in (path, *parents(path)) if _is_file(top, one)}
-    for path in paths:  # a file or symlink replaces a whole directory
-        if path not in tracked and not _is_file(top, path) and (top / os.fsdecode(path)).is_dir():
-            with opened(top / os.fsdecode(path)) as directory:
-                in_the_way.update(one.path for one in walk(directory, path + b"/") if not one.is_directory)
-    for path in sorted(in_the_way - tracked):
-        raise DirectoryError(
-            f"nothing was checked out: git would overwrite your {shown(path)}, which is untracked. Move it first"
-        )
-
-
-def _is_file(top: Path, path: bytes) -> bool:
-    return (file := top / os.fsdecode(path)).is_file() or file.is_symlink()
 
 
 def changed_program(top: Path, paths: Iterable[bytes]) -> str:
