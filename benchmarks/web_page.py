@@ -24,6 +24,7 @@ from unittest import mock
 
 from playwright.sync_api import Page
 
+import mesh.protocol.work.application  # noqa: F401  registers the operations of lending
 from benchmarks.report import Figure, lacks, left_out, milliseconds
 from consensus.tickets import parse_ticket
 from mesh.api.metrics import Metrics

@@ -3,4 +3,4 @@
 This package is internal. docs/reference/stability.md lists the names that are stable.
 """
 
-import zenmesh  # noqa: F401  it keeps the imports of earlier releases working
+import zenmesh._renamed  # noqa: F401  it keeps the imports of earlier releases working

@@ -3,4 +3,4 @@
 This package is internal. docs/reference/stability.md says which names keep working.
 """
 
-import zenmesh  # noqa: F401  it keeps the imports of earlier releases working
+import zenmesh._renamed  # noqa: F401  it keeps the imports of earlier releases working

@@ -274,6 +274,9 @@ MODULES = {
 
 # By current module: each old name and its new name, qualified if it moved to another module.
 NAMES = {
+    "mesh.protocol.archive_io": {"CompactionDue": "mesh.protocol.core.notices.CompactionDue"},
+    "mesh.protocol.config": {"NodeConfig": "mesh.protocol.work.config.NodeConfig"},
+    "mesh.protocol.node.assembly": {"assemble": "mesh.protocol.work._earlier.assemble"},
     "frontends.chat.view": {"Warnings": "StrayOutput"},
     "frontends.cli.asking": {"hand_over": "print_result"},
     "frontends.cli.console": {"harmless": "replace_control_chars"},
@@ -713,6 +716,10 @@ ATTRIBUTES: dict[str, dict[str, Callable[[Any], object]]] = {
     "chaos.live.cluster": {
         f"LiveCluster.{step}": _method(f"chaos.live._earlier.{step}")
         for step in ("isolate", "kill", "kill_all", "last", "partition", "pause", "start_all", "worsen")
+    },
+    "mesh.storage.chunks": {  # `mesh.api.server` used to accept the store itself
+        "ChunkStore.operations": lambda store: _load("mesh.api.files.LOCAL_OPERATIONS"),
+        "ChunkStore.answer": lambda store: _load("mesh.api.files.StoreRoutes")(store).answer,
     },
     "chaos.live.named": {"NamedRun.play": lambda _: _load("chaos.live._earlier.play_story")},
     "chaos.simulator.clocks": {"Clocks.mend": attrgetter("correct")},

@@ -18,7 +18,7 @@ from consensus.admission import JoinRequest, JoinResponse
 from consensus.genesis import Genesis, parse_genesis
 from consensus.secret import Secret
 from consensus.tickets import Ticket
-from mesh.protocol.config import NodeConfig
+from mesh.protocol.config import MeshConfig
 from mesh.protocol.core.context import WallReading
 from mesh.protocol.effects import Dial, Disconnect, Effect, Instruct, Joined, Send
 from mesh.protocol.events import DialFailed, MessageReceived, PeerDown, PeerUp
@@ -208,7 +208,7 @@ def get_admitted(node: SigningKey, applicant: Applicant, ticket: Ticket, tell: C
 
     async def join(network: Libp2pNetwork) -> None:
         now, started, received = clock.now(), trio.current_time(), ""
-        joiner = Joiner(NodeConfig(), applicant, JoinIntent(ticket=ticket), WallReading(clock.wall_ms(), now), now)
+        joiner = Joiner(MeshConfig(), applicant, JoinIntent(ticket=ticket), WallReading(clock.wall_ms(), now), now)
         effects = joiner.begin(now)
         while not _carry_out(effects, network):
             state, reason = joiner.progress

@@ -53,6 +53,7 @@ from bootstrap.identity.switching import (
     save_pending_follow,
 )
 from bootstrap.run_options import RunOptions
+from mesh.api.files import StoreRoutes
 from mesh.api.metrics import Metrics
 from mesh.api.process import resident_bytes
 from mesh.api.server import serve
@@ -68,7 +69,7 @@ from mesh.protocol.commands import (
     ReloadRelays,
     Success,
 )
-from mesh.protocol.config import PROFILES, NodeConfig
+from mesh.protocol.config import PROFILES
 from mesh.protocol.core.context import WallReading
 from mesh.protocol.effects import Effect, Joined
 from mesh.protocol.events import CloneHeard, CpuLoad, DamageFound, FreeMemory, Notice, PeerFound
@@ -81,10 +82,12 @@ from mesh.protocol.members.fleet.notices import Follow
 from mesh.protocol.members.intent import parse_intent
 from mesh.protocol.members.joiner import Joiner
 from mesh.protocol.members.pairing.orders import Pair
-from mesh.protocol.node.assembly import assemble, recovered_of
+from mesh.protocol.node.assembly import assemble_node, recovered_of
 from mesh.protocol.node.node import Node
 from mesh.protocol.peers.relay_io import RelaysConfigured, UseRelays
+from mesh.protocol.work.application import lending_application
 from mesh.protocol.work.commands import GetAgents
+from mesh.protocol.work.config import NodeConfig
 from mesh.runtime import clock
 from mesh.runtime.allocator import keep_trimming, release_free_memory
 from mesh.runtime.awake import AwakeClock
@@ -267,7 +270,7 @@ class Daemon:
                 metrics = None if self._config.metrics is None else "{}:{}".format(*self._config.metrics)
                 place = partial(prepare_socket, self._home.path, socket_directory(self._home.path))
                 self._record_settings()
-                await nursery.start(serve, self, place, metrics, None, self._chunks)
+                await nursery.start(serve, self, place, metrics, None, StoreRoutes(self._chunks))
                 nursery.start_soon(loop.run, birth.effects)
                 nursery.start_soon(feed_bootstrap, self._config.bootstrap, loop.post)
                 nursery.start_soon(network.find_seeds, self._config.seed_hosts, self._is_member)
@@ -422,7 +425,7 @@ class Daemon:
         for warning in self._warnings:
             LOGGER.warning("%s", warning)
         found = self._recovered
-        node = assemble(
+        node = assemble_node(
             config=self._node_config(),
             me=member.identity,
             genesis=member.genesis.raw,
@@ -433,7 +436,7 @@ class Daemon:
             now=now,
             secrets=os.urandom,
             anchor=self._home.anchor(),
-            archive=self._archive,
+            application=lending_application(self._archive),
         )
         self._recovered = Recovered()
         return _NewMachine(node, node.begin(now))

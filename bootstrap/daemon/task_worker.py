@@ -14,6 +14,7 @@ from functools import partial
 import msgspec
 import trio
 
+import mesh.protocol.work.application  # noqa: F401  registers the operations of lending
 from mesh.api.routes import BadRequest, parse
 from mesh.protocol.archive_io import WriteArchive
 from mesh.protocol.call_io import CallExecuted, ExecuteCall, ForTask

@@ -9,7 +9,7 @@ from chaos.checkers.base import Checker
 from chaos.simulator.host import Running
 from chaos.simulator.process import MAX_INBOX
 from chaos.simulator.world import World
-from mesh.protocol.config import NodeConfig
+from mesh.protocol.config import MeshConfig
 from mesh.protocol.discovery.announcing import MAX_HELD, Announcing
 from mesh.protocol.discovery.handshake import Handshake
 from mesh.protocol.events import InEvent
@@ -21,7 +21,7 @@ from mesh.protocol.replication.writer import Writer
 _SAMPLES = attrgetter("clock_offsets_ms")
 
 # For each buffer: a function that returns its size, and one that returns its limit.
-CAPS: dict[str, tuple[Callable[[Running], int], Callable[[NodeConfig], int]]] = {
+CAPS: dict[str, tuple[Callable[[Running], int], Callable[[MeshConfig], int]]] = {
     "inbox": (lambda process: len(process.inbox), lambda config: MAX_INBOX),
     "links": (lambda process: len(process.node.context.links), lambda config: config.max_links),
     "strangers": (lambda process: len(process.node.context.links.non_members()), lambda config: config.max_strangers),

@@ -25,7 +25,7 @@ from consensus.governance.state import AUTOPILOT, NON_VOTERS
 from consensus.secret import Secret
 from consensus.tickets import Anchor
 from crdt.owner_log import Limits
-from mesh.protocol.config import PROFILES, NodeConfig, VotingPolicy
+from mesh.protocol.config import PROFILES, VotingPolicy
 from mesh.protocol.core.context import WallReading
 from mesh.protocol.effects import Effect, Joined
 from mesh.protocol.events import AddressesChanged, InEvent, PeerFound, PeerUp, WallClock
@@ -33,8 +33,10 @@ from mesh.protocol.members.applicant import Applicant
 from mesh.protocol.members.fleet.election import last_choice
 from mesh.protocol.members.fleet.messages import ADVERTISED
 from mesh.protocol.members.fleet.newcomer import FleetNewcomer, Signer
-from mesh.protocol.node.assembly import assemble, recovered_of
+from mesh.protocol.node.assembly import assemble_node, recovered_of
 from mesh.protocol.node.node import Node
+from mesh.protocol.work.application import lending_application
+from mesh.protocol.work.config import NodeConfig
 from mesh.storage.store import Recovered, Store
 from wire import cbor
 from wire.ids import FederationId, sha256
@@ -117,12 +119,12 @@ class FleetProcess(Process):
         world, host = self.world, self.host
         rng = world.rng.split(f"{host.name}/boot/{host.boots}")
         home = replace(host.home, name=peek_cert(certificate).name, certificate=certificate)
-        return assemble(
+        return assemble_node(
             config=self._config(),
             me=home.identity(rng.bytes(16)),
             genesis=genesis,
             recovered=recovered_of(self._found),
-            archive=host.archive,
+            application=lending_application(host.archive),
             limits=Limits(),
             rng=rng,
             wall_ms=host.clocks.wall_ms(world.now),

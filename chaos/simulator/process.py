@@ -33,7 +33,7 @@ from mesh.protocol.agent_io import Pool
 from mesh.protocol.archive_io import ArchiveWritten, WriteArchive
 from mesh.protocol.call_io import ExecuteCall
 from mesh.protocol.commands import Failure, Outcome
-from mesh.protocol.config import PROFILES, NodeConfig, VotingPolicy
+from mesh.protocol.config import PROFILES, VotingPolicy
 from mesh.protocol.effects import (
     Dial,
     Disconnect,
@@ -51,10 +51,12 @@ from mesh.protocol.effects import (
     Trust,
 )
 from mesh.protocol.events import AddressesChanged, Command, InEvent, Notice, PeerFound, WallClock
-from mesh.protocol.node.assembly import assemble, recovered_of
+from mesh.protocol.node.assembly import assemble_node, recovered_of
 from mesh.protocol.node.node import Node
 from mesh.protocol.peers.relay_io import UseRelays
 from mesh.protocol.trace import TraceKind
+from mesh.protocol.work.application import lending_application
+from mesh.protocol.work.config import NodeConfig, config_of
 from mesh.storage.store import Record, Recovered, Store
 from wire.errors import StoreError
 from wire.keys import Verify
@@ -177,12 +179,12 @@ class Process:
     @staticmethod
     def _assemble(world: Environment, host: Host, found: Recovered) -> Node:
         rng = world.rng.split(f"{host.name}/boot/{host.boots}")
-        return assemble(
+        return assemble_node(
             config=_config(world, host),
             me=host.home.identity(rng.bytes(16)),
             genesis=world.colony.genesis,
             recovered=recovered_of(found),
-            archive=host.archive,
+            application=lending_application(host.archive),
             limits=Limits(),
             rng=rng,
             wall_ms=host.clocks.wall_ms(world.now),
@@ -193,7 +195,7 @@ class Process:
         )
 
     def _make_workers(self) -> Workers:
-        return Workers(self._site(), self.node.context.config.agents, self._behaviour())
+        return Workers(self._site(), config_of(self.node.context).agents, self._behaviour())
 
     def _site(self) -> Site:
         world, host = self.world, self.host

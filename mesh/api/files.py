@@ -12,7 +12,7 @@ Clients read and write directories themselves (`zenmesh.files`): the node may ru
 
 from __future__ import annotations
 
-from mesh.protocol.commands import FailureKind
+from mesh.protocol.commands import Failure, FailureKind
 from mesh.storage.chunks import ChunkStore, MissingChunk
 from wire.errors import DiskFull, StoreError
 from wire.manifest import CHUNK, HASH_SIZE, hashes_of
@@ -29,6 +29,21 @@ class Refused(Exception):
     def __init__(self, kind: FailureKind, message: str) -> None:
         super().__init__(message)
         self.kind = kind
+
+
+class StoreRoutes:
+    """Serves these operations from a node's chunk store, for `mesh.api.server`."""
+
+    operations = LOCAL_OPERATIONS
+
+    def __init__(self, store: ChunkStore) -> None:
+        self._store = store
+
+    def answer(self, operation: str, body: bytes) -> bytes | Failure:
+        try:
+            return carry_out(self._store, operation, body)
+        except Refused as error:
+            return Failure(kind=error.kind, message=str(error))
 
 
 def carry_out(store: ChunkStore, operation: str, body: bytes) -> bytes:

@@ -5,6 +5,9 @@
 
 A request is checked against the types of its operation's fields, with their constraints, before the node sees it. A
 plain `bytes` field keeps the JSON text that was sent, so that a user's numbers are never rewritten.
+
+An operation is registered when its module is imported. This module imports the core's, and the caller imports those
+of its application.
 """
 
 from __future__ import annotations
@@ -14,6 +17,7 @@ import typing
 from collections.abc import Callable, Mapping
 from dataclasses import MISSING, dataclass, fields, is_dataclass
 from enum import StrEnum
+from functools import cache
 
 import msgspec
 
@@ -55,6 +59,7 @@ class _Field:
     constraints: tuple[msgspec.Meta, ...]
 
 
+@cache
 def _fields_of(operation: type) -> tuple[_Field, ...]:
     hints = typing.get_type_hints(operation, include_extras=True)  # with the bounds of service operations
     assert is_dataclass(operation), "operations are dataclasses"
@@ -70,28 +75,25 @@ def _constraints(hint: object) -> tuple[msgspec.Meta, ...]:
     return tuple(one for part in typing.get_args(hint) for one in _constraints(part))
 
 
-_FIELDS: Mapping[type[Operation], tuple[_Field, ...]] = {kind: _fields_of(kind) for kind in OPERATIONS.values()}
-
-
 def parse(name: str, body: bytes) -> Operation:
     """Parse the operation `name` from the JSON fields in `body`. An empty body is treated as `{}`.
 
     Raises BadRequest for an unknown operation, a body that is not a JSON object, or an unknown, missing or invalid
     field.
     """
-    kind = OPERATIONS.get(name)
-    if kind is None:
+    if name not in OPERATIONS:
         raise BadRequest(no_operation(name))
+    kind: type = OPERATIONS[name]
     given = _object(body)
     values: dict[str, object] = {}
-    for expected in _FIELDS[kind]:
+    for expected in _fields_of(kind):
         raw = given.pop(expected.name, None)
         if raw is not None:
             values[expected.name] = _value(expected, bytes(raw))
         elif expected.required:
             raise BadRequest(f"{name} requires the field {expected.name!r}")
     if given:
-        known = ", ".join(repr(expected.name) for expected in _FIELDS[kind]) or "none"
+        known = ", ".join(repr(expected.name) for expected in _fields_of(kind)) or "none"
         raise BadRequest(Coded(Code.UNKNOWN_FIELD, f"{name} has no field {next(iter(given))!r}; its fields: {known}"))
     make: Callable[..., Operation] = kind
     try:

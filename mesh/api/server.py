@@ -14,9 +14,8 @@ import errno
 import json
 import logging
 import os
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Container, Sequence
 from dataclasses import dataclass, field, replace
-from functools import partial
 from pathlib import Path
 from typing import Protocol
 
@@ -24,12 +23,10 @@ import h11
 import msgspec
 import trio
 
-from mesh.api import files, metrics, process, routes, sockets
+from mesh.api import metrics, process, routes, sockets
 from mesh.api.metrics import Metrics
 from mesh.protocol.commands import Failure, FailureKind, GetStatus, Operation, Outcome, Success
 from mesh.protocol.features import FEATURES
-from mesh.protocol.work.borrower.conversations.listing import ShowConversation
-from mesh.storage.chunks import ChunkStore
 from wire.errors import ConfigError, ZenmeshError, no_listening
 from zenmesh.codes import plain
 from zenmesh.common.version import VERSION
@@ -65,6 +62,17 @@ class Control(Protocol):
     def metrics(self) -> Metrics: ...
 
 
+class ChunkRoutes(Protocol):
+    """The operations that an application adds for transferring files. Their bodies are bytes instead of JSON."""
+
+    @property
+    def operations(self) -> Container[str]: ...
+
+    def answer(self, operation: str, body: bytes) -> bytes | Failure:
+        """Execute one of `operations`. This may block, so it is called in a thread."""
+        ...
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Limits:
     """The server's resource limits, per client and in total."""
@@ -95,13 +103,13 @@ async def serve(
     place: Callable[[], Path] | Path,
     metrics_tcp: str | None = None,
     limits: Limits | None = None,
-    chunks: ChunkStore | None = None,
+    chunks: ChunkRoutes | None = None,
     task_status: TaskStatus = trio.TASK_STATUS_IGNORED,
 ) -> None:
     """Serve the control API until cancelled. `task_status` receives the metrics addresses (`host:port`).
 
-    `place` returns the path of the Unix socket, and is called again if the socket disappears. `chunks` stores
-    uploaded directories.
+    `place` returns the path of the Unix socket, and is called again if the socket disappears. `chunks` serves
+    the transfer of directories.
 
     Raises:
         ConfigError: the metrics address cannot be bound.
@@ -218,7 +226,7 @@ class Api:
     """Routes an HTTP request to its operation, and builds the response. `_Listener` handles the connections."""
 
     def __init__(
-        self, control: Control, limits: Limits, *, operations: bool, chunks: ChunkStore | None = None
+        self, control: Control, limits: Limits, *, operations: bool, chunks: ChunkRoutes | None = None
     ) -> None:
         self._control = control
         self._limits = limits
@@ -237,7 +245,7 @@ class Api:
         return refusal(404, f"{path} not found: try {', '.join([*served, _METRICS, _HEALTH, _READINESS])}")
 
     async def _operation(self, method: str, name: str, body: bytes) -> Answer:
-        if name in files.LOCAL_OPERATIONS and self._chunks is not None:
+        if self._chunks is not None and name in self._chunks.operations:
             return await self._files(self._chunks, method, name, body)
         if name not in routes.OPERATIONS:
             return refusal(404, routes.no_operation(name))
@@ -250,13 +258,11 @@ class Api:
             return refusal(400, error.coded_message)
         return _encoded(*routes.answer(await self._execute(operation)))
 
-    async def _files(self, chunks: ChunkStore, method: str, name: str, body: bytes) -> Answer:
+    async def _files(self, chunks: ChunkRoutes, method: str, name: str, body: bytes) -> Answer:
         if method != "POST":
             return _wrong_method(method, name, ("POST",))
-        try:
-            return Answer(200, await trio.to_thread.run_sync(partial(files.carry_out, chunks, name, body)), _BYTES)
-        except files.Refused as error:
-            return _encoded(*routes.answer(Failure(kind=error.kind, message=str(error))))
+        answer = await trio.to_thread.run_sync(chunks.answer, name, body)
+        return _encoded(*routes.answer(answer)) if isinstance(answer, Failure) else Answer(200, answer, _BYTES)
 
     async def _execute(self, operation: Operation) -> Outcome:
         patience_s = self._limits.answer_s + routes.patience_s(operation)
@@ -268,8 +274,7 @@ class Api:
         if isinstance(operation, GetStatus) and isinstance(outcome, Success):
             own = {"rss_bytes": process.resident_bytes(), "cpu_s": process.cpu_seconds(), "features": list(_FEATURES)}
             return Success(result={**outcome.result, **own, "version": VERSION})
-        # Including the features saves the client a status call before the next turn.
-        if isinstance(operation, ShowConversation) and isinstance(outcome, Success):
+        if operation.reports_features() and isinstance(outcome, Success):
             return Success(result={**outcome.result, "features": list(_FEATURES)})
         return outcome
 

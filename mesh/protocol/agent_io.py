@@ -756,6 +756,8 @@ class RunUsage(msgspec.Struct, frozen=True, kw_only=True):
     def usage(self) -> Usage:
         return Usage(*(getattr(self, name) for name in Usage.__struct_fields__))
 
+    survives_shutdown = True  # see `mesh.protocol.events.Notice`
+
 
 class RunCall(msgspec.Struct, frozen=True, kw_only=True):
     """The agent called an operation on its task socket, and waits for `AnswerCall`."""

@@ -100,10 +100,6 @@ class ArchiveWritten(Struct, frozen=True, kw_only=True):
     evicted: int = 0  # tasks that the size limit removed before anybody fetched them
 
 
-class CompactionDue(Struct, frozen=True):
-    """Requests a journal compaction, because records of archived tasks are slowing down the node's startup."""
-
-
 class TaskArchive(Protocol):
     """Read access to the task archive. Every method may raise StoreError."""
 

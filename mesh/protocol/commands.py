@@ -90,6 +90,10 @@ class ServiceOperation:
 
     __slots__ = ()
 
+    def reports_features(self) -> bool:
+        """Return True if the result also lists the node's features, which saves the client a status call."""
+        return False
+
     def patience_s(self) -> float:
         """Return how many seconds this operation may take in addition to the usual request timeout."""
         return 0.0

@@ -13,7 +13,6 @@ from consensus.bft.replica_state import ReplicaConfig
 from consensus.governance.proposals import Choice
 from consensus.governance.state import RULES
 from consensus.secret import Secret
-from mesh.protocol.agent_io import Pool
 from mesh.protocol.commands import DEADLINE_FOR_PEOPLE_S
 from mesh.protocol.messages import Capabilities
 from wire.time import SECOND, seconds
@@ -137,12 +136,11 @@ class VotingPolicy:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class NodeConfig:
-    """All tunable settings of the pure node."""
+class MeshConfig:
+    """The tunable settings of the core. An application adds its own in a subclass."""
 
     profile: Profile = PROFILES[ProfileName.LAN]
     capabilities: Capabilities = field(default_factory=Capabilities)
-    agents: tuple[Pool, ...] = ()  # the pools on this machine
 
     # Minimum interval between this node's batches; members accept 500 messages a second.
     flush_shortest: int = seconds(0.0025)
@@ -206,16 +204,12 @@ class NodeConfig:
     replicated_deadline: int = seconds(10)
 
     compact_bytes: int = 16 * 1024 * 1024  # journal written since the last compaction
-    archive_bytes: int = 4096 * 1024 * 1024  # size limit of the task archive
-    archive_days: int = 90
     retain_bytes: int = 4 * 1024 * 1024  # ignored; `crdt.owner_log.Limits.retained_bytes` is the limit
     max_pending_joins: int = 64
     max_pending_ops: int = 4096
     relays: tuple[str, ...] = field(default=(), repr=False)  # with their tokens
-    notifies: bool = False  # the owner has a notify command
     max_pairings: int = 8  # limit on pending pairing requests; each is one guess at a joining node's code
     pairing_life: int = seconds(600)
-    blocked: tuple[str, ...] = ()  # swarm names and IDs; applies even if the node has no pools
     secret: Secret | None = None  # the fleet secret at startup
     secret_file: str = ""  # shown in hints
     home: str = ""  # the path of this node's home, shown in hints
@@ -225,3 +219,8 @@ class NodeConfig:
     replace_voter_after: int = seconds(60)  # longer than most reboots; a replaced voter only loses its vote
     expire_worker_after: int = seconds(3600)  # long, because the members delete what they store for the worker
     stabilization: int = seconds(10)  # a machine must be healthy for this long before it takes a vote
+
+    @property
+    def fixed_capabilities(self) -> Capabilities:
+        """The capabilities to announce until the application reports others."""
+        return self.capabilities

@@ -119,7 +119,10 @@ class DamageFound(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Notice(msgspec.Struct, frozen=True, kw_only=True):
-    """A report from one of the interpreter's workers to a service (see `mesh.protocol.effects.Instruct`)."""
+    """A report from one of the interpreter's workers to a service (see `mesh.protocol.effects.Instruct`).
+
+    A node that is stopping discards its queued notices, unless the body's class sets `survives_shutdown = True`.
+    """
 
     body: msgspec.Struct
 

@@ -27,7 +27,6 @@ from typing import Any, Protocol
 import msgspec
 import trio
 
-from mesh.protocol.agent_io import RunUsage
 from mesh.protocol.commands import Failure, FailureKind, Operation, Outcome
 from mesh.protocol.effects import (
     Compact,
@@ -210,7 +209,8 @@ class NodeLoop:
         machine is about to record its final usage totals.
         """
         self._stopping = True
-        spent = [event for event in self._inbox if isinstance(event, Notice) and isinstance(event.body, RunUsage)]
+        notices = (event for event in self._inbox if isinstance(event, Notice))
+        spent = [event for event in notices if getattr(event.body, "survives_shutdown", False)]
         booked = [effect for event in spent for effect in self.machine.handle(event, clock.now())]
         await self._carry_out(self._postponed.take() + booked + self.machine.stop(clock.now()))
         self._disk.close(self.machine.clean_mark())

@@ -27,14 +27,13 @@ import trio
 from libp2p.network.stream.exceptions import StreamError
 
 from mesh.protocol.events import MessageReceived, StreamOffence
-from mesh.protocol.work.senders import SENDERS, Sender
 from mesh.runtime.hardening.short_path import SMALL
 from mesh.runtime.inbox import Inbox
 from mesh.runtime.tokens import Tokens
 from wire.errors import DecodeError, Offence
 from wire.frame import LENGTH_SIZE, MAX_BODY, body_size, code_of, decode_frame, unpacked_size
 from wire.ids import PeerId
-from wire.types import KIB, MIB, Channel, MessageType
+from wire.types import KIB, MIB, REGISTRY, Channel
 
 FRAME_S = 20.0  # the timeout from the first byte of a frame to its last
 SLOW_LINE = 8 * KIB  # bytes a second; a member gets extra time for a large frame at this rate
@@ -56,8 +55,7 @@ REST_S = 1.0  # a member is paused only when it is this far over its rate, not a
 JOIN_FRAME = 64 * KIB
 READ_CHUNK = 256 * KIB
 
-_WORK = frozenset(kind for kind, sender in SENDERS.items() if sender is not Sender.PERMITTED)  # no signature to check
-_WORK |= {MessageType.WORK_COPY, MessageType.WORK_COPIED}
+_WORK = frozenset(kind for kind, spec in REGISTRY.items() if spec.work)
 _SHORT = (Channel.MESH, Channel.PRIORITY)  # the channels whose frames may take the fast path
 
 

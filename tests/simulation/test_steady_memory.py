@@ -11,9 +11,9 @@ from functools import partial
 import pytest
 
 from crdt.owner_log import Limits
-from mesh.protocol.config import NodeConfig
 from mesh.protocol.core.timers import Timers
 from mesh.protocol.work.commands import GetAgents
+from mesh.protocol.work.config import NodeConfig
 from tests.support.daily_use import BORROWER, LENDER, MEMBERS, NOT_MEMORY, OWNER, Team
 from tests.support.sizes import memory_of
 

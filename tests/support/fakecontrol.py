@@ -9,6 +9,8 @@ from pathlib import Path
 
 import trio
 
+import mesh.protocol.work.application  # noqa: F401  registers the operations of lending
+from mesh.api.files import StoreRoutes
 from mesh.api.metrics import Metrics
 from mesh.api.server import Control, Limits, serve
 from mesh.protocol.commands import Failure, FailureKind, GetStatus, MemoryPut, Operation, Outcome, Success
@@ -45,8 +47,9 @@ async def serving(
     chunks: ChunkStore | None = None,
 ) -> AsyncIterator[list[str]]:
     """Run a server during the block, and yield its metrics addresses."""
+    routes = None if chunks is None else StoreRoutes(chunks)
     async with trio.open_nursery() as nursery:
-        addresses: list[str] = await nursery.start(serve, control, lambda: path, metrics_tcp, limits, chunks)
+        addresses: list[str] = await nursery.start(serve, control, lambda: path, metrics_tcp, limits, routes)
         yield addresses
         nursery.cancel_scope.cancel()
 

@@ -22,11 +22,12 @@ from mesh.protocol.commands import (
     Propose,
     Success,
 )
-from mesh.protocol.config import NodeConfig, VotingPolicy
+from mesh.protocol.config import VotingPolicy
 from mesh.protocol.failover.detector import Detector
 from mesh.protocol.governance.replica_driver import ReplicaDriver
 from mesh.protocol.node.node import Node
 from mesh.protocol.outbox import Outbox
+from mesh.protocol.work.config import NodeConfig
 from tests.support import images
 from tests.support.small_swarms import SimFederation
 from wire import cbor, cose

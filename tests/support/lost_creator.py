@@ -8,7 +8,8 @@ from __future__ import annotations
 
 from consensus.governance.proposals import Choice
 from mesh.protocol.commands import MemoryPut
-from mesh.protocol.config import NodeConfig, VotingPolicy
+from mesh.protocol.config import VotingPolicy
+from mesh.protocol.work.config import NodeConfig
 from tests.support import images
 from tests.support.small_swarms import CREATORS_RULE, SimFederation
 from wire.time import SECOND

@@ -19,14 +19,15 @@ from consensus.tickets import Anchor, parse_ticket
 from crdt.owner_log import Limits
 from mesh.protocol.agent_io import Pool
 from mesh.protocol.commands import Invite, Renew, Success
-from mesh.protocol.config import NodeConfig
 from mesh.protocol.core.context import Identity, WallReading
 from mesh.protocol.machine import Machine
 from mesh.protocol.members.applicant import Applicant
 from mesh.protocol.members.intent import JoinIntent
 from mesh.protocol.members.joiner import Joiner
-from mesh.protocol.node.assembly import Recovered, assemble
+from mesh.protocol.node.assembly import Recovered, assemble_node
 from mesh.protocol.node.node import Node
+from mesh.protocol.work.application import lending_application
+from mesh.protocol.work.config import NodeConfig
 from tests.support import images
 from tests.support.small_world import WALL_START_MS, Host, World
 from wire.ids import FederationId, PeerId, peer_id_of, swarm_id_of
@@ -290,7 +291,7 @@ class SimFederation:
             certificate=made[-1] if made else b"",
             boot_nonce=rng.bytes(16),
         )
-        return assemble(
+        return assemble_node(
             config=replace(self.config, agents=self.pools.get(host.name, ())),
             me=me,
             genesis=swarm.genesis,
@@ -302,7 +303,7 @@ class SimFederation:
             secrets=rng.split("secrets").bytes,
             verify=self.world.verify,
             anchor=swarm.anchor,
-            archive=host.archive,
+            application=lending_application(host.archive),
         )
 
 

@@ -13,6 +13,7 @@ import cbor2
 import msgspec
 import pytest
 
+import mesh.protocol.work.application  # noqa: F401  registers the operations of lending
 import zenmesh
 from frontends.cli.failures import tell
 from frontends.cli.lending import lend_change

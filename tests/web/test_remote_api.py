@@ -22,6 +22,7 @@ import jsonschema
 import jwt
 import pytest
 
+import mesh.protocol.work.application  # noqa: F401  registers the operations of lending
 import zenmesh
 from bootstrap.home.home import Home as HomeFiles
 from chaos.live.netns import Lan

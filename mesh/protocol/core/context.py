@@ -13,7 +13,7 @@ from consensus.membership import Member, MemberState
 from crdt.clock_corrections import made_at
 from crdt.ops import Author
 from crdt.replica import Replica
-from mesh.protocol.config import NodeConfig
+from mesh.protocol.config import MeshConfig
 from mesh.protocol.core.names import unique_name
 from mesh.protocol.core.timers import Timers
 from mesh.protocol.core.verifier import MemoVerifier
@@ -92,7 +92,7 @@ def _until(wall_ms: int) -> int:
 class Context:
     """The shared state of a node's services. Each field is written by one service, and may be read by all."""
 
-    config: NodeConfig
+    config: MeshConfig
     me: Identity
     federation: FederationId
     chain: Chain

@@ -134,3 +134,7 @@ class PingsDue(Struct, frozen=True):
 
 class DialsDue(Struct, frozen=True):
     """The dial timer of `Dialer` has fired."""
+
+
+class CompactionDue(Struct, frozen=True):
+    """Requests a journal compaction, because the journal has records that are obsolete or must be erased."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from mesh.protocol.config import NodeConfig
+from mesh.protocol.config import MeshConfig
 from mesh.protocol.core.notices import AgentsChanged
 from mesh.protocol.messages import Capabilities
 from wire.types import MIB
@@ -17,9 +17,8 @@ _MAX_TYPES = 64
 class OwnCapabilities:
     """This node's capabilities, taken from an external runtime, its pools or the config, in that order."""
 
-    def __init__(self, config: NodeConfig) -> None:
-        # With pools, the configured values are stale.
-        self._configured = Capabilities() if config.agents else config.capabilities
+    def __init__(self, config: MeshConfig) -> None:
+        self._configured = config.fixed_capabilities
         self.given: Capabilities | None = None  # announced by an external runtime
         self.agents = AgentsChanged((), frozenset(), 0, 0)
         self.memory = config.capabilities.memory_available

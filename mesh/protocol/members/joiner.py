@@ -21,7 +21,7 @@ from consensus.chain import Chain
 from consensus.genesis import parse_genesis
 from consensus.tickets import Anchor, Ticket, seal_join
 from mesh.protocol.commands import Failure, FailureKind, GetPeers, GetStatus, Join, Operation, Outcome, Success
-from mesh.protocol.config import NodeConfig
+from mesh.protocol.config import MeshConfig
 from mesh.protocol.core.context import WallReading
 from mesh.protocol.discovery.relays import relay_list
 from mesh.protocol.discovery.state_sync import asked
@@ -75,7 +75,7 @@ class Joiner:
 
     def __init__(
         self,
-        config: NodeConfig,
+        config: MeshConfig,
         applicant: Applicant,
         intent: JoinIntent | None,
         wall: WallReading,

@@ -22,8 +22,7 @@ from crdt.ops import Author
 from crdt.owner_log import Limits
 from crdt.replica import ReceiptStatus, Replica
 from crdt.snapshot import load_snapshot
-from mesh.protocol.archive_io import TaskArchive
-from mesh.protocol.config import NodeConfig
+from mesh.protocol.config import MeshConfig
 from mesh.protocol.core.context import Context, Identity, WallReading
 from mesh.protocol.core.notices import DialsDue, PingsDue
 from mesh.protocol.core.timers import Timers
@@ -32,6 +31,7 @@ from mesh.protocol.effects import RecordKind
 from mesh.protocol.governance.replica_driver import ReplicaDriver
 from mesh.protocol.governance.voting import Secrets
 from mesh.protocol.messages import BlockRecord, HeldRow
+from mesh.protocol.node.application import MakeApplication
 from mesh.protocol.node.compaction import CHAIN_FILE, CHECKPOINT_FILE, Compaction
 from mesh.protocol.node.node import Node
 from mesh.protocol.node.services import make_services
@@ -87,9 +87,9 @@ def recovered_of(found: Opened) -> Recovered:
     )
 
 
-def assemble(
+def assemble_node(
     *,
-    config: NodeConfig,
+    config: MeshConfig,
     me: Identity,
     genesis: bytes,
     recovered: Recovered,
@@ -98,12 +98,12 @@ def assemble(
     wall_ms: int,
     now: Instant,
     secrets: Secrets,
+    application: MakeApplication,
     verify: keys.Verify = keys.verify,
     anchor: Anchor | None = None,
-    archive: TaskArchive | None = None,
     verified: Chain | None = None,
 ) -> Node:
-    """Build the node for the identity `me` from its stored state.
+    """Build the node for the identity `me` from its stored state. `application` adds services to the core's.
 
     A caller that starts many nodes on the same blocks may pass an already verified chain as `verified`, so that each
     node does not verify it again.
@@ -144,7 +144,7 @@ def assemble(
     skipped += lost + rules.restore(votes, chain.epoch, chain.height)
     replicated = consensus_replica.Replica(chain, me.swarm, rules, config.replica, memo)
     disk = _disk_report(recovered, skipped, own_batches(beyond, me.author))
-    node = Node(context, make_services(context, disk, replicated, secrets, archive))
+    node = Node(context, make_services(context, disk, replicated, secrets, application))
     context.counters["disk_records_skipped"] += _restore_services(node, recovered)
     # On a damaged disk, do not compact yet: a restart must see the damage until members have confirmed the log.
     if not disk.damaged:
@@ -171,7 +171,7 @@ def _restore_services(node: Node, recovered: Recovered) -> int:
     return skipped
 
 
-def _load_known(chain: Chain, config: NodeConfig, recovered: Recovered) -> int:
+def _load_known(chain: Chain, config: MeshConfig, recovered: Recovered) -> int:
     """Load the stored blocks into `chain`, and return how many were invalid.
 
     Raises ConfigError, before anything is written, if this release does not support the chain's rules version.

@@ -12,8 +12,8 @@ from collections.abc import Iterable, Mapping, Sequence
 from consensus import checkpoint
 from crdt.ops import Author
 from crdt.snapshot import encode_snapshot
-from mesh.protocol.archive_io import CompactionDue
 from mesh.protocol.core.context import Context
+from mesh.protocol.core.notices import CompactionDue
 from mesh.protocol.core.service import OnNotice, Service
 from mesh.protocol.effects import Compact, Persist, SaveFile
 from mesh.protocol.events import DamageFound

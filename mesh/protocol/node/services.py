@@ -1,15 +1,14 @@
 """The services of a node, in the order in which they receive events.
 
-To add a service to every node, add it to the list in `make_services`.
+To add a service to every node, add it to the list in `make_services`. The services of an application, such as
+lending, are supplied by the caller (`mesh.protocol.node.application`).
 """
 
 from __future__ import annotations
 
 from functools import partial
-from typing import TypeVar
 
 from consensus.bft.replica import Replica
-from mesh.protocol.archive_io import TaskArchive
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.service import Service
 from mesh.protocol.discovery.address_query import AddressQuery
@@ -51,13 +50,11 @@ from mesh.protocol.members.queens_rule import QueensRule
 from mesh.protocol.members.relay_drops import RelayDrops
 from mesh.protocol.members.terms import Terms
 from mesh.protocol.members.tickets import Tickets
+from mesh.protocol.node.application import Core, MakeApplication
 from mesh.protocol.node.compaction import Compaction
-from mesh.protocol.node.directory import Directory
-from mesh.protocol.node.federation_status import FederationStatus
 from mesh.protocol.node.lifecycle_tracker import LifecycleTracker
 from mesh.protocol.node.penalties import Penalties
 from mesh.protocol.node.readiness import Readiness
-from mesh.protocol.node.reporting import Reporting
 from mesh.protocol.node.status import Status
 from mesh.protocol.replication.anti_entropy import AntiEntropy
 from mesh.protocol.replication.carried_entries import CarriedEntries
@@ -72,16 +69,10 @@ from mesh.protocol.replication.signing import Signing
 from mesh.protocol.replication.subscriptions import Subscriptions
 from mesh.protocol.replication.watches import Watches
 from mesh.protocol.replication.writer import Writer
-from mesh.protocol.work.directory.known_pools import KnownPools
-from mesh.protocol.work.directory.own_agents import OwnAgents
-from mesh.protocol.work.lender.lending import Lending
-from mesh.protocol.work.services import work_services
-
-_Kind = TypeVar("_Kind", bound=Service)
 
 
 def make_services(
-    context: Context, disk: DiskReport, replica: Replica, secrets: Secrets, archive: TaskArchive | None
+    context: Context, disk: DiskReport, replica: Replica, secrets: Secrets, application: MakeApplication
 ) -> list[Service]:
     own_log, contact = OwnLogCheck(context, disk), QuorumContact(context)
     signing = Signing(context, own_log, contact)
@@ -99,6 +90,13 @@ def make_services(
     detector = Detector(context, driver, probes)
     tickets, clones = Tickets(context, signing, writer), Clones(context)
     admission = Admission(context, signing, authority, secrets, tickets, relays)
+    core = Core(
+        announcing=announcing,
+        memory=shared.commands(),
+        writes_are_paused=signing.is_paused,
+        may_be_replaced=contact.may_be_replaced,
+    )
+    added = application(context, core)
     services = [
         Penalties(context),
         own_log,
@@ -143,7 +141,7 @@ def make_services(
         Memory(context, signing, writer),
         CarriedEntries(context, writer),
         EarlierMembers(context),
-        *work_services(context, shared.commands(), archive, contact.may_be_replaced, signing.is_paused),
+        *added.services,
         FormerMembers(context),  # after all services that store data about members
         shared,
         Publishing(context, signing, writer),
@@ -155,13 +153,6 @@ def make_services(
         OwnEntries(context, writer, sync),  # after the lifecycle, which it waits for
         polls,  # after all services that change a log
     ]
-    own_agents = _find(services, OwnAgents)
-    directory = Directory(context, announcing, own_agents, _find(services, KnownPools))
-    status = Status(context, announcing, HealthBook(context, detector), services, directory.types)
-    reporting = Reporting(context, _find(services, Lending), status.work, own_agents.shown_to)
+    status = Status(context, announcing, HealthBook(context, detector), services, added.agent_types)
     compaction = Compaction(context, services)  # the last one, so that it covers all records of its step
-    return [*services, status, reporting, FederationStatus(context, reporting, directory), compaction]
-
-
-def _find(services: list[Service], kind: type[_Kind]) -> _Kind:
-    return next(one for one in services if isinstance(one, kind))
+    return [*services, status, *added.reporters(status), compaction]

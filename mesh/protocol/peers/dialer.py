@@ -24,7 +24,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 
 from consensus.membership import Member
-from mesh.protocol.config import NodeConfig
+from mesh.protocol.config import MeshConfig
 from mesh.protocol.effects import Dial, SaveFile
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.addresses import KnownAddresses, Trust
@@ -71,7 +71,7 @@ class Dialer:
     """Keeps the address book and the pending dials. The `wake` callback sets the timer that calls `tick`."""
 
     def __init__(
-        self, config: NodeConfig, me: PeerId, rng: Rng, wake: Callable[[Instant | None], None] = lambda at: None
+        self, config: MeshConfig, me: PeerId, rng: Rng, wake: Callable[[Instant | None], None] = lambda at: None
     ) -> None:
         self._wake = wake
         self._config = config

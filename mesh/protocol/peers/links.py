@@ -34,7 +34,7 @@ from dataclasses import dataclass, field
 from functools import lru_cache
 from itertools import takewhile
 
-from mesh.protocol.config import NodeConfig
+from mesh.protocol.config import MeshConfig
 from mesh.protocol.messages import Hello, Ping
 from mesh.protocol.peers.declarations import Declarations
 from mesh.protocol.peers.rate_limit import RateLimit
@@ -145,7 +145,7 @@ class Link:
 class Links:
     """All live links, by peer. The `wake` callback sets the timer for `due_pings` and `overdue`."""
 
-    def __init__(self, config: NodeConfig, wake: Callable[[Instant | None], None] = lambda at: None) -> None:
+    def __init__(self, config: MeshConfig, wake: Callable[[Instant | None], None] = lambda at: None) -> None:
         self._wake = wake
         self._config = config
         self._links: dict[PeerId, Link] = {}

@@ -15,13 +15,13 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Container, Sequence
 
-from mesh.protocol.config import NodeConfig
+from mesh.protocol.config import MeshConfig
 from wire.ids import SwarmId
 
 _BITS = 64
 
 
-def neighbours(me: SwarmId, others: Sequence[SwarmId], config: NodeConfig, offline: int = 0) -> list[SwarmId]:
+def neighbours(me: SwarmId, others: Sequence[SwarmId], config: MeshConfig, offline: int = 0) -> list[SwarmId]:
     """Return the members of `others` that are neighbours of `me`, preserving their order.
 
     `offline` is the estimated number of members in `others` that are offline.
@@ -33,7 +33,7 @@ def neighbours(me: SwarmId, others: Sequence[SwarmId], config: NodeConfig, offli
     return [other for other in others if _fraction(me, other) < limit]
 
 
-def estimate_offline(me: SwarmId, others: Sequence[SwarmId], linked: Container[object], config: NodeConfig) -> int:
+def estimate_offline(me: SwarmId, others: Sequence[SwarmId], linked: Container[object], config: MeshConfig) -> int:
     """Estimate how many of `others` are offline.
 
     The sample is the set of neighbours that `me` would have if all members were online. Neighbours that are not in

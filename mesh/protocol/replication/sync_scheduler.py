@@ -33,7 +33,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from itertools import takewhile
 
-from mesh.protocol.config import NodeConfig
+from mesh.protocol.config import MeshConfig
 from wire.ids import PeerId
 from wire.time import Instant
 
@@ -50,7 +50,7 @@ class _Doubt:
 class SyncScheduler:
     """Queues the peers to sync with, in the order in which their differences were noticed."""
 
-    def __init__(self, config: NodeConfig) -> None:
+    def __init__(self, config: MeshConfig) -> None:
         self._config = config
         self._period: int = config.profile.probe
         self._certain: dict[PeerId, None] = {}

@@ -117,21 +117,24 @@ def work_services(
     revisions = Revisions(context, parts, lending, runs)
     reporting = RequestReporting(context, direct, parts, runs, revisions)
     reviews = parts.drafts, parts.reviews.requests, parts.reviews, revisions, reporting
-    known = _find(KnownPools, borrower)  # each node tracks the others' pools itself, so this is not replicated
+    known = find_service(KnownPools, borrower)  # each node tracks the others' pools itself, so this is not replicated
     copied = [one for one in (parts.entitlement.blocks, borrowing, *borrower) if one is not known]
-    work = BorrowedWork(copied, _find(TaskStore, borrower))
+    work = BorrowedWork(copied, find_service(TaskStore, borrower))
     copy = Copy(work.store, files)
-    takeovers = Takeovers(context, direct, (*lender, *reviews), work, _find(Tasks, borrower), copy)
-    extras, handover = Extras(context, work.store, _find(Tasks, borrower)), TaskTransfer(context, work.store, files)
-    receiver = Receiver(context, copy, work.store, files, _find(Removals, borrower), extras, handover)
+    takeovers = Takeovers(context, direct, (*lender, *reviews), work, find_service(Tasks, borrower), copy)
+    extras, handover = (
+        Extras(context, work.store, find_service(Tasks, borrower)),
+        TaskTransfer(context, work.store, files),
+    )
+    receiver = Receiver(context, copy, work.store, files, find_service(Removals, borrower), extras, handover)
     deletions.has_erased = receiver.has_erased
-    deletions.remove_too = _find(Removals, borrower).remove_too
+    deletions.remove_too = find_service(Removals, borrower).remove_too
     backups = copy, receiver, handover, Copier(context, work, files, to_lenders, may_be_replaced, handover)
     moving = retries, moves, arrivals, draining
     return [takeovers, files, ledger, *lender, *reviews, borrowing, *borrower, *moving, deletions, *backups]
 
 
-def _find(kind: type[Found], services: Iterable[Service]) -> Found:
+def find_service(kind: type[Found], services: Iterable[Service]) -> Found:
     return next(service for service in services if isinstance(service, kind))
 
 

@@ -17,6 +17,7 @@ from pathlib import Path
 import pytest
 import trio
 
+import mesh.protocol.work.application  # noqa: F401  registers the operations of lending
 from mesh.api import sockets
 from mesh.api.client import CallFailed, Client
 from mesh.api.server import Limits, serve

@@ -16,6 +16,7 @@ from typing import Any
 import pytest
 import trio
 
+import mesh.protocol.work.application  # noqa: F401  registers the operations of lending
 import zenmesh
 from bootstrap.daemon.pools import CALL_SERVER
 from bootstrap.home.socket_path import prepare_socket, release_socket, socket_directory

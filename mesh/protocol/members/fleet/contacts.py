@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import dataclass
 
-from mesh.protocol.config import NodeConfig
+from mesh.protocol.config import MeshConfig
 from mesh.protocol.effects import Dial
 from mesh.protocol.members.fleet.election import Heard
 from mesh.protocol.members.fleet.messages import ADDRESSES_OF_ONE, MAX_CONTACTS, Contact, FleetAnswer, FleetRequest
@@ -49,7 +49,7 @@ class Known:
 class Contacts:
     """The known fleet peers, by peer ID."""
 
-    def __init__(self, config: NodeConfig, me: PeerId) -> None:
+    def __init__(self, config: MeshConfig, me: PeerId) -> None:
         self._config = config
         self._me = me
         self.known: dict[PeerId, Known] = {}

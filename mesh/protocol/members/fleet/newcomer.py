@@ -16,7 +16,7 @@ from consensus.fields import is_name
 from consensus.secret import Secret
 from consensus.tickets import parse_ticket
 from mesh.protocol.commands import Failure, FailureKind, GetPeers, GetStatus, Join, Operation, Outcome, Success
-from mesh.protocol.config import NodeConfig
+from mesh.protocol.config import MeshConfig
 from mesh.protocol.core.context import WallReading
 from mesh.protocol.discovery.clones import LASTS, fleet_clone_advice
 from mesh.protocol.effects import Effect, Excuse, Joined, Trust
@@ -95,7 +95,7 @@ class FleetNewcomer:
 
     def __init__(
         self,
-        config: NodeConfig,
+        config: MeshConfig,
         applicant: Applicant,
         signer: Signer,
         saved: Chosen,

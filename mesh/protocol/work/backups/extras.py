@@ -32,6 +32,7 @@ from mesh.protocol.work.borrower.store import TaskStore
 from mesh.protocol.work.borrower.task import MAX_ATTEMPTS, Effect, Task
 from mesh.protocol.work.borrower.tasks import COUNTED_TURNS, Tasks
 from mesh.protocol.work.commands import TaskState
+from mesh.protocol.work.config import config_of
 from mesh.protocol.work.usage import DAY_MS, KEEP_DAYS
 from wire import cbor
 from wire.errors import StoreError
@@ -84,7 +85,7 @@ class Extras:
         An older task is not merged, because this node would already have expired it. Merging it could even bring back
         a task that the user removed, since the record of that removal expires too.
         """
-        days = min(KEEP_DAYS, self._context.config.archive_days)
+        days = min(KEEP_DAYS, config_of(self._context).archive_days)
         return task.ended_ms >= self._context.wall_ms(now) - days * DAY_MS
 
     def _rank(self, extra: Task) -> tuple[bool, bool]:

@@ -13,8 +13,8 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Protocol
 
-from mesh.protocol.archive_io import CompactionDue
 from mesh.protocol.core.context import Context
+from mesh.protocol.core.notices import CompactionDue
 from mesh.protocol.core.service import Inbound, Service
 from mesh.protocol.core.timers import Call
 from mesh.protocol.outbox import Outbox

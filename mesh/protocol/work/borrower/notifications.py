@@ -27,6 +27,7 @@ from mesh.protocol.work.borrower.notices import Attached, PlanEnded, TaskAsks, T
 from mesh.protocol.work.borrower.store import TaskStore
 from mesh.protocol.work.borrower.task import Task
 from mesh.protocol.work.commands import TaskState
+from mesh.protocol.work.config import config_of
 from mesh.protocol.work.messages import ReviewState
 from mesh.protocol.work.notify_io import Notify, NotifyConfigured, Occasion, notification
 from wire.errors import StoreError
@@ -56,7 +57,7 @@ class Notifications(Service):
         self._context = context
         self._store = store
         self._answers = answers
-        self._notifies = context.config.notifies
+        self._notifies = config_of(context).notifies
         # By task: its number of replies when the user was last notified of a question.
         self._asked: dict[str, int] = {}
 

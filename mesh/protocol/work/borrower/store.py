@@ -23,7 +23,6 @@ from mesh.protocol.archive_io import (
     ArchivedEffect,
     ArchivedTask,
     ArchiveWritten,
-    CompactionDue,
     Retention,
     Search,
     TaskArchive,
@@ -32,6 +31,7 @@ from mesh.protocol.archive_io import (
 )
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.names import swarm_named
+from mesh.protocol.core.notices import CompactionDue
 from mesh.protocol.core.service import OnNotice, Service
 from mesh.protocol.core.timers import Call
 from mesh.protocol.effects import Instruct, RecordKind
@@ -40,6 +40,7 @@ from mesh.protocol.task_events import Event, Plan, Question
 from mesh.protocol.work.borrower.live import Live, SavedOutput
 from mesh.protocol.work.borrower.task import Effect, Line, Task
 from mesh.protocol.work.commands import TaskState
+from mesh.protocol.work.config import config_of
 from mesh.protocol.work.messages import TaskOutput
 from wire import cbor
 from wire.errors import CorruptLog, StoreError
@@ -210,7 +211,7 @@ class TaskStore(Service):
 
         Batches are rejected sooner than single tasks, once the archive is NEARLY_FULL.
         """
-        limit, sizes = self._context.config.archive_bytes, self._totals.sizes
+        limit, sizes = config_of(self._context).archive_bytes, self._totals.sizes
         percent = 100 * (sizes[Retention.UNFETCHED] + sizes[Retention.BATCH]) // limit
         if sizes[Retention.BATCH] < limit and not (batch and percent >= NEARLY_FULL):
             return ""
@@ -501,8 +502,8 @@ class TaskStore(Service):
             erase=erase,
             busy_keys=tuple(task.key for task in self._tasks.values() if task.reuses_key and not task.ended),
             # A clock that jumps ahead must not empty the archive.
-            oldest_ms=wall_ms - context.config.archive_days * DAY_MS if context.clock_agrees() else 0,
-            max_bytes=context.config.archive_bytes,
+            oldest_ms=wall_ms - config_of(context).archive_days * DAY_MS if context.clock_agrees() else 0,
+            max_bytes=config_of(context).archive_bytes,
         )
         self._unarchived, self._unarchived_bytes, self._fetched = {}, 0, {}
         out.add(Instruct(order=self._writing))

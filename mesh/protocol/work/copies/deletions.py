@@ -17,10 +17,9 @@ from msgspec import Struct
 
 from consensus.membership import MemberState
 from mesh.protocol.agent_io import DeleteKept, KeptDeleted
-from mesh.protocol.archive_io import CompactionDue
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct, Heard
-from mesh.protocol.core.notices import Departed
+from mesh.protocol.core.notices import CompactionDue, Departed
 from mesh.protocol.core.service import Inbound, OnNotice, Service
 from mesh.protocol.core.timers import Call
 from mesh.protocol.effects import Instruct, RecordKind

@@ -18,9 +18,10 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from mesh.protocol.archive_io import ArchiveWritten, CompactionDue, Retention, Search
+from mesh.protocol.archive_io import ArchiveWritten, Retention, Search
 from mesh.protocol.commands import Failure, FailureKind, Outcome, ServiceOperation, Success, operation
 from mesh.protocol.core.context import Context
+from mesh.protocol.core.notices import CompactionDue
 from mesh.protocol.core.service import OnCommand, Service
 from mesh.protocol.core.timers import Call
 from mesh.protocol.features import Feature

@@ -16,6 +16,7 @@ from mesh.protocol.core.timers import Call
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.spending import NO_USAGE, Allowance, Limits, Usage
 from mesh.protocol.trace import TraceKind
+from mesh.protocol.work.config import config_of
 from mesh.protocol.work.messages import Checkpoint, Lease, TaskMoved, TaskOrder
 from mesh.protocol.work.transitions import Transitions
 from wire.ids import PeerId, SwarmId
@@ -210,7 +211,7 @@ class Roster:
         self.forwarding: dict[tuple[PeerId, bytes], PeerId] = {}  # (borrower, lease): where its agent has moved
         self.commits: dict[str, str] = {}  # of the pools' projects, by type
         self._runs_begun = 0
-        self.configure(context.config.agents, context.config.blocked)
+        self.configure(config_of(context).agents, config_of(context).blocked)
 
     def configure(self, pools: Iterable[Pool], blocked: Iterable[str] = ()) -> None:
         """Apply the configured pools and blocked swarms."""

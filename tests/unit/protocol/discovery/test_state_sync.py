@@ -14,13 +14,14 @@ from consensus.snapshot import encode
 from consensus.state import State
 from consensus.tickets import parse_ticket
 from mesh.protocol.commands import GetDecisions, GetMembers
-from mesh.protocol.config import NodeConfig, VotingPolicy
+from mesh.protocol.config import VotingPolicy
 from mesh.protocol.discovery.handshake import Handshake
 from mesh.protocol.events import DamageFound, MessageReceived
 from mesh.protocol.governance import proofs
 from mesh.protocol.governance.replica_driver import ReplicaDriver
 from mesh.protocol.members.intent import JoinIntent
 from mesh.protocol.messages import BlockRecord, ChainBlocks, ChainRequest, StateSyncMode
+from mesh.protocol.work.config import NodeConfig
 from tests.support.governed import propose, refused, result, suspend, voting
 from tests.support.small_swarms import SimFederation
 from wire import cbor

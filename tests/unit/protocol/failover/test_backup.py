@@ -8,7 +8,6 @@ import pytest
 
 from consensus.membership import Member, MemberState
 from mesh.protocol.commands import Failure, FailureKind, GetMembers, MemoryGet, MemoryPut, Success
-from mesh.protocol.config import NodeConfig
 from mesh.protocol.core.claims import includes_honest_member
 from mesh.protocol.effects import Reply
 from mesh.protocol.governance.replica_driver import ReplicaDriver
@@ -19,6 +18,7 @@ from mesh.protocol.replication.own_log_check import FORGOTTEN_FILE, OwnLogCheck,
 from mesh.protocol.replication.quorum_contact import QuorumContact
 from mesh.protocol.replication.signing import Signing
 from mesh.protocol.trace import TraceKind
+from mesh.protocol.work.config import NodeConfig
 from tests.support.governed import NAMES, contradiction, propose, refused, result, sim_of, suspend
 from tests.support.outcomes import failed_with, mentions
 from tests.support.small_swarms import SimFederation

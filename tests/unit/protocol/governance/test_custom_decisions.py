@@ -11,11 +11,12 @@ from bootstrap.client.verify import NotProven, portable, serialize_decision, ver
 from consensus.governance import state
 from consensus.governance.proposals import Choice, Subject
 from mesh.protocol.commands import FollowDecisions, GetDecisions, GetProposals, Leave, Propose, Vote
-from mesh.protocol.config import NodeConfig, VotingPolicy
+from mesh.protocol.config import VotingPolicy
 from mesh.protocol.governance import decision_feed
 from mesh.protocol.governance.ballots import cast_on
 from mesh.protocol.governance.voting import Voting
 from mesh.protocol.outbox import Outbox
+from mesh.protocol.work.config import NodeConfig
 from tests.support.governed import everyone_at, propose, refused, result, voting
 from tests.support.outcomes import failed_with, mentions, raises
 from tests.support.small_swarms import SimFederation

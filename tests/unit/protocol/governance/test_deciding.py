@@ -21,13 +21,14 @@ from mesh.protocol.commands import (
     Success,
     Vote,
 )
-from mesh.protocol.config import NodeConfig, VotingPolicy
+from mesh.protocol.config import VotingPolicy
 from mesh.protocol.discovery.handshake import Handshake
 from mesh.protocol.effects import Send
 from mesh.protocol.governance import proofs
 from mesh.protocol.governance.replica_driver import ReplicaDriver
 from mesh.protocol.messages import BlockRecord, ChainBlocks, ChainRequest, StateSyncMode
 from mesh.protocol.outbox import Outbox, pack
+from mesh.protocol.work.config import NodeConfig
 from tests.support.governed import (
     NAMES,
     URGENT,

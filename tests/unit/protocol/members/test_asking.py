@@ -11,7 +11,6 @@ import pytest
 from consensus.admission import JoinRequest, JoinResponse, JoinStatus
 from consensus.genesis import Params
 from mesh.protocol.commands import GetStatus, Join
-from mesh.protocol.config import NodeConfig
 from mesh.protocol.core.context import WallReading
 from mesh.protocol.effects import Dial, Effect, Instruct, Reply, Send
 from mesh.protocol.events import Command, DialFailed, InEvent, MessageReceived, Notice, PeerFound, PeerUp
@@ -20,6 +19,7 @@ from mesh.protocol.members.intent import parse_intent
 from mesh.protocol.members.joiner import Joiner
 from mesh.protocol.members.pairing.orders import CodeKnown, PairingFailed
 from mesh.protocol.outbox import pack
+from mesh.protocol.work.config import NodeConfig
 from tests.support.chain_builder import ChainBuilder, peer
 from tests.support.governed import status
 from tests.support.small_swarms import formed

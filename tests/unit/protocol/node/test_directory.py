@@ -8,12 +8,13 @@ from consensus.governance.proposals import Choice
 from crdt.ops import Op, OpKind, encode_op
 from mesh.protocol.agent_io import Mode, Pool, PoolsChanged
 from mesh.protocol.commands import GetStatus
-from mesh.protocol.config import NodeConfig, VotingPolicy
+from mesh.protocol.config import VotingPolicy
 from mesh.protocol.core.notices import OwnEntryWanted
 from mesh.protocol.discovery.announcing import Announce
 from mesh.protocol.events import CpuLoad, FreeMemory, Notice
 from mesh.protocol.node.federation_status import GetFederationAgents
 from mesh.protocol.work.commands import BookAgents, GetAgents, ReleaseBooking, RequestAgents, TaskSubmit
+from mesh.protocol.work.config import NodeConfig
 from mesh.protocol.work.directory.catalog import COLLECTION, KEY, MAX_POOLS, catalog_of, own_entry
 from mesh.protocol.work.directory.known_pools import SAVE_AFTER
 from tests.support.borrower import ask, batch, pool, refused, running, sim_of, submit, wait

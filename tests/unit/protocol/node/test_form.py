@@ -18,12 +18,12 @@ from mesh.protocol.commands import (
     Propose,
     Success,
 )
-from mesh.protocol.config import NodeConfig
 from mesh.protocol.core.reachability import in_reach
 from mesh.protocol.events import PeerFound
 from mesh.protocol.lifecycle import Lifecycle
 from mesh.protocol.members.intent import JoinIntent
 from mesh.protocol.members.joiner import Joiner
+from mesh.protocol.work.config import NodeConfig
 from tests.support.governed import refused, result, status
 from tests.support.outcomes import failed_with, mentions
 from tests.support.small_swarms import CREATORS_RULE, SimFederation, formed

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from mesh.protocol.config import NodeConfig
 from mesh.protocol.effects import Dial
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.dialer import Dialer
@@ -14,6 +13,7 @@ from mesh.protocol.peers.relaying import (
     carrier_of,
     relayed_address,
 )
+from mesh.protocol.work.config import NodeConfig
 from tests.support.outcomes import mentions
 from wire.ids import PeerId
 from wire.rng import Rng

@@ -6,7 +6,6 @@ import pytest
 
 from crdt.ops import Op, OpKind
 from mesh.protocol.commands import Failure, FailureKind, MemoryPut, Success
-from mesh.protocol.config import NodeConfig
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.timers import Timers
 from mesh.protocol.effects import Publish, Reply, Send
@@ -17,6 +16,7 @@ from mesh.protocol.replication.memory import COLLECTION
 from mesh.protocol.replication.quorum_contact import QuorumContact
 from mesh.protocol.replication.signing import Signing
 from mesh.protocol.replication.writer import Write, Writer
+from mesh.protocol.work.config import NodeConfig
 from tests.support.small_swarms import SimFederation, formed
 from wire.time import SECOND
 

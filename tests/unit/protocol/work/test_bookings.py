@@ -12,7 +12,7 @@ from frontends.chat.waits import wait_of_turn
 from mesh.api import routes
 from mesh.protocol.agent_io import LocalTime, PoolsChanged
 from mesh.protocol.commands import FailureKind, Leave
-from mesh.protocol.config import NodeConfig, VotingPolicy
+from mesh.protocol.config import VotingPolicy
 from mesh.protocol.features import Feature
 from mesh.protocol.work.borrower.store import TaskStore
 from mesh.protocol.work.commands import (
@@ -25,6 +25,7 @@ from mesh.protocol.work.commands import (
     RequestAgents,
     TaskEvents,
 )
+from mesh.protocol.work.config import NodeConfig
 from mesh.protocol.work.lender.negotiation.calendar import Use, fuller_than
 from mesh.protocol.work.messages import MAX_BOOKINGS
 from tests.support.borrower import ask, pool, refused, running, show, sim_of, submit, wait

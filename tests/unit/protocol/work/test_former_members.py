@@ -8,9 +8,10 @@ from consensus.governance.proposals import Choice
 from mesh.protocol.agent_io import DeleteKept, PoolsChanged
 from mesh.protocol.chunk_io import DeleteChunks
 from mesh.protocol.commands import Leave
-from mesh.protocol.config import NodeConfig, VotingPolicy
+from mesh.protocol.config import VotingPolicy
 from mesh.protocol.core.notices import Departed
 from mesh.protocol.work.commands import GetAgents, RequestAgents, TaskRemove, TaskShow
+from mesh.protocol.work.config import NodeConfig
 from mesh.protocol.work.lender.audit.history import LentShow
 from mesh.protocol.work.review_commands import AcceptReview, ListReviews, RejectReview, SendReviewBack, ShowReview
 from tests.support.borrower import ask, pool, refused, restart, show, sim_of, submit, wait

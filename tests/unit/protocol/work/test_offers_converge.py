@@ -5,10 +5,11 @@ import pytest
 from consensus.governance.proposals import Choice
 from frontends.text.offers import free_text
 from mesh.protocol.agent_io import AgentGone, AgentReady, PoolsChanged
-from mesh.protocol.config import NodeConfig, VotingPolicy
+from mesh.protocol.config import VotingPolicy
 from mesh.protocol.messages import Ping
 from mesh.protocol.peers.declarations import Declarations
 from mesh.protocol.work.commands import GetAgents
+from mesh.protocol.work.config import NodeConfig
 from mesh.protocol.work.messages import AgentOffers, Offer
 from tests.support.borrower import ask, pool, show, sim_of, submit, wait
 from tests.support.governed import propose, result, swarm_hex

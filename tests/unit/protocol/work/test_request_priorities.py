@@ -8,8 +8,9 @@ from chaos.simulator.world import World
 from consensus.governance.actions import Priority
 from consensus.governance.proposals import Choice
 from mesh.protocol.commands import Propose
-from mesh.protocol.config import NodeConfig, VotingPolicy
+from mesh.protocol.config import VotingPolicy
 from mesh.protocol.work.commands import GetLeases, ReleaseAgent, RequestAgents
+from mesh.protocol.work.config import NodeConfig
 from tests.support.borrower import ask, pool, refused, sim_of, submit
 from tests.support.governed import voting
 from tests.support.simulated_agents import SimulatedAgents

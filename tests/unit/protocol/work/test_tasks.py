@@ -9,7 +9,7 @@ import pytest
 from mesh.protocol.agent_io import AgentGone, Pool
 from mesh.protocol.chunk_io import FindMissing
 from mesh.protocol.commands import FailureKind, Propose, Vote
-from mesh.protocol.config import NodeConfig, VotingPolicy
+from mesh.protocol.config import VotingPolicy
 from mesh.protocol.events import Notice
 from mesh.protocol.governance.replica_driver import ReplicaDriver
 from mesh.protocol.node.compaction import Compaction
@@ -28,6 +28,7 @@ from mesh.protocol.work.commands import (
     TaskSubmit,
     TaskWait,
 )
+from mesh.protocol.work.config import NodeConfig
 from tests.support.borrower import ask, pool, refused, show, sim_of, submit, wait
 from tests.support.cases import in_soak
 from tests.support.outcomes import ended_with, failed_with, mentions

@@ -59,6 +59,9 @@ class ShowConversation(ServiceOperation):
     results: bool = True
     """Include results. If false, `result` is null in every turn."""
 
+    def reports_features(self) -> bool:
+        return True
+
 
 @operation("conversation/dismiss")
 @dataclass(frozen=True, slots=True, kw_only=True)

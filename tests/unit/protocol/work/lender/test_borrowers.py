@@ -4,8 +4,8 @@ import pytest
 
 from mesh.protocol.agent_io import PoolsChanged
 from mesh.protocol.commands import GetStatus, Leave
-from mesh.protocol.config import NodeConfig
 from mesh.protocol.work.commands import GetAgents, MoveAgent, TaskSay, TaskSubmit
+from mesh.protocol.work.config import NodeConfig
 from tests.support.borrower import refused
 from tests.support.governed import swarm_hex
 from tests.support.lenders import ask, ended, lenders, pool, restart, shown, start_at, submit, tell

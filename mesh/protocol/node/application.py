@@ -1,0 +1,42 @@
+"""The extension point through which an application, such as lending, adds its services to a node.
+
+The core never imports an application. The daemon or the simulator passes a `MakeApplication` to `assemble_node`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+
+from mesh.protocol.core.context import Context
+from mesh.protocol.core.service import OnCommand, Service
+from mesh.protocol.discovery.announcing import Announcing
+from mesh.protocol.node.status import Status, TypesOf
+from wire.time import Instant
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Core:
+    """The parts of the core that an application's services may call."""
+
+    announcing: Announcing
+    memory: Mapping[type, OnCommand]  # the handlers of the shared memory operations
+    writes_are_paused: Callable[[Instant], bool]
+    # Given a start time and the current time: whether a backup may have replaced this queen in between.
+    may_be_replaced: Callable[[Instant, Instant], bool]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Application:
+    """The services that an application adds to a node. The defaults add nothing."""
+
+    services: Sequence[Service] = ()  # they run after membership and failover, and before the log's writer
+    agent_types: TypesOf = lambda member: []  # shown for each member in `status`
+    reporters: Callable[[Status], Sequence[Service]] = lambda status: ()  # builds the services that read the status
+
+
+MakeApplication = Callable[[Context, Core], Application]
+
+
+def no_application(context: Context, core: Core) -> Application:
+    return Application()
