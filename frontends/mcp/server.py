@@ -23,11 +23,11 @@ from frontends.mcp.tools import Tools
 from mesh.agents.acp.project_tools import Json, ProjectTools, tools_of
 from zenmesh import Client, ZenmeshError
 from zenmesh.client.async_client import in_thread
+from zenmesh.client.restrictions import CAPS, askable, changeable, restrictions
 from zenmesh.client.submission import new_key
 from zenmesh.client.target import home_named, is_home
 from zenmesh.codes import Serious
 from zenmesh.common.quoting import quoted
-from zenmesh.conversation.settings import CAPS, askable, changeable, restrictions
 
 _INSTRUCTIONS = (
     "zenmesh lets you delegate tasks to the AI agents and programs of other teams (swarms). Call find_agents, then"

@@ -39,10 +39,10 @@ from mesh.api.routes import PREFIX, answer
 from mesh.api.server import Limits
 from mesh.protocol.commands import Failure, FailureKind
 from zenmesh import Client
+from zenmesh.client.restrictions import restricted_request
 from zenmesh.client.session import session_of
 from zenmesh.client.task import check_next_turn
 from zenmesh.common.settings import offered_by
-from zenmesh.conversation.settings import restricted_request
 from zenmesh.errors import UsageError, ZenmeshError, code_of
 
 T = TypeVar("T")

@@ -6,8 +6,8 @@ from unittest.mock import Mock
 import pytest
 
 from zenmesh import Rejected
+from zenmesh.client import restrictions
 from zenmesh.client.submission import option_fields
-from zenmesh.conversation import settings
 from zenmesh.conversation.conversation import Conversation
 
 CODER = {"offers": [{"type": "coder", "coding_agent": "claude"}], "agents": []}
@@ -21,7 +21,7 @@ def test_an_older_node_and_the_socket_of_a_task_get_the_fields_that_they_know(st
 
 
 def test_web_ui_bypasses_a_block_through_its_form_but_not_the_settings_file(monkeypatch):
-    monkeypatch.setattr(settings, "restrictions", lambda **_: {"to": "beta"})
+    monkeypatch.setattr(restrictions, "restrictions", lambda **_: {"to": "beta"})
     session = Mock(retry={"agents": CODER, "status": {"blocked": ["beta"]}}.get)
-    assert settings.restricted_request(session, {"type": "coder"})["despite_block"] == ()
-    assert "despite_block" not in settings.restricted_request(session, {"type": "coder", "swarm": "beta"})
+    assert restrictions.restricted_request(session, {"type": "coder"})["despite_block"] == ()
+    assert "despite_block" not in restrictions.restricted_request(session, {"type": "coder", "swarm": "beta"})

@@ -10,9 +10,9 @@ from frontends.cli.work.user_settings import offer_personal
 from mesh.storage.chunks import ChunkStore
 from tests.support.outcomes import mentions
 from zenmesh import UsageError, files
+from zenmesh.client.restrictions import user_settings, with_defaults
 from zenmesh.common.settings import Derived
 from zenmesh.conversation.opening import ConversationOptions
-from zenmesh.conversation.settings import user_settings, with_defaults
 from zenmesh.personal import front_matter, receiving, sending
 from zenmesh.personal.rules import admit
 from zenmesh.personal.sending import Personal

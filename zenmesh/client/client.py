@@ -10,12 +10,13 @@ from contextlib import closing, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, BinaryIO, Literal, Self, Unpack, cast
 
-import zenmesh.conversation.listing as listing
+import zenmesh.client.listing as listing
 from zenmesh.client.batch import Batch
 from zenmesh.client.memory import Memory
 from zenmesh.client.messages import Subscription, publish
 from zenmesh.client.packing_ahead import PackingAhead
 from zenmesh.client.projects import at_project, find_project, projects_in
+from zenmesh.client.restrictions import restricted
 from zenmesh.client.session import RECONNECT_S, Restrictions, Session, without_none
 from zenmesh.client.submission import (
     TaskOptions,
@@ -26,6 +27,7 @@ from zenmesh.client.submission import (
     new_key,
     option_fields,
     preview_of,
+    send_task,
     type_fields,
 )
 from zenmesh.client.target import StrPath, home_named, is_home, open_transport
@@ -34,7 +36,6 @@ from zenmesh.client.transport import Transport
 from zenmesh.codes import Coded
 from zenmesh.common.coded_rows import warnings_in
 from zenmesh.common.waiting import Deadline
-from zenmesh.conversation.settings import restricted
 from zenmesh.errors import MessagesMissed, NoQuorum, Rejected, UsageError
 from zenmesh.project.command_text import check_commands
 
@@ -188,7 +189,7 @@ class Client:
             own = Project(self._session, as_list(type), options, parent, is_chat=is_chat)
             fields |= own.fields
         fields |= option_fields(self._session, options, last_turn)
-        task = Task(self._session, listing.submit(self._session, fields))
+        task = Task(self._session, send_task(self._session, fields))
         if own:
             own.remember(task.info)
         if last_turn is None and (handover := options.get("handover")):

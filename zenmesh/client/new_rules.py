@@ -12,10 +12,10 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from zenmesh.client.restrictions import own_excludes
 from zenmesh.client.session import Session
 from zenmesh.client.task import ENDED, _follow_excludes
 from zenmesh.codes import Code, Coded
-from zenmesh.conversation.settings import own_excludes
 from zenmesh.errors import ZenmeshError
 from zenmesh.files.borrower import origins
 from zenmesh.files.borrower.withdrawn import newly_excluded_files

@@ -30,6 +30,7 @@ MAX_JSON = 1_000_000
 MAX_DATA = MAX_JSON * 3 // 4  # before base64
 MAX_ATTACHMENTS = 10
 MAX_ATTACHMENT = 20 * 1024 * 1024  # bytes
+MAX_DIRECTORY_NAME = 128  # characters
 
 Patterns = str | Sequence[str]
 Paths = StrPath | Sequence[StrPath]
@@ -42,6 +43,41 @@ _CONVERTED = (*_OF_FILES, "to", "despite_block", "deadline_s", "attached", "hand
 def new_key() -> str:
     """Return a new idempotency key, which makes a submission safe to retry if the response is lost."""
     return default_key(os.urandom(RANDOM_BYTES))
+
+
+def send_task(session: Session, fields: dict[str, object]) -> dict[str, Any]:
+    """Send `task/submit`, tagged with the directory so that the conversation can be looked up later."""
+    if not ((root := fields.get("files")) and (directory := directory_of(str(root)))):
+        return session.retry("task/submit", fields)
+    from zenmesh.files.borrower import origins
+
+    try:
+        task = session.retry("task/submit", fields | place_fields(directory))
+    except UsageError:  # older nodes reject the fields; any other error recurs
+        task = session.retry("task/submit", fields)
+    origins.note_branch(task["id"], bytes.fromhex(str(root)))
+    return task
+
+
+def place_fields(directory: StrPath) -> dict[str, object]:
+    """Return the request fields that identify the directory from which a task was sent."""
+    name = os.fsencode(Path(directory).name or "/").decode(errors="replace")[:MAX_DIRECTORY_NAME]
+    return {"origin": origin_of(directory), "repository": name}
+
+
+def directory_of(root: str) -> str | None:
+    """Return the local directory from which the files `root` were sent, or None if it is unknown."""
+    from zenmesh.files.borrower import origins
+
+    origin = origins.recall(bytes.fromhex(root))
+    return None if origin is None else origin.directory
+
+
+def origin_of(directory: StrPath) -> str:
+    """Return the hash by which the node knows a directory. The node never receives its path."""
+    from zenmesh.files.borrower import origins
+
+    return origins.name_of(Path(os.path.realpath(Path(directory).expanduser()))).hex()
 
 
 def option_fields(session: Session, options: TaskOptions, last_turn: TaskInfo | None = None) -> dict[str, object]:

@@ -677,10 +677,11 @@ def _follow_excludes(turn: Mapping[str, Any]) -> None:
 
     Does nothing if the settings file is disabled for the turn's conversation.
     """
-    from zenmesh.conversation import notes, settings
+    from zenmesh.client.restrictions import own_excludes
+    from zenmesh.conversation import notes
     from zenmesh.files.borrower import origins
 
-    if patterns := settings.own_excludes(ignored=not notes.recall(turn).restricted):
+    if patterns := own_excludes(ignored=not notes.recall(turn).restricted):
         origins.add_excludes(bytes.fromhex(turn["sent_files"]), patterns)
 
 

@@ -1,6 +1,6 @@
 """Conversation logic shared by all frontends, which only display its output and relay its questions.
 
-opening.py        starts or resumes a conversation, using the user's settings (settings.py) and offers (offers.py)
+opening.py        starts or resumes a conversation, using the user's settings and the offers (offers.py)
 conversation.py   sends turns and applies their changes
 notes.py          stores the choices that later turns inherit, including those from `.zenmesh.toml` (project.py)
 mentions.py       asks about mentioned files and instruction files that would otherwise not be sent

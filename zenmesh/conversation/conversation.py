@@ -10,13 +10,13 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Unpack, cast
 
 from zenmesh.client.client import Client
+from zenmesh.client.listing import LAST, last_of_branch, show, turn_to_continue
 from zenmesh.client.session import without_none
 from zenmesh.client.submission import Patterns, TaskOptions, apply_id_of, as_list, blocked_swarms, is_rewind
 from zenmesh.client.target import StrPath
 from zenmesh.client.task import ENDED, Task, optional_path, printable
 from zenmesh.codes import Code, Coded
 from zenmesh.conversation import notes
-from zenmesh.conversation.listing import LAST, last_of_branch, show, turn_to_continue
 from zenmesh.conversation.standby import request_standby
 from zenmesh.errors import NotRunning, UsageError, ZenmeshError
 

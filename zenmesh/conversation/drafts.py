@@ -15,12 +15,12 @@ from hashlib import sha256
 from pathlib import Path
 
 from zenmesh.client.client import Client
+from zenmesh.client.restrictions import has_coding_agent
 from zenmesh.client.submission import TaskOptions
 from zenmesh.client.task import Task
 from zenmesh.common.draft_jobs import COMMIT, PULL_REQUEST
 from zenmesh.common.text import clean, shortened
 from zenmesh.conversation.conversation import next_turn
-from zenmesh.conversation.settings import has_coding_agent
 from zenmesh.errors import UsageError, ZenmeshError
 from zenmesh.files.borrower import origins
 from zenmesh.files.borrower.conversation import Conversation as SentFiles

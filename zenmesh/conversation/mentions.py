@@ -15,9 +15,9 @@ from pathlib import Path
 from urllib.parse import unquote
 
 from zenmesh.client.async_client import in_thread
+from zenmesh.client.restrictions import restrictions
 from zenmesh.client.submission import MAX_ATTACHMENTS, as_list
 from zenmesh.conversation.conversation import Conversation
-from zenmesh.conversation.settings import restrictions
 from zenmesh.conversation.user import User
 from zenmesh.files.borrower import origins
 from zenmesh.files.borrower.survey import DirectoryScan

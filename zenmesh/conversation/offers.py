@@ -9,9 +9,9 @@ from itertools import islice
 from typing import Any
 
 from zenmesh.client.client import Client
+from zenmesh.client.listing import rows as conversations
 from zenmesh.common.checker import CHECKER
 from zenmesh.common.policy import access_text, allowed_text, forbidden_text, payer_text, withdrawn_text
-from zenmesh.conversation.listing import rows as conversations
 from zenmesh.errors import Rejected
 
 STARTING_S = 10  # a node may still be receiving offers for this long after it starts

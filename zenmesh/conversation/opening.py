@@ -7,10 +7,10 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from zenmesh.client.client import Client
+from zenmesh.client.restrictions import with_defaults
 from zenmesh.common.settings import Derived, TaskOptions
 from zenmesh.conversation.conversation import Conversation
 from zenmesh.conversation.offers import Offer
-from zenmesh.conversation.settings import with_defaults
 from zenmesh.personal.settings_file import UserSettings
 
 

@@ -6,9 +6,9 @@ import threading
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
+from zenmesh.client.restrictions import restricted
 from zenmesh.client.session import Session, without_none
 from zenmesh.client.submission import TaskOptions, as_list
-from zenmesh.conversation.settings import restricted
 from zenmesh.errors import ZenmeshError
 
 if TYPE_CHECKING:

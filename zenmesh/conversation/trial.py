@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-import zenmesh.conversation.listing as listing
+from zenmesh.client.restrictions import restricted
 from zenmesh.client.session import Session
-from zenmesh.client.submission import data_fields, new_key, option_fields
+from zenmesh.client.submission import data_fields, new_key, option_fields, send_task
 from zenmesh.client.task import Task
 from zenmesh.common.checker import CHECKER
 from zenmesh.common.settings import TaskOptions
 from zenmesh.common.version import node_too_old
 from zenmesh.conversation.project import Project
-from zenmesh.conversation.settings import restricted
 from zenmesh.project.project_file import NEEDS
 
 
@@ -28,4 +27,4 @@ def submit_trial(session: Session, type_: str, title: str, options: TaskOptions)
     else:
         raise node_too_old("running a check on a lender")
     fields |= Project(session, [type_], options).fields | option_fields(session, options)
-    return Task(session, listing.submit(session, fields))
+    return Task(session, send_task(session, fields))

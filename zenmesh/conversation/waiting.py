@@ -18,10 +18,10 @@ from collections.abc import Iterator
 from itertools import islice, takewhile
 from typing import TYPE_CHECKING
 
+import zenmesh.client.listing as listing
 from zenmesh.client.client import Client
 from zenmesh.common.checker import CHECKER
 from zenmesh.common.text import shortened
-from zenmesh.conversation import listing
 from zenmesh.errors import ZenmeshError
 
 if TYPE_CHECKING:

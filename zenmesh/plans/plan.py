@@ -10,11 +10,11 @@ from hashlib import sha256
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, cast
 
+from zenmesh.client.restrictions import restrictions
 from zenmesh.client.session import Session, without_none
 from zenmesh.client.task import Task, left_out_in
 from zenmesh.codes import prefixed
 from zenmesh.common.waiting import Deadline, resolve
-from zenmesh.conversation.settings import restrictions
 from zenmesh.errors import Rejected, UsageError
 from zenmesh.plans.plan_file import PlanFile, Step
 from zenmesh.plans.steps import step_fields, with_merges, with_restrictions, with_types

@@ -9,13 +9,12 @@ from shlex import quote
 from typing import TYPE_CHECKING, Any
 
 from zenmesh.client.projects import find_project, projects_in
+from zenmesh.client.restrictions import has_coding_agent, within
 from zenmesh.client.session import Session
-from zenmesh.client.submission import TaskOptions, as_list, file_fields, type_fields
+from zenmesh.client.submission import TaskOptions, as_list, file_fields, place_fields, type_fields
 from zenmesh.common.checker import CHECKER
 from zenmesh.common.policy import allowed_text
 from zenmesh.common.settings import SETTINGS, Derived, inherit, offered_by
-from zenmesh.conversation.listing import place_fields
-from zenmesh.conversation.settings import has_coding_agent, within
 from zenmesh.errors import Rejected, UsageError
 from zenmesh.images.choosing import with_image
 from zenmesh.plans.plan_file import PlanFile, Step, suggestion

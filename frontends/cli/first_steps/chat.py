@@ -21,9 +21,9 @@ from frontends.cli.work import task_options as shared
 from frontends.cli.work.user_settings import NoSettingsOption, offer_personal
 from zenmesh import Client, TaskOptions, UsageError, ZenmeshError
 from zenmesh.client.projects import at_project
+from zenmesh.client.restrictions import user_settings, with_defaults
 from zenmesh.client.submission import as_list
 from zenmesh.client.target import is_home
-from zenmesh.conversation.settings import user_settings, with_defaults
 from zenmesh.presets import MOVABLE, listed
 
 if TYPE_CHECKING:

@@ -14,8 +14,8 @@ from mesh.agents.workspaces.knows import known_files
 from mesh.agents.workspaces.works_on import project_in
 from mesh.protocol.agent_io import Pool
 from wire.errors import UsageError
+from zenmesh.client.restrictions import own_excludes
 from zenmesh.common.manifest import Kind, shown
-from zenmesh.conversation.settings import own_excludes
 from zenmesh.files import DirectoryError
 from zenmesh.files.borrower.survey import DirectoryScan
 from zenmesh.files.git.rules import Rules

@@ -28,12 +28,12 @@ from frontends.text.costs import usd_text
 from frontends.text.times import ago
 from wire.errors import FailureKind, UsageError
 from zenmesh import NotRunning, Plan
+from zenmesh.client.restrictions import restrictions
 from zenmesh.client.session import session_of
 from zenmesh.client.submission import as_list
 from zenmesh.codes import Code
 from zenmesh.common.coded_rows import field_code
 from zenmesh.conversation.offers import coding_offers
-from zenmesh.conversation.settings import restrictions
 from zenmesh.files.trees.errors import some
 from zenmesh.plans.plan_file import PlanFile
 from zenmesh.plans.steps import works_on

@@ -228,8 +228,8 @@ def _check_push(status: PullRequestStatus, publisher: pulls.Publisher | None) ->
 
 def _options(type_: str | None, options: TaskOptions, no_settings: bool) -> ConversationOptions:
     from frontends.cli.first_steps.chat import directory_of
+    from zenmesh.client.restrictions import user_settings
     from zenmesh.conversation.opening import ConversationOptions
-    from zenmesh.conversation.settings import user_settings
 
     return ConversationOptions(
         directory_of(None, needed=False), type_, options, settings=user_settings(warn, ignored=no_settings)

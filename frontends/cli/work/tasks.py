@@ -34,11 +34,11 @@ from wire.errors import FailureKind
 from wire.text import counted, dump_json
 from zenmesh import Client, NotRunning, Task, TaskOptions, UsageError
 from zenmesh.client.batch import MAX_KEY
+from zenmesh.client.listing import turn_to_continue
+from zenmesh.client.restrictions import user_settings, with_defaults
 from zenmesh.client.session import session_of, without_none
 from zenmesh.client.submission import text_bytes
 from zenmesh.common.settings import Derived
-from zenmesh.conversation.listing import turn_to_continue
-from zenmesh.conversation.settings import user_settings, with_defaults
 
 if TYPE_CHECKING:
     from zenmesh.results import TaskEvent

@@ -13,7 +13,7 @@ from mesh.agents.workspaces.knows import copy_files
 from mesh.protocol.agent_io import Pool
 from mesh.storage.chunks import ChunkStore
 from zenmesh import files
-from zenmesh.conversation.settings import own_excludes
+from zenmesh.client.restrictions import own_excludes
 from zenmesh.files.borrower.survey import DirectoryScan
 from zenmesh.files.git.rules import Rules
 from zenmesh.files.project.commit_packing import CommitPacker

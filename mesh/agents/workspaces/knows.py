@@ -76,7 +76,7 @@ def copy_files(source: Path, found: Mapping[str, os.stat_result], copy: Path) ->
 
 def _allowed(top: Path) -> list[bytes]:
     """Return the paths that the owner's rules allow sharing. Raises DirectoryError and UsageError."""
-    from zenmesh.conversation.settings import own_excludes
+    from zenmesh.client.restrictions import own_excludes
     from zenmesh.files.borrower.survey import DirectoryScan  # most nodes never need it
     from zenmesh.files.git.rules import Rules
     from zenmesh.files.trees.errors import as_directory_error

@@ -23,6 +23,16 @@ from tests.support.processes import Home
 pytestmark = pytest.mark.processes
 
 
+def test_a_plain_task_needs_no_conversation_code(alpha: Home) -> None:
+    program = """
+import sys, zenmesh
+with zenmesh.connect(sys.argv[1]) as node:
+    node.submit("count", text="one two").result()
+print([name for name in sys.modules if name.startswith("zenmesh.conversation")])
+"""
+    assert subprocess.check_output([sys.executable, "-c", program, alpha.directory], text=True) == "[]\n"
+
+
 def test_the_manual_runs_from_a_wheel_and_passes_mypy(alpha: Home, repo: Path, tmp_path: Path) -> None:
     """The manual's examples run in a project whose modules have the same names as zenmesh's packages."""
 

@@ -12,6 +12,7 @@ from pathlib import Path
 
 import msgspec
 
+from zenmesh.client.restrictions import has_coding_agent
 from zenmesh.client.target import StrPath
 from zenmesh.client.task import Task
 from zenmesh.common.text import clean, counted
@@ -20,7 +21,6 @@ from zenmesh.conversation.pulls.excerpts import LOG_TAIL, tail_of
 from zenmesh.conversation.pulls.forges import Check, Comment
 from zenmesh.conversation.pulls.notes import PullRequestRecord
 from zenmesh.conversation.pulls.status import PullRequestStatus
-from zenmesh.conversation.settings import has_coding_agent
 from zenmesh.conversation.words import UserMessage
 from zenmesh.files.borrower import origins
 

@@ -9,14 +9,15 @@ from itertools import islice
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, cast
 
+import zenmesh.client.listing as listing
 from zenmesh.client.client import Client
+from zenmesh.client.restrictions import CAPS
 from zenmesh.client.submission import as_list
-from zenmesh.conversation import listing, notes
+from zenmesh.conversation import notes
 from zenmesh.conversation.conversation import Conversation, limits_after
 from zenmesh.conversation.pulls.authorship import Authorship, changes_of
 from zenmesh.conversation.pulls.destination import Destination
 from zenmesh.conversation.pulls.notes import PushRecords
-from zenmesh.conversation.settings import CAPS
 from zenmesh.errors import UsageError, ZenmeshError
 from zenmesh.files.borrower import origins
 from zenmesh.files.git import git

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from zenmesh.client.session import Session, without_none
-from zenmesh.client.submission import apply_id_of
+from zenmesh.client.submission import apply_id_of, directory_of, origin_of
 from zenmesh.client.target import StrPath
 from zenmesh.client.task import Task
 from zenmesh.errors import Rejected, UsageError, ZenmeshError
@@ -24,34 +24,13 @@ if TYPE_CHECKING:
 LAST = "last"
 _PAGE = 50
 _SEARCHED = 200  # conversations to search when looking for one on the current branch
-_NAME = 128  # characters
 
 Info = TypeVar("Info", bound="ConversationInfo")
 
 
-def submit(session: Session, fields: dict[str, object]) -> dict[str, Any]:
-    """Send `task/submit`, tagged with the directory so that the conversation can be looked up later."""
-    if not ((root := fields.get("files")) and (directory := _directory_of(str(root)))):
-        return session.retry("task/submit", fields)
-    from zenmesh.files.borrower import origins
-
-    try:
-        task = session.retry("task/submit", fields | place_fields(directory))
-    except UsageError:  # older nodes reject the fields; any other error recurs
-        task = session.retry("task/submit", fields)
-    origins.note_branch(task["id"], bytes.fromhex(str(root)))
-    return task
-
-
-def place_fields(directory: StrPath) -> dict[str, object]:
-    """Return the request fields that identify the directory from which a task was sent."""
-    name = os.fsencode(Path(directory).name or "/").decode(errors="replace")[:_NAME]
-    return {"origin": _origin(directory), "repository": name}
-
-
 def rows(session: Session, directory: StrPath | None, page: int = _PAGE) -> Iterator[ConversationInfo]:
     """Yield the conversations as reported by the node, newest first."""
-    fields = without_none(origin=None if directory is None else _origin(directory), limit=page)
+    fields = without_none(origin=None if directory is None else origin_of(directory), limit=page)
     while True:
         found = session.retry("conversation/list", fields)
         yield from found["conversations"]
@@ -81,7 +60,7 @@ def last_of_branch(session: Session, directory: StrPath | None) -> ConversationI
     last = last_in(session, directory)
     sent = last["last_turn"].get("sent_files")
     with suppress(ZenmeshError, OSError):  # the directory is not a repository
-        place = Path((sent and _directory_of(sent)) or directory or ".").expanduser()
+        place = Path((sent and directory_of(sent)) or directory or ".").expanduser()
         names = switching.names_of(place, switching.current_branch(place))
         for row in islice(rows(session, place), _SEARCHED):
             if branch_of(row["last_turn"]) in names:
@@ -125,7 +104,7 @@ def show(session: Session, id_: str, **fields: object) -> dict[str, Any]:
 def with_notes(session: Session, row: Info) -> Info:
     """Add `directory`, `branch` and `applied` to a conversation's row, using the client's local state and files."""
     sent = row["last_turn"].get("sent_files")
-    row["directory"] = directory = _directory_of(sent) if sent else None
+    row["directory"] = directory = directory_of(sent) if sent else None
     row["repository"] = row["repository"] or (directory and Path(directory).name)
     row["branch"] = branch_of(row["last_turn"])
     row["applied"] = None if row["last_work"] is None else is_applied(session, row["last_work"])
@@ -149,16 +128,3 @@ def branch_of(turn: TaskInfo) -> str | None:
     from zenmesh.files.borrower import origins
 
     return origins.branch_of(apply_id_of(turn), bytes.fromhex(turn.get("sent_files") or ""))
-
-
-def _directory_of(root: str) -> str | None:
-    from zenmesh.files.borrower import origins
-
-    origin = origins.recall(bytes.fromhex(root))
-    return None if origin is None else origin.directory
-
-
-def _origin(directory: StrPath) -> str:
-    from zenmesh.files.borrower import origins
-
-    return origins.name_of(Path(os.path.realpath(Path(directory).expanduser()))).hex()
