@@ -20,9 +20,9 @@ CORE := $(addprefix tests/unit/,wire crdt crdt_types sync consensus) tests/golde
 FEDERATIONS := tests/processes tests/simulation tests/web
 # Only these files of FEDERATIONS contain short tests.
 SMOKE = $(sort $(shell grep -rl --include='test_*.py' mark.smoke $(FEDERATIONS)))
-AGENTS := tests/unit/agents tests/runtime
+AGENTS := tests/unit/lending/agents tests/runtime
 INTEROP := tests/interop tests/model
-PROTOCOL := tests/unit/protocol tests/unit/chaos
+PROTOCOL := tests/unit/protocol tests/unit/lending/protocol tests/unit/chaos
 UNIT := tests $(addprefix --ignore=,$(CORE) $(PROTOCOL) $(FEDERATIONS) $(INTEROP) $(AGENTS) tests/code)
 # Excludes the tests of the manual, and the unit tests that start many processes.
 FAST := $(UNIT) $(addprefix --ignore=tests/,docs unit/cli unit/files unit/pulls)
@@ -66,13 +66,13 @@ $(INSTALLED): requirements.lock pyproject.toml $(SHIMS:=/pyproject.toml)
 	test -f $@ && $(BIN)/python -I -c 'import pip' 2>/dev/null || $(PYTHON) -I -m venv --clear $(VENV)
 	$(INSTALL) --require-hashes -r requirements.lock
 	$(INSTALL) $(SHIMS) -e .
-	$(BIN)/python -c 'import mesh.agents.acp.adapter'
+	$(BIN)/python -c 'import lending.coding.acp.adapter'
 	@touch $@
 
 # Compile the source once. Otherwise each test stage would compile it, and so would each sandbox when it starts.
 $(READY): $(INSTALLED) requirements-dev.lock
 	$(INSTALL) --require-hashes -r requirements-dev.lock
-	$(BIN)/python -m compileall -q -j $(JOBS) wire crdt consensus mesh bootstrap frontends chaos zenmesh
+	$(BIN)/python -m compileall -q -j $(JOBS) wire crdt consensus mesh lending bootstrap frontends chaos zenmesh
 	@touch $@
 
 run: $(INSTALLED)

@@ -18,9 +18,9 @@ from statistics import median
 import psutil
 
 from benchmarks.report import Figure, lacks, left_out, milliseconds, percentile
-from mesh.agents.gateway import bridge
-from mesh.agents.sandbox.launch import launch_of
-from mesh.protocol.agent_io import Mode, Pool
+from lending.gateway import bridge
+from lending.protocol.agent_io import Mode, Pool
+from lending.sandbox.launch import launch_of
 from tests.support import npm
 from tests.support.coding import KEY, TURN_S, lend, repository, submit, wait_idle
 from tests.support.gateways import gateway

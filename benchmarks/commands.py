@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from benchmarks.report import Figure, left_out, milliseconds
-from mesh.agents.sandbox.sandbox import find_sandbox
+from lending.sandbox.sandbox import find_sandbox
 from tests.support import small_acp_agent
 from tests.support.coding import repository, typed
 from tests.support.processes import ZENMESH, Federation, zenmesh

@@ -115,7 +115,7 @@ def _sizes(homes: list[Home], resident: list[int]) -> Iterator[Figure]:
 
 def _gateways(node: psutil.Process) -> list[int]:
     children = (child.as_dict(["pid", "cmdline"]) for child in node.children() if child.is_running())
-    return [child["pid"] for child in children if "mesh.agents.gateway" in " ".join(child["cmdline"] or ())]
+    return [child["pid"] for child in children if "lending.gateway" in " ".join(child["cmdline"] or ())]
 
 
 def _disk(home: Home) -> Counter[str]:

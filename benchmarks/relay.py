@@ -16,7 +16,7 @@ from statistics import median
 import trio
 
 from benchmarks.report import Figure, lacks, left_out, over
-from mesh.agents.sandbox.sandbox import find_sandbox
+from lending.sandbox.sandbox import find_sandbox
 from mesh.protocol.events import PeerUp
 from mesh.protocol.peers.relay_io import UseRelays
 from mesh.protocol.peers.relaying import relayed_address

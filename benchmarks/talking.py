@@ -23,8 +23,8 @@ import zenmesh
 from benchmarks.coding import lacks_agents
 from benchmarks.report import Figure, left_out, milliseconds, over
 from benchmarks.repositories import make_repository
-from mesh.agents.sandbox.launch import launch_of
-from mesh.protocol.agent_io import Mode, Pool
+from lending.protocol.agent_io import Mode, Pool
+from lending.sandbox.launch import launch_of
 from tests.support import npm
 from tests.support.coding import KEY, lend
 from tests.support.loopback import loopback_only

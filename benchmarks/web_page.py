@@ -24,12 +24,12 @@ from unittest import mock
 
 from playwright.sync_api import Page
 
-import mesh.protocol.work.application  # noqa: F401  registers the operations of lending
+import lending.protocol.application  # noqa: F401  registers the operations of lending
 from benchmarks.report import Figure, lacks, left_out, milliseconds
 from consensus.tickets import parse_ticket
+from lending.protocol.agent_io import Pool
 from mesh.api.metrics import Metrics
 from mesh.api.routes import parse
-from mesh.protocol.agent_io import Pool
 from mesh.protocol.commands import Operation, Outcome, Success
 from mesh.protocol.events import Command, InEvent
 from mesh.protocol.members.intent import JoinIntent

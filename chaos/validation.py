@@ -16,7 +16,7 @@ from contextlib import suppress
 from dataclasses import asdict
 from pathlib import Path
 
-import mesh.protocol.work.application  # noqa: F401  registers the operations of lending
+import lending.protocol.application  # noqa: F401  registers the operations of lending
 from chaos.canaries import CANARIES
 from chaos.scenarios import generator
 from chaos.scenarios.actions import Amend, AnyAction, Cancel, Propose, Say, Step, Task, Turn

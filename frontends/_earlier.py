@@ -10,6 +10,9 @@ from typing import TYPE_CHECKING, Protocol, cast
 import trio
 
 from frontends.cli.work.task_options import annotation
+from lending.protocol.borrower.lease import BorrowedLease
+from lending.protocol.borrower.offers import Requirements
+from lending.protocol.messages import LeaseRefusal
 from mesh.protocol.commands import MAX_BLOCK_DIGITS, Operation
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.versions import old_rules
@@ -23,9 +26,6 @@ from mesh.protocol.legacy.handover import Wait
 from mesh.protocol.node.node import Node
 from mesh.protocol.node.status import Status
 from mesh.protocol.outbox import Outbox
-from mesh.protocol.work.borrower.lease import BorrowedLease
-from mesh.protocol.work.borrower.offers import Requirements
-from mesh.protocol.work.messages import LeaseRefusal
 from wire.ids import PeerId
 from wire.time import Instant
 from zenmesh.codes import Code
@@ -34,7 +34,7 @@ from zenmesh.common.old_sentences import frozen
 if TYPE_CHECKING:
     from chaos.simulator.host import Host
     from chaos.simulator.world import World
-    from mesh.agents.workspaces.interrupted import Interrupted
+    from lending.workspaces.interrupted import Interrupted
 
 VOTES_FILE, BALLOTS_FILE, INCARNATION_FILE = ReplicaDriver.name, Voting.name, Detector.name
 WALL_CLOCK_PERIOD_S = ADDRESS_POLL_S = 1.0

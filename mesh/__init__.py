@@ -1,4 +1,4 @@
-"""The node: its rules (`protocol`), their I/O (`runtime`), its agents (`agents`) and its control socket (`api`).
+"""The core of a node: its rules (`protocol`), their I/O (`runtime`, `storage`) and its control socket (`api`).
 
 This package is internal. docs/reference/stability.md says which names keep working.
 """

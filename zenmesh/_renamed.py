@@ -16,6 +16,9 @@ from typing import Any
 FOLDERS = {f"bootstrap.{name}": f"frontends.{name}" for name in ("acp", "chat", "cli", "demo", "hive", "mcp", "web")}
 FOLDERS["bootstrap.live_chaos"] = "chaos.live"
 FOLDERS["bootstrap.pulls"] = "zenmesh.conversation.pulls"
+FOLDERS |= {"mesh.agents": "lending.agents", "mesh.protocol.work": "lending.protocol"}
+FOLDERS |= {f"lending.agents.{name}": f"lending.{name}" for name in ("gateway", "ray", "sandbox")}
+FOLDERS["lending.agents.acp"] = "lending.coding.acp"
 
 # By folder of `frontends.cli`: the modules that moved into it under the same name.
 _COMMANDS = {
@@ -38,13 +41,13 @@ _FILES = {
     ),
     "project": "commit_packing own_repository proposal",
 }
-# The same for `mesh.agents`.
+# By folder of `lending`: the modules that moved into it from `mesh.agents`.
 _AGENTS = {
-    "sandbox": "accounts launch packages processes program remedies sandbox seccomp supervisor system tools",
+    "sandbox": "accounts launch packages processes program remedies seccomp supervisor system tools",
     "workspaces": (
         "interrupted kept_trees kept_workspaces knows recovery side_process trash trees warm works_on workspace"
     ),
-    "run": (
+    "agents.run": (
         "dialogue earlier git_program git_steps lines live local_files mid_turn once project run run_files "
         "setup_files standby steps talk"
     ),
@@ -164,25 +167,41 @@ MODULES = {
     "consensus.turns": "consensus.epoch_ends",
     "crdt.mends": "crdt.clock_corrections",
     **{
-        f"mesh.agents.{name}": f"mesh.agents.{folder}.{name}"
+        f"lending.agents.{name}": f"lending.{folder}.{name}"
         for folder, names in _AGENTS.items()
         for name in names.split()
     },
-    "mesh.agents.directories": "zenmesh.files",
+    "lending.agents.directories": "zenmesh.files",
+    "lending.agents.log": "lending.common.log",
+    "lending.agents.presets": "lending.coding.presets",
+    "lending.agents.threads": "lending.common.threads",
+    "lending.sandbox": "lending.sandbox.sandbox",
+    "mesh.api.client": "bootstrap.client.legacy",
+    "mesh.api.files": "lending.storage.file_routes",
+    "mesh.runtime.chunk_worker": "lending.storage.chunk_worker",
+    **{f"mesh.storage.{name}": f"lending.storage.{name}" for name in ("chunks", "task_archive")},
+    **{
+        f"mesh.protocol.{name}": f"lending.protocol.{name}"
+        for name in ("agent_io", "archive_io", "call_io", "chunk_io", "schedule", "spending", "task_events")
+    },
+    **{
+        f"mesh.protocol.node.{name}": f"lending.protocol.reports.{name}"
+        for name in ("federation_status", "report_cache", "reporting")
+    },
     "consensus.state_hash": "consensus.membership",
-    "mesh.agents.place": "mesh.agents.context",
+    "lending.agents.place": "lending.agents.context",
     "mesh.protocol.admission": "mesh.protocol.members.admission",
-    "mesh.protocol.agent_files": "mesh.protocol.work.files",
-    "mesh.protocol.agent_messages": "mesh.protocol.work.messages",
-    "mesh.protocol.agent_operations": "mesh.protocol.work.commands",
+    "mesh.protocol.agent_files": "lending.protocol.files",
+    "mesh.protocol.agent_messages": "lending.protocol.messages",
+    "mesh.protocol.agent_operations": "lending.protocol.commands",
     "mesh.protocol.allowance": "mesh.protocol.peers.rate_limit",
     "mesh.protocol.announcing": "mesh.protocol.discovery.announcing",
     "mesh.protocol.applicant": "mesh.protocol.members.applicant",
     "mesh.protocol.applications": "mesh.protocol.members.applications",
-    "mesh.protocol.arrivals": "mesh.protocol.work.migration.target",
+    "mesh.protocol.arrivals": "lending.protocol.migration.target",
     "mesh.protocol.askers": "mesh.protocol.governance.decision_waiters",
     "mesh.protocol.assembly": "mesh.protocol.node.assembly",
-    "mesh.protocol.borrowing": "mesh.protocol.work.borrower.borrowing",
+    "mesh.protocol.borrowing": "lending.protocol.borrower.borrowing",
     "mesh.protocol.charges": "mesh.protocol.failover.failure_evidence",
     "mesh.protocol.claims": "mesh.protocol.core.claims",
     "mesh.protocol.commits": "mesh.protocol.group_commit",
@@ -196,7 +215,7 @@ MODULES = {
     "mesh.protocol.dispatch": "mesh.protocol.node.dispatch",
     "mesh.protocol.docket": "mesh.protocol.governance.evidence_pool",
     "mesh.protocol.doubts": "mesh.protocol.replication.sync_scheduler",
-    "mesh.protocol.entitlement": "mesh.protocol.work.lender.entitlement",
+    "mesh.protocol.entitlement": "lending.protocol.lender.entitlement",
     "mesh.protocol.expiry": "mesh.protocol.governance.expiry",
     "mesh.protocol.fence": "mesh.protocol.replication.quorum_contact",
     "mesh.protocol.greeting": "mesh.protocol.discovery.handshake",
@@ -205,12 +224,12 @@ MODULES = {
     "mesh.protocol.intent": "mesh.protocol.members.intent",
     "mesh.protocol.joiner": "mesh.protocol.members.joiner",
     "mesh.protocol.leaping": "mesh.protocol.discovery.state_sync",
-    "mesh.protocol.lending": "mesh.protocol.work.lender.lending",
+    "mesh.protocol.lending": "lending.protocol.lender.lending",
     "mesh.protocol.links": "mesh.protocol.peers.links",
     "mesh.protocol.membership": "mesh.protocol.node.member_report",
     "mesh.protocol.memory": "mesh.protocol.replication.memory",
-    "mesh.protocol.move_messages": "mesh.protocol.work.migration.messages",
-    "mesh.protocol.moves": "mesh.protocol.work.migration.source",
+    "mesh.protocol.move_messages": "lending.protocol.migration.messages",
+    "mesh.protocol.moves": "lending.protocol.migration.source",
     "mesh.protocol.neighbours": "mesh.protocol.peers.neighbours",
     "mesh.protocol.node": "mesh.protocol.node.node",
     "mesh.protocol.operations": "mesh.protocol.node.status",
@@ -221,7 +240,7 @@ MODULES = {
     "mesh.protocol.reach": "mesh.protocol.core.reachability",
     "mesh.protocol.relaying": "mesh.protocol.peers.relaying",
     "mesh.protocol.reminding": "mesh.protocol.governance.vote_recovery",
-    "mesh.protocol.results": "mesh.protocol.work.lender.results",
+    "mesh.protocol.results": "lending.protocol.lender.results",
     "mesh.protocol.scores": "mesh.protocol.peers.scores",
     "mesh.protocol.seeking": "mesh.protocol.discovery.address_query",
     "mesh.protocol.service": "mesh.protocol.core.service",
@@ -231,38 +250,38 @@ MODULES = {
     "mesh.protocol.status": "mesh.protocol.node.status",
     "mesh.protocol.syncing": "mesh.protocol.replication.anti_entropy",
     "mesh.protocol.takeover": "mesh.protocol.legacy.takeover",
-    "mesh.protocol.tasks": "mesh.protocol.work.borrower.tasks",
+    "mesh.protocol.tasks": "lending.protocol.borrower.tasks",
     "mesh.protocol.terms": "mesh.protocol.members.terms",
     "mesh.protocol.timers": "mesh.protocol.core.timers",
-    "mesh.protocol.transfers": "mesh.protocol.work.transfers",
+    "mesh.protocol.transfers": "lending.protocol.transfers",
     "mesh.protocol.understudy": "mesh.protocol.failover.backup",
     "mesh.protocol.verifier": "mesh.protocol.core.verifier",
     "mesh.protocol.versions": "mesh.protocol.core.versions",
     "mesh.protocol.voting": "mesh.protocol.governance.voting",
     "mesh.protocol.watching": "mesh.protocol.failover.probes",
     "mesh.protocol.witness": "mesh.protocol.governance.equivocation",
-    "mesh.protocol.work.borrower.calls": "mesh.protocol.work.borrower.task_socket.calls",
-    "mesh.protocol.work.borrower.deadlocks": "mesh.protocol.work.borrower.task_socket.deadlocks",
-    "mesh.protocol.work.borrower.services": "mesh.protocol.work.services",
-    "mesh.protocol.work.borrower.steps": "mesh.protocol.work.borrower",
-    "mesh.protocol.work.borrower.steps.inputs": "mesh.protocol.work.borrower.step_inputs",
-    "mesh.protocol.work.borrower.steps.resolutions": "mesh.protocol.work.borrower.resolutions",
-    "mesh.protocol.work.borrowing": "mesh.protocol.work.borrower.borrowing",
-    "mesh.protocol.work.draining": "mesh.protocol.work.migration.draining",
-    "mesh.protocol.work.lender.departures": "mesh.protocol.work.migration.departures",
-    "mesh.protocol.work.lender.history": "mesh.protocol.work.lender.audit.history",
-    "mesh.protocol.work.lender.parts": "mesh.protocol.work.lender.state",
-    "mesh.protocol.work.lending": "mesh.protocol.work.lender.lending",
-    "mesh.protocol.work.migration_messages": "mesh.protocol.work.migration.messages",
-    "mesh.protocol.work.migration_source": "mesh.protocol.work.migration.source",
-    "mesh.protocol.work.migration_target": "mesh.protocol.work.migration.target",
-    "mesh.protocol.work.talk": "mesh.protocol.work.borrower.conversations",
-    "mesh.protocol.work.talk.conversation_list": "mesh.protocol.work.borrower.conversations.listing",
-    "mesh.protocol.work.talk.notifications": "mesh.protocol.work.borrower.notifications",
-    "mesh.protocol.work.talk.reviews": "mesh.protocol.work.borrower.reviews",
-    "mesh.protocol.work.talk.rewinding": "mesh.protocol.work.borrower.conversations.rewinding",
-    "mesh.protocol.work.talk.steering": "mesh.protocol.work.borrower.conversations.steering",
-    "mesh.protocol.work.tasks": "mesh.protocol.work.borrower.tasks",
+    "lending.protocol.borrower.calls": "lending.protocol.borrower.task_socket.calls",
+    "lending.protocol.borrower.deadlocks": "lending.protocol.borrower.task_socket.deadlocks",
+    "lending.protocol.borrower.services": "lending.protocol.services",
+    "lending.protocol.borrower.steps": "lending.protocol.borrower",
+    "lending.protocol.borrower.steps.inputs": "lending.protocol.borrower.step_inputs",
+    "lending.protocol.borrower.steps.resolutions": "lending.protocol.borrower.resolutions",
+    "lending.protocol.borrowing": "lending.protocol.borrower.borrowing",
+    "lending.protocol.draining": "lending.protocol.migration.draining",
+    "lending.protocol.lender.departures": "lending.protocol.migration.departures",
+    "lending.protocol.lender.history": "lending.protocol.lender.audit.history",
+    "lending.protocol.lender.parts": "lending.protocol.lender.state",
+    "lending.protocol.lending": "lending.protocol.lender.lending",
+    "lending.protocol.migration_messages": "lending.protocol.migration.messages",
+    "lending.protocol.migration_source": "lending.protocol.migration.source",
+    "lending.protocol.migration_target": "lending.protocol.migration.target",
+    "lending.protocol.talk": "lending.protocol.borrower.conversations",
+    "lending.protocol.talk.conversation_list": "lending.protocol.borrower.conversations.listing",
+    "lending.protocol.talk.notifications": "lending.protocol.borrower.notifications",
+    "lending.protocol.talk.reviews": "lending.protocol.borrower.coding.reviews",
+    "lending.protocol.talk.rewinding": "lending.protocol.borrower.conversations.rewinding",
+    "lending.protocol.talk.steering": "lending.protocol.borrower.coding.steering",
+    "lending.protocol.tasks": "lending.protocol.borrower.tasks",
     "mesh.protocol.writer": "mesh.protocol.replication.writer",
     **{
         f"zenmesh.files.{name}": f"zenmesh.files.{folder}.{name}"
@@ -274,9 +293,9 @@ MODULES = {
 
 # By current module: each old name and its new name, qualified if it moved to another module.
 NAMES = {
-    "mesh.protocol.archive_io": {"CompactionDue": "mesh.protocol.core.notices.CompactionDue"},
-    "mesh.protocol.config": {"NodeConfig": "mesh.protocol.work.config.NodeConfig"},
-    "mesh.protocol.node.assembly": {"assemble": "mesh.protocol.work._earlier.assemble"},
+    "lending.protocol.archive_io": {"CompactionDue": "mesh.protocol.core.notices.CompactionDue"},
+    "mesh.protocol.config": {"NodeConfig": "lending.protocol.config.NodeConfig"},
+    "mesh.protocol.node.assembly": {"assemble": "lending.protocol._earlier.assemble"},
     "frontends.chat.view": {"Warnings": "StrayOutput"},
     "frontends.cli.asking": {"hand_over": "print_result"},
     "frontends.cli.console": {"harmless": "replace_control_chars"},
@@ -287,17 +306,17 @@ NAMES = {
     },
     "zenmesh.files.trees.errors": {"explained": "as_directory_error"},
     "zenmesh.files.trees.paths": {"LEADS_OUT": "ESCAPING_SYMLINK"},
-    "mesh.protocol.work.plans.checks": {"NO_SANDBOX": "frontends._earlier.NO_SANDBOX"},
-    "mesh.protocol.agent_io": {"Words": "SteeringMessage", "WAITS": "frontends._earlier.WAITS"},
+    "lending.protocol.plans.checks": {"NO_SANDBOX": "frontends._earlier.NO_SANDBOX"},
+    "lending.protocol.agent_io": {"Words": "SteeringMessage", "WAITS": "frontends._earlier.WAITS"},
     "mesh.protocol.core.claims": {"are_many": "includes_honest_member"},
     "chaos.simulator.trace": {"Record": "TraceRecord", "type_name": "wire.frame.type_name"},
-    "mesh.agents.acp.prompts": {"TITLE": "SESSION_TITLE"},
-    "mesh.agents.presets": {
+    "lending.coding.acp.prompts": {"TITLE": "SESSION_TITLE"},
+    "lending.coding.presets": {
         "PRESETS": "zenmesh.presets.PRESETS",
         "LONGEST_ANSWER": "zenmesh.presets.preset.LONGEST_ANSWER",
     },
-    "frontends.cli.lending.lend_program": {"ASK_S": "mesh.agents.sandbox.tool_search.ASK_S"},
-    "frontends.cli.lending.lend_tools": {"find_tools": "mesh.agents.sandbox.tool_search.find_tools"},
+    "frontends.cli.lending.lend_program": {"ASK_S": "lending.sandbox.tool_search.ASK_S"},
+    "frontends.cli.lending.lend_tools": {"find_tools": "lending.sandbox.tool_search.find_tools"},
     "frontends.cli.lending.lend_trial": {"PATIENCE_S": "TRIAL_TIMEOUT_S", "Ran": "TrialRun"},
     "frontends.cli.lending.review_text": {"last_words": "footer_lines"},
     "frontends.cli.misuse": {"misuse_of": "usage_failure"},
@@ -306,7 +325,7 @@ NAMES = {
         "FILES": "frontends.chat.user.FILES",
         "MAX_PATCH": "frontends.chat.user.MAX_PATCH",
     },
-    "mesh.protocol.work.borrower.reports": {"MAX_NESTING": "zenmesh.common.nesting.MAX_NESTING"},
+    "lending.protocol.borrower.reports": {"MAX_NESTING": "zenmesh.common.nesting.MAX_NESTING"},
     "frontends.cli.failures": {
         "Complaint": "FailureReport",
         "complaint_of": "frontends.text.complaints.failure_report",
@@ -442,39 +461,39 @@ NAMES = {
         "Mend": "ClockCorrection",
     },
     "crdt.shared": {"Word": "SlotEntry"},
-    "mesh.agents.acp.turn": {
+    "lending.coding.acp.turn": {
         "GO_ON": "CONTINUE",
-        "EXIT_S": "mesh.agents.acp.process.EXIT_S",
-        "LINGER_S": "mesh.agents.acp.process.LINGER_S",
-        "LOG_BYTES": "mesh.agents.acp.process.LOG_BYTES",
-        "MAX_MESSAGE": "mesh.agents.acp.process.MAX_MESSAGE",
-        "RECORD": "mesh.agents.acp.record.RECORD",
-        "started": "mesh.agents.acp.process.started",
+        "EXIT_S": "lending.coding.acp.process.EXIT_S",
+        "LINGER_S": "lending.coding.acp.process.LINGER_S",
+        "LOG_BYTES": "lending.coding.acp.process.LOG_BYTES",
+        "MAX_MESSAGE": "lending.coding.acp.process.MAX_MESSAGE",
+        "RECORD": "lending.coding.acp.record.RECORD",
+        "started": "lending.coding.acp.process.started",
     },
-    "mesh.agents.gateway.control": {
+    "lending.gateway.control": {
         "Trouble": "UpstreamError",
-        "MAX_KEY_BYTES": "mesh.agents.gateway.keys.MAX_KEY_BYTES",
+        "MAX_KEY_BYTES": "lending.gateway.keys.MAX_KEY_BYTES",
     },
-    "mesh.agents.gateway.failures": {
+    "lending.gateway.failures": {
         "words_of": "sanitize_message",
         "MEND_S": "REPAIR_S",
         "trouble_of": "upstream_error_of",
     },
-    "mesh.agents.gateway.hosts": {"CONNECT_S": "mesh.agents.gateway.egress.CONNECT_S"},
-    "mesh.agents.sandbox.packages": {"INDEXES": "mesh.agents.gateway.own_settings.INDEXES"},
-    "mesh.agents.gateway.inference": {
-        "MAX_FAILURES": "mesh.agents.gateway.progress.MAX_FAILURES",
-        "PATIENCE_S": "mesh.agents.gateway.progress.PATIENCE_S",
+    "lending.gateway.hosts": {"CONNECT_S": "lending.gateway.egress.CONNECT_S"},
+    "lending.sandbox.packages": {"INDEXES": "lending.gateway.own_settings.INDEXES"},
+    "lending.gateway.inference": {
+        "MAX_FAILURES": "lending.gateway.progress.MAX_FAILURES",
+        "PATIENCE_S": "lending.gateway.progress.PATIENCE_S",
     },
-    "mesh.agents.gateway.messages": {"Trouble": "UpstreamError"},
-    "mesh.agents.gateway.server": {
-        name: f"mesh.agents.gateway.client.{name}" for name in ("CONNECT_S", "KEEP_ALIVE_S", "SILENCE_S")
+    "lending.gateway.messages": {"Trouble": "UpstreamError"},
+    "lending.gateway.server": {
+        name: f"lending.gateway.client.{name}" for name in ("CONNECT_S", "KEEP_ALIVE_S", "SILENCE_S")
     },
-    "mesh.agents.gateway.tiers": {"remove_dearer_tiers": "remove_premium_tiers", "dearer_tier_in": "premium_tier_in"},
-    "mesh.agents.gateway.requests": {
-        "LONGEST_ANSWER": "mesh.agents.gateway.reservations.LONGEST_ANSWER",
-        "LONGEST_PROMPT": "mesh.agents.gateway.reservations.UNSEEN_TOKENS",
-        "PROMPT_OVERHEAD": "mesh.agents.gateway.reservations.PROMPT_OVERHEAD",
+    "lending.gateway.tiers": {"remove_dearer_tiers": "remove_premium_tiers", "dearer_tier_in": "premium_tier_in"},
+    "lending.gateway.requests": {
+        "LONGEST_ANSWER": "lending.gateway.reservations.LONGEST_ANSWER",
+        "LONGEST_PROMPT": "lending.gateway.reservations.UNSEEN_TOKENS",
+        "PROMPT_OVERHEAD": "lending.gateway.reservations.PROMPT_OVERHEAD",
     },
     "bootstrap.home.home": {"DEFAULT_HOME": "bootstrap.home.format.DEFAULT_HOME"},
     "bootstrap.home.ownership": {
@@ -516,26 +535,26 @@ NAMES = {
     },
     "frontends.text.task_events": {"LastWords": "LatestResponse"},
     "consensus.takeover": {"draft": "consensus.chain.draft_takeover"},
-    "mesh.agents.run.earlier": {"FILE": "mesh.agents.sandbox.program.AFTER_FILE"},
-    "mesh.agents.run.lines": {
-        "NOISY": "mesh.agents.run.dialogue.NOISY",
-        "PROGRESS_S": "mesh.agents.run.dialogue.PROGRESS_S",
-        "NOTE_CHARS": "mesh.agents.run.dialogue.NOTE_CHARS",
-        "EFFECT_CHARS": "mesh.agents.run.dialogue.EFFECT_CHARS",
-        "HANDLERS": "mesh.agents.run.dialogue.HANDLERS",
+    "lending.agents.run.earlier": {"FILE": "lending.sandbox.program.AFTER_FILE"},
+    "lending.agents.run.lines": {
+        "NOISY": "lending.agents.run.dialogue.NOISY",
+        "PROGRESS_S": "lending.agents.run.dialogue.PROGRESS_S",
+        "NOTE_CHARS": "lending.agents.run.dialogue.NOTE_CHARS",
+        "EFFECT_CHARS": "lending.agents.run.dialogue.EFFECT_CHARS",
+        "HANDLERS": "lending.agents.run.dialogue.HANDLERS",
     },
-    "mesh.agents.run.talk": {"Talk": "BorrowerInput"},
-    "mesh.agents.context": {
+    "lending.agents.run.talk": {"Talk": "BorrowerInput"},
+    "lending.agents.context": {
         "Place": "AgentContext",
         "Shared": "PoolContext",
         "Changes": "Notifier",
-        "INHERITED": "mesh.agents.sandbox.program.INHERITED",
+        "INHERITED": "lending.sandbox.program.INHERITED",
     },
-    "mesh.agents.workspaces.kept_trees": {"LOOK_S": "mesh.agents.workspaces.cache.LOOK_S"},
-    "mesh.agents.workspaces.kept_workspaces": {"LOOK_S": "mesh.agents.workspaces.cache.LOOK_S"},
-    "mesh.agents.workspaces.works_on": {"REVIEWED": "mesh.agents.run.git_steps.REVIEWED"},
+    "lending.workspaces.kept_trees": {"LOOK_S": "lending.workspaces.cache.LOOK_S"},
+    "lending.workspaces.kept_workspaces": {"LOOK_S": "lending.workspaces.cache.LOOK_S"},
+    "lending.workspaces.works_on": {"REVIEWED": "lending.agents.run.git_steps.REVIEWED"},
     "zenmesh.files.borrower.git_sending": {"has_history": "zenmesh.files.git.commits.has_history"},
-    "mesh.agents.workspaces.workspace": {"Keeps": "Retention"},
+    "lending.workspaces.workspace": {"Keeps": "Retention"},
     "mesh.protocol.lifecycle": {"Surroundings": "LifecycleInputs"},
     "mesh.protocol.messages": {"Leaps": "StateSyncMode"},
     "mesh.protocol.peers.relaying": {"through": "relayed_address", "Pipes": "RelayedLinks"},
@@ -545,11 +564,11 @@ NAMES = {
         "MAX_LONG_TEXT": "frontends._earlier.MAX_LONG_TEXT",
         **{name: f"mesh.protocol.commands.{name}" for name in ("GRACE_S", "MAX_EXPIRY_S", "MAX_DEADLINE_S")},
     },
-    "mesh.protocol.work.borrower.queue": {"want_of": "requirements_of"},
-    "mesh.protocol.work.lender.conversations": {"Absent": "Unavailable"},
-    "mesh.protocol.work.lender.runs": {"TROUBLE_PAUSE_S": "UPSTREAM_PAUSE_S"},
-    "mesh.protocol.work.lender.state": {"Parts": "LenderState"},
-    "mesh.protocol.work.messages": {"ONLY_WORDS": "TEXT_ONLY", "MAX_TOKENS": "mesh.protocol.spending.MAX_TOKENS"},
+    "lending.protocol.borrower.queue": {"want_of": "requirements_of"},
+    "lending.protocol.lender.conversations": {"Absent": "Unavailable"},
+    "lending.protocol.lender.runs": {"TROUBLE_PAUSE_S": "UPSTREAM_PAUSE_S"},
+    "lending.protocol.lender.state": {"Parts": "LenderState"},
+    "lending.protocol.messages": {"ONLY_WORDS": "TEXT_ONLY", "MAX_TOKENS": "lending.protocol.spending.MAX_TOKENS"},
     "mesh.protocol.core.reachability": {
         "among_few": "is_randomly_selected",
         "MEND": "REMEDY",
@@ -595,49 +614,49 @@ NAMES = {
     "mesh.protocol.replication.quorum_contact": {"Fence": "QuorumContact"},
     "mesh.protocol.replication.slow_peers": {"Paces": "SlowPeers"},
     "mesh.protocol.replication.sync_scheduler": {"Doubts": "SyncScheduler"},
-    "mesh.protocol.work.borrower.borrowing": {
+    "lending.protocol.borrower.borrowing": {
         "Want": "Requirements",
         "Loan": "BorrowedLease",
         "LoanState": "BorrowedState",
-        "LOANS": "mesh.protocol.work.borrower.lease.LEASES",
+        "LOANS": "lending.protocol.borrower.lease.LEASES",
         "User": "frontends._earlier.User",
-        "milli": "mesh.protocol.work.borrower.offers.milli",
+        "milli": "lending.protocol.borrower.offers.milli",
         **{
-            name: f"mesh.protocol.work.borrower.requests.{name}"
+            name: f"lending.protocol.borrower.requests.{name}"
             for name in ("SILENT", "REQUEST_ENDS", "MAX_REQUESTS", "TOLD_AT_MOST")
         },
     },
-    "mesh.protocol.work.borrower.offers": {"Want": "Requirements", "Offers": "ReceivedOffers"},
-    "mesh.protocol.work.lender.offers": {"Offers": "OwnOffers"},
-    "mesh.protocol.work.lender.roster": {"LOANS": "LEASES", "Loan": "LentLease", "LoanState": "LentState"},
-    "mesh.protocol.work.migration.messages": {
-        name: f"mesh.protocol.work.messages.{name}" for name in ("MoveOffer", "MoveOffers")
+    "lending.protocol.borrower.offers": {"Want": "Requirements", "Offers": "ReceivedOffers"},
+    "lending.protocol.lender.offers": {"Offers": "OwnOffers"},
+    "lending.protocol.lender.roster": {"LOANS": "LEASES", "Loan": "LentLease", "LoanState": "LentState"},
+    "lending.protocol.migration.messages": {
+        name: f"lending.protocol.messages.{name}" for name in ("MoveOffer", "MoveOffers")
     },
-    "mesh.protocol.work.lender.lending": {
+    "lending.protocol.lender.lending": {
         "DRAINS": "DRAINING_REASON",
-        "HEAD_START": "mesh.protocol.work.lender.offers.HEAD_START",
-        "OFFERS_PAUSE": "mesh.protocol.work.lender.offers.OFFERS_PAUSE",
+        "HEAD_START": "lending.protocol.lender.offers.HEAD_START",
+        "OFFERS_PAUSE": "lending.protocol.lender.offers.OFFERS_PAUSE",
     },
-    "mesh.protocol.work.borrower.submission": {
-        "MAX_SENT_BACK": "mesh.protocol.work.borrower.derivation.MAX_SENT_BACK",
+    "lending.protocol.borrower.submission": {
+        "MAX_SENT_BACK": "lending.protocol.borrower.derivation.MAX_SENT_BACK",
     },
-    "mesh.protocol.work.borrower.answers": {"Row": "builtins.dict"},
-    "mesh.protocol.work.borrower.task": {
-        "LAST": "mesh.protocol.work.borrower.attempt.LAST",
-        "MAX_PROMPT": "mesh.protocol.work.borrower.views.conversation.MAX_PROMPT",
-        "judged_turn": "mesh.protocol.work.borrower.views.review.judged_turn",
-        "no_history": "mesh.protocol.work.borrower.views.conversation.no_history",
-        "task_of": "mesh.protocol.work.borrower.attempt.task_of",
+    "lending.protocol.borrower.answers": {"Row": "builtins.dict"},
+    "lending.protocol.borrower.task": {
+        "LAST": "lending.protocol.borrower.attempt.LAST",
+        "MAX_PROMPT": "lending.protocol.borrower.views.conversation.MAX_PROMPT",
+        "judged_turn": "lending.protocol.borrower.views.review.judged_turn",
+        "no_history": "lending.protocol.borrower.views.conversation.no_history",
+        "task_of": "lending.protocol.borrower.attempt.task_of",
     },
-    "mesh.protocol.work.borrower.tasks": {
+    "lending.protocol.borrower.tasks": {
         "KEEPER_GONE": "LENDER_GONE",
-        "KEEP_FILES_MS": "mesh.protocol.work.borrower.store.KEEP_FILES_MS",
-        "MAX_QUEUE": "mesh.protocol.work.borrower.submission.MAX_QUEUE",
-        "SAVE_WITHIN": "mesh.protocol.work.borrower.store.SAVE_WITHIN",
-        "YEAR_S": "mesh.protocol.work.borrower.task.YEAR_S",
+        "KEEP_FILES_MS": "lending.protocol.borrower.store.KEEP_FILES_MS",
+        "MAX_QUEUE": "lending.protocol.borrower.submission.MAX_QUEUE",
+        "SAVE_WITHIN": "lending.protocol.borrower.store.SAVE_WITHIN",
+        "YEAR_S": "lending.protocol.borrower.task.YEAR_S",
     },
-    "mesh.protocol.work.lender.availability": {"DRAINS": "DRAINING_REASON"},
-    "mesh.protocol.work.plans.plans": {"LEAST_MICRO_USD": "mesh.protocol.work.plans.budgets.LEAST_MICRO_USD"},
+    "lending.protocol.lender.availability": {"DRAINS": "DRAINING_REASON"},
+    "lending.protocol.plans.plans": {"LEAST_MICRO_USD": "lending.protocol.plans.budgets.LEAST_MICRO_USD"},
     "mesh.runtime.allocator": {"give_back": "release_free_memory"},
     "mesh.runtime.dialling": {name: f"frontends._earlier.{name}" for name in ("WAKE_UPS", "pause_between_dials")},
     "mesh.runtime.hardening.tcp": {"place_of": "source_network_of"},
@@ -671,8 +690,8 @@ NAMES = {
     "chaos.faults.dispatch": {"DEEDS": "ACTION_HANDLERS"},
     "frontends.cli.chaos.twins": {"Ways": "Granularity"},
     "mesh.protocol.failover.collectors": {"first_told": "first_recipients"},
-    "mesh.protocol.work.borrower.requests": {"TOLD_AT_MOST": "MAX_WAITLISTS"},
-    "mesh.protocol.work.migration.draining": {"CONVERSATIONS_AT_ONCE": "MAX_CONCURRENT_CONVERSATIONS"},
+    "lending.protocol.borrower.requests": {"TOLD_AT_MOST": "MAX_WAITLISTS"},
+    "lending.protocol.migration.draining": {"CONVERSATIONS_AT_ONCE": "MAX_CONCURRENT_CONVERSATIONS"},
     "mesh.runtime.dial_queue": {"AT_ONCE": "MAX_CONCURRENT_DIALS"},
     "mesh.runtime.mdns.pace": {"MAX_STRANGERS": "MAX_SILENT_HOSTS", "Strangers": "SilentHosts"},
     "mesh.runtime.reader": {
@@ -717,9 +736,9 @@ ATTRIBUTES: dict[str, dict[str, Callable[[Any], object]]] = {
         f"LiveCluster.{step}": _method(f"chaos.live._earlier.{step}")
         for step in ("isolate", "kill", "kill_all", "last", "partition", "pause", "start_all", "worsen")
     },
-    "mesh.storage.chunks": {  # `mesh.api.server` used to accept the store itself
-        "ChunkStore.operations": lambda store: _load("mesh.api.files.LOCAL_OPERATIONS"),
-        "ChunkStore.answer": lambda store: _load("mesh.api.files.StoreRoutes")(store).answer,
+    "lending.storage.chunks": {  # `mesh.api.server` used to accept the store itself
+        "ChunkStore.operations": lambda store: _load("lending.storage.file_routes.LOCAL_OPERATIONS"),
+        "ChunkStore.answer": lambda store: _load("lending.storage.file_routes.StoreRoutes")(store).answer,
     },
     "chaos.live.named": {"NamedRun.play": lambda _: _load("chaos.live._earlier.play_story")},
     "chaos.simulator.clocks": {"Clocks.mend": attrgetter("correct")},
@@ -750,21 +769,21 @@ ATTRIBUTES: dict[str, dict[str, Callable[[Any], object]]] = {
     },
     "crdt.shared": {"Shared.waste": attrgetter("obsolete_entry_ops"), "Shared.mends": attrgetter("corrections")},
     "frontends.chat.transcript": {"Transcript.take_as_read": attrgetter("mark_messages_read")},
-    "mesh.agents.workspaces.workspace": {"Workspace.mend": attrgetter("repair")},
-    "mesh.agents.log": {"AgentLog.now": attrgetter("current_line")},
-    "mesh.agents.run.lines": {"LinesAgent.place": attrgetter("context")},
-    "mesh.agents.run.once": {"OnceAgent.place": attrgetter("context")},
-    "mesh.agents.run.run_files": {
+    "lending.workspaces.workspace": {"Workspace.mend": attrgetter("repair")},
+    "lending.common.log": {"AgentLog.now": attrgetter("current_line")},
+    "lending.agents.run.lines": {"LinesAgent.place": attrgetter("context")},
+    "lending.agents.run.once": {"OnceAgent.place": attrgetter("context")},
+    "lending.agents.run.run_files": {
         "RunFiles.goes_on": attrgetter("continues_conversation"),
         "RunFiles.news": attrgetter("workspace_note"),
     },
-    "mesh.agents.ray.agent": {"RayAgent.place": attrgetter("context")},
-    "mesh.agents.run.standby": {"Standby.place": attrgetter("context")},
-    "mesh.agents.workspaces.interrupted": {
+    "lending.ray.agent": {"RayAgent.place": attrgetter("context")},
+    "lending.agents.run.standby": {"Standby.place": attrgetter("context")},
+    "lending.workspaces.interrupted": {
         "Interrupted.expire": lambda attempts: partial(_load("frontends._earlier.expire"), attempts)
     },
-    "mesh.agents.workspaces.kept_trees": {"KeptTrees.serve": _of_cache("serve")},
-    "mesh.agents.workspaces.kept_workspaces": {
+    "lending.workspaces.kept_trees": {"KeptTrees.serve": _of_cache("serve")},
+    "lending.workspaces.kept_workspaces": {
         f"KeptWorkspaces.{name}": _of_cache(name) for name in ("clear", "configure", "serve")
     },
     "mesh.protocol.core.context": {"Context.understudy": attrgetter("backup")},
@@ -811,13 +830,13 @@ ATTRIBUTES: dict[str, dict[str, Callable[[Any], object]]] = {
         "Links.stands": attrgetter("is_established"),
     },
     "mesh.protocol.replication.anti_entropy": {"AntiEntropy.doubts": attrgetter("scheduler")},
-    "mesh.protocol.work.borrower.borrowing": {
+    "lending.protocol.borrower.borrowing": {
         "Borrowing.loan": attrgetter("find"),
         "Borrowing.loans_of": attrgetter("leases_of"),
         **{f"Borrowing.{name}": attrgetter(f"requests.{name}") for name in ("asked_for", "look_again", "wait")},
     },
-    "mesh.protocol.work.borrower.store": {"TaskStore.crowded": attrgetter("archive_full_message")},
-    "mesh.protocol.work.borrower.task": {
+    "lending.protocol.borrower.store": {"TaskStore.crowded": attrgetter("archive_full_message")},
+    "lending.protocol.borrower.task": {
         "Task.stay_of": attrgetter("attempt_of"),
         **{f"Task.{name}": attrgetter(f"budget.{name}") for name in ("micro_usd_left", "tokens_left", "used_up")},
         **{
@@ -834,25 +853,25 @@ ATTRIBUTES: dict[str, dict[str, Callable[[Any], object]]] = {
             )
         },
     },
-    "mesh.protocol.work.lender.availability": {"Availability.troubled": attrgetter("pause_after_error")},
-    "mesh.protocol.work.lender.lending": {"Lending.loans": attrgetter("lease_rows")},
-    "mesh.protocol.work.lender.metering": {"Metering.book": attrgetter("record_usage")},
-    "mesh.protocol.work.lender.project.reviews": {"Reviews.instead": attrgetter("refusal_or_stored_result")},
-    "mesh.protocol.work.lender.questions": {
+    "lending.protocol.lender.availability": {"Availability.troubled": attrgetter("pause_after_error")},
+    "lending.protocol.lender.lending": {"Lending.loans": attrgetter("lease_rows")},
+    "lending.protocol.lender.metering": {"Metering.book": attrgetter("record_usage")},
+    "lending.protocol.lender.project.reviews": {"Reviews.instead": attrgetter("refusal_or_stored_result")},
+    "lending.protocol.lender.questions": {
         "Questions.effect_done": lambda asks: lambda run, *rest: asks.grants.finish(run.name, *rest)
     },
-    "mesh.protocol.work.lender.roster": {
+    "lending.protocol.lender.roster": {
         "Agent.loan": attrgetter("lent"),
         "Run.loan": attrgetter("lent"),
         "Roster.loans": attrgetter("leases"),
     },
-    "mesh.protocol.work.migration.departures": {"Departures.immobile": attrgetter("why_immobile")},
-    "mesh.protocol.work.plans.plans": {"Plans.on_release": attrgetter("_budgets.assign")},
-    "mesh.protocol.work.usage": {
+    "lending.protocol.migration.departures": {"Departures.immobile": attrgetter("why_immobile")},
+    "lending.protocol.plans.plans": {"Plans.on_release": attrgetter("_budgets.assign")},
+    "lending.protocol.usage": {
         "Ledger.spent_today": lambda ledger: lambda *given, **named: ledger.usage_today(*given, **named).total
     },
     "zenmesh.presets.preset": {
-        "Preset.variables": lambda preset: partial(_load("mesh.agents.presets.variables_of"), preset)
+        "Preset.variables": lambda preset: partial(_load("lending.coding.presets.variables_of"), preset)
     },
     "zenmesh.files.borrower.patch": {
         **{f"Patch.{name}": attrgetter(f"conversation.sent.{name}") for name in ("base", "base_paths", "checkout")},
@@ -864,12 +883,12 @@ ATTRIBUTES: dict[str, dict[str, Callable[[Any], object]]] = {
     "chaos.twins.exploring": {"Step.ways": attrgetter("patterns")},
     "chaos.workloads.dialogue": {"Listener.told": attrgetter("delivered")},
     "frontends.chat.talk": {"ChatController.wishes": attrgetter("options")},
-    "mesh.agents.gateway.messages": {"UpstreamError.told": attrgetter("summary")},
-    "mesh.agents.run.project": {"ProjectSteps.told": attrgetter("notes")},
+    "lending.gateway.messages": {"UpstreamError.told": attrgetter("summary")},
+    "lending.agents.run.project": {"ProjectSteps.told": attrgetter("notes")},
     "mesh.protocol.core.reachability": {"Reach.mend": attrgetter("fix")},
     "mesh.protocol.members.applicant": {"Target.told": attrgetter("chain")},
     "mesh.protocol.replication.writer": {"Write.told": attrgetter("on_written")},
-    "mesh.protocol.work.borrower.offers": {"Requirements.keeper": attrgetter("pinned_lender")},
+    "lending.protocol.borrower.offers": {"Requirements.keeper": attrgetter("pinned_lender")},
     "mesh.runtime.mdns.table": {"PeerTable.told": attrgetter("take_events")},
     "zenmesh.files.borrower.branch_files": {"BranchFiles.hers": attrgetter("user_changes")},
 }
@@ -889,7 +908,7 @@ PARAMETERS = {
     },
     "frontends.chat.app": {"Chat.__init__": ("wishes", "options")},
     "frontends.chat.talk": {"ChatController.__init__": ("wishes", "options")},
-    "mesh.agents.gateway.budget": {"Account.committed": ("asker", "requester")},
+    "lending.gateway.budget": {"Account.committed": ("asker", "requester")},
     "mesh.protocol.core.reachability": {"Reach.__init__": ("mend", "fix")},
     "mesh.protocol.core.roll_call": {"after_roll_call": ("anew", "fresh_pings")},
     "mesh.protocol.peers.relaying": {
@@ -897,26 +916,26 @@ PARAMETERS = {
         "RelayedLinks.open": ("asker", "requester"),
     },
     "mesh.protocol.replication.writer": {"Write.__init__": ("told", "on_written")},
-    "mesh.protocol.work.borrower.borrowing": {
+    "lending.protocol.borrower.borrowing": {
         "Borrowing.fits": ("loan", "borrowed"),
         "Borrowing.linger": ("loan", "borrowed"),
         "Borrowing.release": ("loan", "borrowed"),
         "Borrowing.start": ("loan", "borrowed"),
     },
-    "mesh.protocol.work.borrower.offers": {"Requirements.__new__": ("keeper", "pinned_lender")},
-    "mesh.protocol.work.borrower.tasks": {
+    "lending.protocol.borrower.offers": {"Requirements.__new__": ("keeper", "pinned_lender")},
+    "lending.protocol.borrower.tasks": {
         "Tasks.granted": ("loan", "borrowed"),
         "Tasks.lost": ("loan", "borrowed"),
         "Tasks.relocate": ("keeper", "lender"),
     },
-    "mesh.protocol.work.lender.backlog": {
+    "lending.protocol.lender.backlog": {
         "Backlogs.add": ("loan", "lent"),
         "Backlogs.give_back": ("loan", "lent"),
         "Backlogs.take": ("loan", "lent"),
     },
-    "mesh.protocol.work.lender.entitlement": {"Entitlement.may_keep": ("loan", "lent")},
-    "mesh.protocol.work.lender.lending": {"Lending.end": ("loan", "lent")},
-    "mesh.protocol.work.lender.roster": {
+    "lending.protocol.lender.entitlement": {"Entitlement.may_keep": ("loan", "lent")},
+    "lending.protocol.lender.lending": {"Lending.end": ("loan", "lent")},
+    "lending.protocol.lender.roster": {
         "Agent.__init__": ("loan", "lent"),
         "Roster.close": ("loan", "lent"),
         "Roster.open": ("loan", "lent"),
@@ -941,8 +960,11 @@ def _accepting(function: Callable[..., object], old: str, new: str) -> Callable[
 
 def in_new_folder(module: str) -> str:
     """Return the current name of a module whose package may have moved."""
-    folder = ".".join(module.split(".")[:2])
-    return FOLDERS.get(folder, folder) + module.removeprefix(folder)
+    parts = module.split(".")
+    for folder in (".".join(parts[:2]), ".".join(parts[:3])):
+        if folder in FOLDERS:
+            return in_new_folder(FOLDERS[folder] + module.removeprefix(folder))
+    return module
 
 
 class _Alias(SourceFileLoader):
@@ -1006,6 +1028,8 @@ class _Finder:
 
     @staticmethod
     def find_spec(name: str, path: Sequence[str] | None, target: ModuleType | None = None) -> ModuleSpec | None:
+        if name.startswith("lending.") and not hasattr(sys.modules.get("lending"), "IS_ZENMESH"):
+            return None
         if (moved := in_new_folder(name)) != name:
             return _Alias(name, moved).spec() if find_spec(moved) else None
         has_aliases = name in NAMES or name in ATTRIBUTES or name in PARAMETERS

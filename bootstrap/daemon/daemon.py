@@ -53,7 +53,13 @@ from bootstrap.identity.switching import (
     save_pending_follow,
 )
 from bootstrap.run_options import RunOptions
-from mesh.api.files import StoreRoutes
+from lending.protocol.application import lending_application
+from lending.protocol.commands import GetAgents
+from lending.protocol.config import NodeConfig
+from lending.storage.chunk_worker import ChunkWorker
+from lending.storage.chunks import ChunkStore
+from lending.storage.file_routes import StoreRoutes
+from lending.storage.task_archive import SqliteArchive
 from mesh.api.metrics import Metrics
 from mesh.api.process import resident_bytes
 from mesh.api.server import serve
@@ -85,24 +91,18 @@ from mesh.protocol.members.pairing.orders import Pair
 from mesh.protocol.node.assembly import assemble_node, recovered_of
 from mesh.protocol.node.node import Node
 from mesh.protocol.peers.relay_io import RelaysConfigured, UseRelays
-from mesh.protocol.work.application import lending_application
-from mesh.protocol.work.commands import GetAgents
-from mesh.protocol.work.config import NodeConfig
 from mesh.runtime import clock
 from mesh.runtime.allocator import keep_trimming, release_free_memory
 from mesh.runtime.awake import AwakeClock
-from mesh.runtime.chunk_worker import ChunkWorker
 from mesh.runtime.interfaces import InterfaceAddress, Scope
 from mesh.runtime.loop import Halted, Network, NodeLoop
 from mesh.runtime.mdns.codec import Advertisement
 from mesh.runtime.mdns.service import Mdns, open_mdns
 from mesh.runtime.reporting import LOGGER, Reporting, Show, configure_logging
 from mesh.runtime.traced import TracedNetwork, note_alive
-from mesh.storage.chunks import ChunkStore
 from mesh.storage.files import POSIX
 from mesh.storage.slow_syncs import slow_disk_warning
 from mesh.storage.store import Recovered, Store
-from mesh.storage.task_archive import SqliteArchive
 from wire.errors import Rejected, UsageError, ZenmeshError
 from wire.ids import PeerId
 from wire.rng import Rng

@@ -21,27 +21,27 @@ from bootstrap.daemon.worker_code import function_of
 from bootstrap.home.config import Config
 from bootstrap.home.home import Home
 from bootstrap.home.socket_path import socket_directory
-from mesh.agents.calls import CallServer
-from mesh.agents.context import Report
-from mesh.agents.gateway.private.tokens import IndexToken
-from mesh.agents.gateway.refused import allow_command
-from mesh.agents.pool import Agents
-from mesh.agents.ray.agent import RayAgent
-from mesh.agents.ray.cluster import ray_secrets
-from mesh.agents.sandbox.images.pulling import INSTALL, missing_programs
-from mesh.agents.sandbox.images.store import Stored, limit_of
-from mesh.agents.sandbox.needs import remedy_for, request_text
-from mesh.agents.sandbox.processes import script_of
-from mesh.agents.sandbox.sandbox import Sandbox, find_sandbox, wants_closed
+from lending.agents.calls import CallServer
+from lending.agents.context import Report
+from lending.agents.pool import Agents
+from lending.gateway.private.tokens import IndexToken
+from lending.gateway.refused import allow_command
+from lending.protocol.agent_io import Engine, Pool
+from lending.protocol.check_io import CHECKER, CheckerStarted, StartChecker
+from lending.protocol.notify_io import NotifyConfigured
+from lending.ray.agent import RayAgent
+from lending.ray.cluster import ray_secrets
+from lending.sandbox.images.pulling import INSTALL, missing_programs
+from lending.sandbox.images.store import Stored, limit_of
+from lending.sandbox.needs import remedy_for, request_text
+from lending.sandbox.processes import script_of
+from lending.sandbox.sandbox import Sandbox, find_sandbox, wants_closed
+from lending.storage.chunks import ChunkStore
 from mesh.api import sockets
 from mesh.api.server import serve_calls
-from mesh.protocol.agent_io import Engine, Pool
 from mesh.protocol.commands import Failure, FailureKind, Outcome, Success
-from mesh.protocol.work.check_io import CHECKER, CheckerStarted, StartChecker
-from mesh.protocol.work.notify_io import NotifyConfigured
 from mesh.runtime.loop import Worker
 from mesh.runtime.reporting import LOGGER
-from mesh.storage.chunks import ChunkStore
 from wire.errors import ConfigError, ZenmeshError
 from zenmesh.codes import Code, Coded
 from zenmesh.common import own_files

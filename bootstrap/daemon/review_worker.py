@@ -1,4 +1,4 @@
-"""Performs the I/O that the node requests for reviews (`mesh.protocol.work.review_io`), and notifies the owner.
+"""Performs the I/O that the node requests for reviews (`lending.protocol.review_io`), and notifies the owner.
 
 The git code is imported on first use, because it uses extra memory and most nodes have no reviews.
 """
@@ -19,10 +19,10 @@ import trio
 from msgspec.structs import astuple
 
 from bootstrap.daemon.notifier import Notifier
-from mesh.agents.threads import in_thread
-from mesh.protocol.agent_io import Pool
-from mesh.protocol.work.notify_io import Notify, notification
-from mesh.protocol.work.review_io import (
+from lending.common.threads import in_thread
+from lending.protocol.agent_io import Pool
+from lending.protocol.notify_io import Notify, notification
+from lending.protocol.review_io import (
     NO_ANSWER,
     Based,
     BasesCompared,
@@ -31,9 +31,9 @@ from mesh.protocol.work.review_io import (
     MakeBranch,
     NotifyReview,
 )
+from lending.storage.chunks import ChunkStore
 from mesh.runtime.loop import Worker
 from mesh.runtime.reporting import LOGGER
-from mesh.storage.chunks import ChunkStore
 from wire.errors import ZenmeshError
 from zenmesh.common.own_files import FilesChanged
 from zenmesh.files.git.commits import GitData

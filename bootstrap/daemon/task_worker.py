@@ -14,16 +14,16 @@ from functools import partial
 import msgspec
 import trio
 
-import mesh.protocol.work.application  # noqa: F401  registers the operations of lending
+import lending.protocol.application  # noqa: F401  registers the operations of lending
+from lending.protocol.archive_io import WriteArchive
+from lending.protocol.call_io import CallExecuted, ExecuteCall, ForTask
+from lending.protocol.check_io import MeasureResult, ResultMeasured, Size
+from lending.protocol.chunk_io import CombineResults, FindUnresolved, ResultsCombined, UnresolvedFound
+from lending.storage.task_archive import SqliteArchive
 from mesh.api.routes import BadRequest, parse
-from mesh.protocol.archive_io import WriteArchive
-from mesh.protocol.call_io import CallExecuted, ExecuteCall, ForTask
-from mesh.protocol.chunk_io import CombineResults, FindUnresolved, ResultsCombined, UnresolvedFound
 from mesh.protocol.commands import Failure, FailureKind, Operation, Outcome
-from mesh.protocol.work.check_io import MeasureResult, ResultMeasured, Size
 from mesh.runtime.loop import Worker
 from mesh.runtime.reporting import LOGGER
-from mesh.storage.task_archive import SqliteArchive
 from wire.errors import ZenmeshError
 from zenmesh.codes import plain
 from zenmesh.common.manifest import shown

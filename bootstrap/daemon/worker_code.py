@@ -11,8 +11,8 @@ from itertools import islice
 from pathlib import Path
 from urllib.parse import unquote, urlsplit
 
-from mesh.agents.sandbox.processes import script_of
-from mesh.protocol.agent_io import Mode, Pool
+from lending.protocol.agent_io import Mode, Pool
+from lending.sandbox.processes import script_of
 
 FUNCTION_AGENT = ("-P", "-m", "zenmesh.function_agent")  # follows the interpreter in a command
 INSTALLED = ("site-packages", "dist-packages")

@@ -24,12 +24,11 @@ from bootstrap.home.multiaddrs import TypedAddress, parse_typed
 from consensus.fields import NAME_RULE, is_name
 from consensus.governance.actions import ACTIONS, from_full_name
 from consensus.governance.proposals import Choice
-from mesh.agents.gateway.apis import APIS
-from mesh.agents.gateway.named_prices import named_price
-from mesh.agents.gateway.own_settings import INDEXES
-from mesh.agents.gateway.private.tokens import IndexToken
-from mesh.agents.sandbox.packages import index_host
-from mesh.protocol.agent_io import (
+from lending.gateway.apis import APIS
+from lending.gateway.named_prices import named_price
+from lending.gateway.own_settings import INDEXES
+from lending.gateway.private.tokens import IndexToken
+from lending.protocol.agent_io import (
     IMAGES_MIB,
     KEEP_MIB,
     REVIEW_DAYS,
@@ -42,11 +41,12 @@ from mesh.protocol.agent_io import (
     abilities_of,
     efforts_of,
 )
+from lending.protocol.schedule import parse_schedule
+from lending.sandbox.packages import index_host
 from mesh.protocol.config import ProfileName, VotingPolicy
 from mesh.protocol.members.fleet.messages import MAX_EXPECT
 from mesh.protocol.messages import Capabilities
 from mesh.protocol.peers.relay_address import MAX_RELAYS, parse_relay
-from mesh.protocol.schedule import parse_schedule
 from wire.errors import ConfigError, UsageError
 from wire.text import clean, escape, saved_text
 from zenmesh.codes import Code, Coded

@@ -10,9 +10,9 @@
     join.ticket     a pending join, or a switch of federation    (bootstrap.identity.switching)
     anchor          the block of the federation's chain that the ticket refers to
     state/          journal and snapshots                        (mesh.storage.store)
-    tasks.db        finished tasks and their results              (mesh.storage.task_archive)
-    chunks/         contents of transferred directories          (mesh.storage.chunks)
-    agents/         programs, directories and logs of agents     (mesh.agents)
+    tasks.db        finished tasks and their results              (lending.storage.task_archive)
+    chunks/         contents of transferred directories          (lending.storage.chunks)
+    agents/         programs, directories and logs of agents     (lending.agents)
     hive.db         the hive requests already executed           (frontends.hive.journal)
     access/         who may use this node from other hosts       (frontends.web.grants)
     restored        marks a home restored from an archive, which must start in a new term

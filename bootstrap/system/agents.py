@@ -22,12 +22,12 @@ from pathlib import Path
 from typing import NamedTuple
 from urllib.request import getproxies_environment
 
-from mesh.agents.gateway.authorities import bundle, has_custom_ca_certificates
-from mesh.agents.gateway.mirrors.names import NPM, PYPI
-from mesh.agents.gateway.own_settings import PROGRAMS, own_proxy, values_of
-from mesh.agents.gateway.price_table import PACKAGE, version_in
-from mesh.agents.gateway.private.tokens import BUNDLE, TRUST
-from mesh.agents.sandbox.tools import interpreter_of
+from lending.gateway.authorities import bundle, has_custom_ca_certificates
+from lending.gateway.mirrors.names import NPM, PYPI
+from lending.gateway.own_settings import PROGRAMS, own_proxy, values_of
+from lending.gateway.price_table import PACKAGE, version_in
+from lending.gateway.private.tokens import BUNDLE, TRUST
+from lending.sandbox.tools import interpreter_of
 from wire.errors import ZenmeshError
 from zenmesh.common.directories import data_directory
 from zenmesh.presets.preset import Preset

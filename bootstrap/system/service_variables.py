@@ -11,7 +11,7 @@ import shlex
 from pathlib import Path
 
 from bootstrap.home.config import Config
-from mesh.agents.gateway import own_settings
+from lending.gateway import own_settings
 from mesh.storage.files import replace_file
 from wire.errors import UsageError
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from chaos.canaries.patching import plant
 from chaos.simulator.host import Running
 from chaos.simulator.rules import Rules
-from mesh.protocol.work.lender.lending import Lending
+from lending.protocol.lender.lending import Lending
 
 
 class BookedTwice(Rules):

@@ -6,9 +6,9 @@ from typing import TYPE_CHECKING
 
 from chaos.canaries.patching import plant
 from chaos.simulator.rules import Rules
+from lending.protocol.lender.project.reviews import Reviews
+from lending.protocol.lender.roster import Covers
 from mesh.protocol.outbox import Outbox
-from mesh.protocol.work.lender.project.reviews import Reviews
-from mesh.protocol.work.lender.roster import Covers
 from wire.time import Instant
 
 if TYPE_CHECKING:

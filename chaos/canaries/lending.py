@@ -7,16 +7,16 @@ from typing import Any
 from chaos.canaries.patching import plant
 from chaos.simulator.host import Running
 from chaos.simulator.rules import Rules
+from lending.protocol.borrower.attempt import Attempt
+from lending.protocol.borrower.borrowing import Borrowing
+from lending.protocol.borrower.reports import Reports
+from lending.protocol.borrower.store import TaskStore
+from lending.protocol.borrower.task import Task
+from lending.protocol.borrower.tasks import Tasks
+from lending.protocol.commands import TaskState
+from lending.protocol.lender.lending import Lending
+from lending.protocol.messages import TaskResult
 from mesh.protocol.outbox import Outbox
-from mesh.protocol.work.borrower.attempt import Attempt
-from mesh.protocol.work.borrower.borrowing import Borrowing
-from mesh.protocol.work.borrower.reports import Reports
-from mesh.protocol.work.borrower.store import TaskStore
-from mesh.protocol.work.borrower.task import Task
-from mesh.protocol.work.borrower.tasks import Tasks
-from mesh.protocol.work.commands import TaskState
-from mesh.protocol.work.lender.lending import Lending
-from mesh.protocol.work.messages import TaskResult
 from wire.time import Instant
 
 

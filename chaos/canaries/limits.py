@@ -5,9 +5,9 @@ from __future__ import annotations
 from chaos.canaries.patching import plant
 from chaos.simulator.host import Running
 from chaos.simulator.rules import Rules
+from lending.protocol.borrower.task import Task
+from lending.protocol.borrower.tasks import Tasks
 from mesh.protocol.outbox import Outbox
-from mesh.protocol.work.borrower.task import Task
-from mesh.protocol.work.borrower.tasks import Tasks
 from wire.time import Instant
 
 

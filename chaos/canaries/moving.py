@@ -13,10 +13,10 @@ from chaos.canaries.voting import VoteBeforeFsync
 from chaos.simulator.chunk_store import SimulatedChunks
 from chaos.simulator.host import Running
 from chaos.simulator.rules import Rules
-from mesh.protocol.chunk_io import StoreDelta
+from lending.protocol.chunk_io import StoreDelta
+from lending.protocol.migration.target import Arrivals
+from lending.storage.chunks import MissingChunk
 from mesh.protocol.effects import RecordKind
-from mesh.protocol.work.migration.target import Arrivals
-from mesh.storage.chunks import MissingChunk
 from mesh.storage.store import Recovered
 from wire.manifest import Entry
 

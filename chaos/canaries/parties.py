@@ -6,12 +6,12 @@ from typing import Any
 
 from chaos.simulator.host import Running
 from chaos.simulator.rules import Rules
-from mesh.protocol.work.borrower.attempt import task_of
-from mesh.protocol.work.borrower.reports import Reports
-from mesh.protocol.work.borrower.task import Task
-from mesh.protocol.work.borrower.tasks import Tasks
-from mesh.protocol.work.lender.runs import Runs
-from mesh.protocol.work.migration.target import Arrivals
+from lending.protocol.borrower.attempt import task_of
+from lending.protocol.borrower.reports import Reports
+from lending.protocol.borrower.task import Task
+from lending.protocol.borrower.tasks import Tasks
+from lending.protocol.lender.runs import Runs
+from lending.protocol.migration.target import Arrivals
 from wire.types import MessageType
 
 

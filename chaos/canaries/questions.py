@@ -7,10 +7,10 @@ from collections.abc import Sequence
 from chaos.canaries.patching import plant
 from chaos.simulator.host import Running
 from chaos.simulator.rules import Rules
-from mesh.protocol.work.borrower.task import Task
-from mesh.protocol.work.directory.asking import Asking
-from mesh.protocol.work.directory.project_calls import ResolvedProjectCall
-from mesh.protocol.work.directory.repeats import Repeats
+from lending.protocol.borrower.task import Task
+from lending.protocol.directory.coding.asking import Asking
+from lending.protocol.directory.coding.project_calls import ResolvedProjectCall
+from lending.protocol.directory.coding.repeats import Repeats
 from wire.time import Instant
 
 

@@ -8,16 +8,16 @@ from msgspec.structs import replace
 
 from chaos.canaries.patching import plant
 from chaos.simulator.rules import Rules
+from lending.protocol.borrower.coding.request_reports import RequestReports
+from lending.protocol.borrower.coding.reviews import AskedReviews
+from lending.protocol.borrower.coding.sent_requests import SentRequests
+from lending.protocol.borrower.task import Task
+from lending.protocol.lender.project.review import Review
+from lending.protocol.lender.project.reviews import Reviews
+from lending.protocol.messages import ReviewDecision, ReviewState
+from lending.protocol.plans.dependencies import Dependencies
+from lending.protocol.spending import NO_USAGE
 from mesh.protocol.outbox import Outbox
-from mesh.protocol.spending import NO_USAGE
-from mesh.protocol.work.borrower.request_reports import RequestReports
-from mesh.protocol.work.borrower.reviews import AskedReviews
-from mesh.protocol.work.borrower.sent_requests import SentRequests
-from mesh.protocol.work.borrower.task import Task
-from mesh.protocol.work.lender.project.review import Review
-from mesh.protocol.work.lender.project.reviews import Reviews
-from mesh.protocol.work.messages import ReviewDecision, ReviewState
-from mesh.protocol.work.plans.dependencies import Dependencies
 
 if TYPE_CHECKING:
     from chaos.simulator.host import Running

@@ -5,8 +5,8 @@ from __future__ import annotations
 from chaos.canaries.patching import plant
 from chaos.simulator.host import Running
 from chaos.simulator.rules import Rules
+from lending.protocol.backups.copy import Copy
 from mesh.protocol.failover.backup import BackupQueen
-from mesh.protocol.work.backups.copy import Copy
 
 
 class OldTermAfterFailover(Rules):

@@ -13,11 +13,11 @@ from chaos.checkers.base import Checker
 from chaos.checkers.lending import honest
 from chaos.simulator.host import Running
 from chaos.simulator.world import World
+from lending.protocol.lender.lending import Lending
+from lending.protocol.lender.negotiation.calendar import Booking
+from lending.protocol.messages import BookingAnswer
 from mesh.protocol.effects import Effect, Persist, RecordKind, Send
 from mesh.protocol.events import InEvent, MessageReceived
-from mesh.protocol.work.lender.lending import Lending
-from mesh.protocol.work.lender.negotiation.calendar import Booking
-from mesh.protocol.work.messages import BookingAnswer
 from wire import cbor
 from wire.frame import code_of, unpack_message
 from wire.time import SECOND

@@ -17,12 +17,12 @@ from chaos.checkers.succession import Origins
 from chaos.simulator.host import Running
 from chaos.simulator.world import World
 from chaos.workloads.coding import CODER, EDITS, HISTORY, Lines, host_of
+from lending.protocol.borrower.task import Task
+from lending.protocol.commands import TaskState
+from lending.protocol.lender.conversations import Conversation
+from lending.protocol.lender.unfinished import Turn
+from lending.protocol.messages import Checkpoint
 from mesh.protocol.effects import Persist, RecordKind
-from mesh.protocol.work.borrower.task import Task
-from mesh.protocol.work.commands import TaskState
-from mesh.protocol.work.lender.conversations import Conversation
-from mesh.protocol.work.lender.unfinished import Turn
-from mesh.protocol.work.messages import Checkpoint
 from wire import cbor
 from wire.ids import PeerId
 

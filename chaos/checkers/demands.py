@@ -13,7 +13,7 @@ from chaos.checkers.base import Checker
 from chaos.scenarios.actions import Batch, Pay, Task, Turn
 from chaos.simulator.host import Host, Running
 from chaos.simulator.world import World
-from mesh.protocol.agent_io import RunTask
+from lending.protocol.agent_io import RunTask
 from mesh.protocol.effects import Effect, Instruct
 from wire.ids import PeerId
 

@@ -16,21 +16,21 @@ from chaos.checkers.base import Checker
 from chaos.checkers.lending import honest
 from chaos.simulator.host import Host, Running
 from chaos.simulator.world import World
+from lending.protocol.borrower.borrowing import Borrowing
+from lending.protocol.copies.deletions import Deletion, Deletions
+from lending.protocol.copies.quota import Copy, DiskQuota
+from lending.protocol.lender.conversations import Conversation, Conversations
+from lending.protocol.lender.lending import Lending
+from lending.protocol.lender.project.drafts import Draft, Drafts
+from lending.protocol.lender.project.review import Review
+from lending.protocol.lender.project.reviews import Reviews
+from lending.protocol.lender.results import KeptResult
+from lending.protocol.lender.runs import Runs
+from lending.protocol.lender.unfinished import Turn
+from lending.protocol.migration.target import Arrivals, Staged
 from mesh.protocol.effects import RecordKind
 from mesh.protocol.events import InEvent
 from mesh.protocol.node.node import Node
-from mesh.protocol.work.borrower.borrowing import Borrowing
-from mesh.protocol.work.copies.deletions import Deletion, Deletions
-from mesh.protocol.work.copies.quota import Copy, DiskQuota
-from mesh.protocol.work.lender.conversations import Conversation, Conversations
-from mesh.protocol.work.lender.lending import Lending
-from mesh.protocol.work.lender.project.drafts import Draft, Drafts
-from mesh.protocol.work.lender.project.review import Review
-from mesh.protocol.work.lender.project.reviews import Reviews
-from mesh.protocol.work.lender.results import KeptResult
-from mesh.protocol.work.lender.runs import Runs
-from mesh.protocol.work.lender.unfinished import Turn
-from mesh.protocol.work.migration.target import Arrivals, Staged
 from wire import cbor
 from wire.ids import PeerId
 

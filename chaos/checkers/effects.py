@@ -13,10 +13,10 @@ from chaos.checkers.lending import is_sound
 from chaos.checkers.succession import was_replaced
 from chaos.simulator.host import Running
 from chaos.simulator.world import World
-from mesh.protocol.agent_io import AnswerEffect, Before
+from lending.protocol.agent_io import AnswerEffect, Before
+from lending.protocol.lender.roster import borrower_of, task_in
 from mesh.protocol.effects import Effect, Instruct
 from mesh.protocol.events import InEvent
-from mesh.protocol.work.lender.roster import borrower_of, task_in
 
 
 class ChargedOnce(Checker):

@@ -15,14 +15,14 @@ from chaos.simulator.host import Host, Running
 from chaos.simulator.world import World
 from chaos.workloads.coding import CODER, MAINTAINER
 from chaos.workloads.workers import POOL, answer_to
-from mesh.protocol.agent_io import AnswerEffect, DropRun, RunEnded, RunTask
+from lending.protocol.agent_io import AnswerEffect, DropRun, RunEnded, RunTask
+from lending.protocol.borrower.store import TaskStore
+from lending.protocol.borrower.task import Task
+from lending.protocol.borrower.tasks import Tasks, TaskState
+from lending.protocol.lender.roster import borrower_of
 from mesh.protocol.commands import Success
 from mesh.protocol.effects import Effect, Instruct, Reply
 from mesh.protocol.events import InEvent, Notice
-from mesh.protocol.work.borrower.store import TaskStore
-from mesh.protocol.work.borrower.task import Task
-from mesh.protocol.work.borrower.tasks import Tasks, TaskState
-from mesh.protocol.work.lender.roster import borrower_of
 from wire.ids import PeerId
 
 

@@ -11,11 +11,11 @@ from chaos.checkers.lending import is_sound
 from chaos.simulator.host import Host, Running
 from chaos.simulator.world import World
 from chaos.workloads.coding import STEP_TOKENS
-from mesh.protocol.agent_io import RunTask
+from lending.protocol.agent_io import RunTask
+from lending.protocol.borrower.task import Task
+from lending.protocol.commands import TaskSubmit
 from mesh.protocol.commands import Operation
 from mesh.protocol.effects import Effect, Instruct, Persist, RecordKind
-from mesh.protocol.work.borrower.task import Task
-from mesh.protocol.work.commands import TaskSubmit
 from wire import cbor
 from zenmesh.codes import Code
 

@@ -13,12 +13,12 @@ from chaos.checkers.lending import honest
 from chaos.checkers.succession import was_replaced
 from chaos.simulator.host import Host, Running
 from chaos.simulator.world import World
-from mesh.protocol.agent_io import RunTask, ThawRun
+from lending.protocol.agent_io import RunTask, ThawRun
+from lending.protocol.lender.roster import borrower_of
+from lending.protocol.migration.messages import MoveHandoff
+from lending.protocol.migration.source import Handoff, Moves
+from lending.protocol.migration.target import Arrivals
 from mesh.protocol.effects import Effect, Instruct, Persist, RecordKind, Send, Subscribe
-from mesh.protocol.work.lender.roster import borrower_of
-from mesh.protocol.work.migration.messages import MoveHandoff
-from mesh.protocol.work.migration.source import Handoff, Moves
-from mesh.protocol.work.migration.target import Arrivals
 from wire import cbor
 from wire.frame import unpack_message
 from wire.ids import PeerId

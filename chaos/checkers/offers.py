@@ -15,10 +15,10 @@ from chaos.checkers.base import Checker
 from chaos.checkers.lending import honest
 from chaos.simulator.host import Host
 from chaos.simulator.world import World
+from lending.protocol.borrower.borrowing import Borrowing
+from lending.protocol.lender.lending import Lending
+from lending.protocol.messages import Offer
 from mesh.protocol.node.node import Node
-from mesh.protocol.work.borrower.borrowing import Borrowing
-from mesh.protocol.work.lender.lending import Lending
-from mesh.protocol.work.messages import Offer
 
 
 class OffersKnown(Checker):

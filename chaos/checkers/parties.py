@@ -13,13 +13,13 @@ from chaos.checkers.base import Checker
 from chaos.faults.forged_work import FORGED, false_result
 from chaos.simulator.host import Running
 from chaos.simulator.world import World
-from mesh.protocol.agent_io import RunTask
+from lending.protocol.agent_io import RunTask
+from lending.protocol.borrower.attempt import task_of
+from lending.protocol.borrower.task import Task
+from lending.protocol.messages import EffectAnswer, TaskOrder
+from lending.protocol.migration.messages import MoveAnswer, MoveRequest
 from mesh.protocol.effects import Effect, Instruct, Persist, RecordKind, Send
 from mesh.protocol.events import InEvent, MessageReceived
-from mesh.protocol.work.borrower.attempt import task_of
-from mesh.protocol.work.borrower.task import Task
-from mesh.protocol.work.messages import EffectAnswer, TaskOrder
-from mesh.protocol.work.migration.messages import MoveAnswer, MoveRequest
 from wire import cbor
 from wire.frame import code_of, unpack_message
 from wire.ids import PeerId

@@ -15,7 +15,7 @@ from chaos.checkers.succession import was_replaced
 from chaos.simulator.host import Running
 from chaos.simulator.world import World
 from chaos.workloads.project_calls import QUESTION
-from mesh.protocol.agent_io import RunTask
+from lending.protocol.agent_io import RunTask
 from mesh.protocol.effects import Effect, Instruct
 
 

@@ -14,12 +14,12 @@ from chaos.checkers.lending import is_sound
 from chaos.checkers.succession import was_replaced
 from chaos.simulator.host import Host, Running
 from chaos.simulator.world import World
+from lending.protocol.borrower.coding.sent_requests import SentRequests
+from lending.protocol.borrower.task import Task
+from lending.protocol.lender.coding.reporting import RequestReporting
+from lending.protocol.lender.project.requests import ReceivedRequests
+from lending.protocol.request_messages import OPEN_STATES
 from mesh.protocol.effects import Persist, RecordKind
-from mesh.protocol.work.borrower.sent_requests import SentRequests
-from mesh.protocol.work.borrower.task import Task
-from mesh.protocol.work.lender.project.reporting import RequestReporting
-from mesh.protocol.work.lender.project.requests import ReceivedRequests
-from mesh.protocol.work.request_messages import OPEN_STATES
 from wire import cbor
 from wire.ids import PeerId
 

@@ -22,16 +22,16 @@ from chaos.checkers.succession import Origins, was_replaced
 from chaos.simulator.host import Host, Running
 from chaos.simulator.world import World
 from chaos.workloads.reviews import reviews_of
-from mesh.protocol.archive_io import Search
+from lending.protocol.archive_io import Search
+from lending.protocol.borrower.store import TaskStore
+from lending.protocol.borrower.task import Task
+from lending.protocol.commands import TaskState
+from lending.protocol.lender.project.review import Review
+from lending.protocol.messages import ReviewState
+from lending.protocol.review_commands import AcceptReview, RejectReview, SendReviewBack
 from mesh.protocol.commands import Operation
 from mesh.protocol.effects import Persist, RecordKind
 from mesh.protocol.members.former_members import Handled
-from mesh.protocol.work.borrower.store import TaskStore
-from mesh.protocol.work.borrower.task import Task
-from mesh.protocol.work.commands import TaskState
-from mesh.protocol.work.lender.project.review import Review
-from mesh.protocol.work.messages import ReviewState
-from mesh.protocol.work.review_commands import AcceptReview, RejectReview, SendReviewBack
 from wire import cbor
 from wire.ids import PeerId
 

@@ -16,11 +16,11 @@ from chaos.simulator.host import Running
 from chaos.simulator.world import World
 from chaos.workloads.conversations import sayings_in
 from chaos.workloads.dialogue import heard_in
-from mesh.protocol.agent_io import RunTask, TellRun
+from lending.protocol.agent_io import RunTask, TellRun
+from lending.protocol.borrower.task import Task
+from lending.protocol.commands import TaskAnswer, TaskSay, TaskState
 from mesh.protocol.commands import Operation, Success
 from mesh.protocol.effects import Effect, Instruct, Persist, RecordKind, Reply
-from mesh.protocol.work.borrower.task import Task
-from mesh.protocol.work.commands import TaskAnswer, TaskSay, TaskState
 from wire import cbor
 
 

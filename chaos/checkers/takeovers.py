@@ -16,15 +16,15 @@ from chaos.checkers.convergence import forked
 from chaos.checkers.lending import is_sound
 from chaos.simulator.host import Host, Running
 from chaos.simulator.world import World
-from mesh.protocol.archive_io import Search
+from lending.protocol.archive_io import Search
+from lending.protocol.backups.copy import Copy
+from lending.protocol.borrower.store import TaskStore
+from lending.protocol.borrower.task import Effect
+from lending.protocol.lender.lending import Lending
+from lending.protocol.messages import TaskOrder
 from mesh.protocol.effects import Effect as AnyEffect
 from mesh.protocol.effects import Persist, RecordKind, Subscribe
 from mesh.protocol.events import InEvent, MessageReceived
-from mesh.protocol.work.backups.copy import Copy
-from mesh.protocol.work.borrower.store import TaskStore
-from mesh.protocol.work.borrower.task import Effect
-from mesh.protocol.work.lender.lending import Lending
-from mesh.protocol.work.messages import TaskOrder
 from wire import cbor
 from wire.frame import code_of, unpack_message
 from wire.types import MessageType

@@ -48,10 +48,10 @@ from chaos.workloads.governance import GOVERNANCE_ACTIONS
 from chaos.workloads.messages import MESSAGING
 from chaos.workloads.reviews import REVIEWING
 from chaos.workloads.workers import POOL
+from lending.protocol.commands import MoveAgent, TaskItem, TaskSubmit, TaskSubmitMany
+from lending.protocol.migration.source import Moves
+from lending.storage.task_archive import MemoryArchive
 from mesh.protocol.commands import MemoryPut, MemoryRemove
-from mesh.protocol.work.commands import MoveAgent, TaskItem, TaskSubmit, TaskSubmitMany
-from mesh.protocol.work.migration.source import Moves
-from mesh.storage.task_archive import MemoryArchive
 
 _USER: tuple[type[Action], ...] = (
     Write,

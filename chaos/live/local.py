@@ -17,7 +17,7 @@ from chaos.live.cluster import PATIENCE_S, STARTUP_POLL_S, LiveCluster, Stuck, h
 from chaos.live.networks import DirectNetwork, LoopbackNetwork
 from chaos.live.settings import MAX_SWARMS, RESERVED
 from chaos.live.swarm import Launch
-from mesh.protocol.agent_io import Pool
+from lending.protocol.agent_io import Pool
 from wire.errors import Busy, UsageError
 
 MARKER = ".local-federation"  # lists the swarms. It is locked while they are running

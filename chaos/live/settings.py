@@ -14,7 +14,7 @@ from bootstrap.home.config import ASK, Config, check_config
 from chaos.live import worker
 from chaos.scenarios.mistakes import at
 from chaos.scenarios.scenario import LIVE_ONLY, Policy, Scenario, given
-from mesh.agents.sandbox.processes import script_of
+from lending.sandbox.processes import script_of
 from wire.errors import ConfigError, UsageError
 
 MAX_SWARMS = 16

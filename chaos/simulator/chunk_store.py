@@ -1,7 +1,7 @@
 """The chunk store of a simulated host. It is the real store, on the same disk as the node's records.
 
-The node's orders (`mesh.protocol.chunk_io`) are executed immediately. Simulated agents store several small files of
-one chunk each, so that checkers can detect a bug that mixes files from different checkpoints.
+The node's orders (`lending.protocol.chunk_io`) are executed immediately. Simulated agents store several small files
+of one chunk each, so that checkers can detect a bug that mixes files from different checkpoints.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from pathlib import Path
 import msgspec
 
 from chaos.simulator.disk import SimulatedDisk
-from mesh.protocol.chunk_io import (
+from lending.protocol.chunk_io import (
     ChunkRead,
     ChunksDeleted,
     ChunkStored,
@@ -25,8 +25,8 @@ from mesh.protocol.chunk_io import (
     StoreChunk,
     StoreDelta,
 )
-from mesh.storage.chunks import ChunkStore, MissingChunk, WrongChunk, chunks_of, missing
-from mesh.storage.deltas import pack_delta, unpack_delta
+from lending.storage.chunks import ChunkStore, MissingChunk, WrongChunk, chunks_of, missing
+from lending.storage.deltas import pack_delta, unpack_delta
 from wire import cbor
 from wire.errors import DecodeError, StoreError
 from wire.manifest import VERSION, Entry, Kind, Root, read_page, read_root

@@ -25,6 +25,8 @@ from consensus.governance.state import AUTOPILOT, NON_VOTERS
 from consensus.secret import Secret
 from consensus.tickets import Anchor
 from crdt.owner_log import Limits
+from lending.protocol.application import lending_application
+from lending.protocol.config import NodeConfig
 from mesh.protocol.config import PROFILES, VotingPolicy
 from mesh.protocol.core.context import WallReading
 from mesh.protocol.effects import Effect, Joined
@@ -35,8 +37,6 @@ from mesh.protocol.members.fleet.messages import ADVERTISED
 from mesh.protocol.members.fleet.newcomer import FleetNewcomer, Signer
 from mesh.protocol.node.assembly import assemble_node, recovered_of
 from mesh.protocol.node.node import Node
-from mesh.protocol.work.application import lending_application
-from mesh.protocol.work.config import NodeConfig
 from mesh.storage.store import Recovered, Store
 from wire import cbor
 from wire.ids import FederationId, sha256

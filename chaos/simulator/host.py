@@ -12,11 +12,11 @@ from chaos.simulator.disk import SimulatedDisk
 from chaos.simulator.federation import Home
 from chaos.workloads.coding import Workspaces
 from chaos.workloads.workers import Workers
+from lending.storage.task_archive import MemoryArchive
 from mesh.protocol.commands import Outcome
 from mesh.protocol.events import InEvent
 from mesh.protocol.node.node import Node
 from mesh.storage.store import Store
-from mesh.storage.task_archive import MemoryArchive
 from wire.ids import PeerId
 
 

@@ -31,11 +31,11 @@ from chaos.scenarios.actions import (
 from chaos.scenarios.roles import SINGLE, agreed_leader
 from chaos.scenarios.summary import NO_AGENT, NO_LINK
 from chaos.simulator.world import World
-from mesh.protocol.archive_io import Search
+from lending.protocol.archive_io import Search
+from lending.protocol.borrower.store import TaskStore
 from mesh.protocol.commands import Failure, Success
 from mesh.protocol.governance.replica_driver import ReplicaDriver
 from mesh.protocol.node.node import Node
-from mesh.protocol.work.borrower.store import TaskStore
 
 _TASKS = 1_000  # the most running tasks that are searched on one host
 

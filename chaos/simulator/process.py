@@ -29,9 +29,11 @@ from chaos.workloads.workers import POOL, Charge, Seeded, Site, Workers
 from consensus.bft.replica_state import ReplicaConfig
 from consensus.governance.proposals import Choice
 from crdt.owner_log import Limits
-from mesh.protocol.agent_io import Pool
-from mesh.protocol.archive_io import ArchiveWritten, WriteArchive
-from mesh.protocol.call_io import ExecuteCall
+from lending.protocol.agent_io import Pool
+from lending.protocol.application import lending_application
+from lending.protocol.archive_io import ArchiveWritten, WriteArchive
+from lending.protocol.call_io import ExecuteCall
+from lending.protocol.config import NodeConfig, config_of
 from mesh.protocol.commands import Failure, Outcome
 from mesh.protocol.config import PROFILES, VotingPolicy
 from mesh.protocol.effects import (
@@ -55,8 +57,6 @@ from mesh.protocol.node.assembly import assemble_node, recovered_of
 from mesh.protocol.node.node import Node
 from mesh.protocol.peers.relay_io import UseRelays
 from mesh.protocol.trace import TraceKind
-from mesh.protocol.work.application import lending_application
-from mesh.protocol.work.config import NodeConfig, config_of
 from mesh.storage.store import Record, Recovered, Store
 from wire.errors import StoreError
 from wire.keys import Verify

@@ -23,12 +23,12 @@ from chaos.simulator.trace import Kind
 from chaos.simulator.world import SECOND
 from consensus.governance.autopilot import EXPIRE_WORKERS, REPLACE_VOTER, voters_digest
 from consensus.governance.proposals import Subject
+from lending.storage.task_archive import MemoryArchive
 from mesh.protocol.commands import Propose, Vote
 from mesh.protocol.governance.voting import Voting
 from mesh.protocol.node.readiness import Readiness
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.replication.shared import SharedPut
-from mesh.storage.task_archive import MemoryArchive
 from wire.errors import Overloaded, RemoteError
 from wire.ids import SwarmId
 

@@ -11,8 +11,8 @@ from dataclasses import dataclass, field
 import msgspec
 
 from chaos.workloads.coding import Lines, Work
-from mesh.protocol.agent_io import RunOutput, RunTask, SteeringMessage, TellRun
-from mesh.protocol.task_events import Answered, Event, Field, Option, Plan, Question, Said, encode
+from lending.protocol.agent_io import RunOutput, RunTask, SteeringMessage, TellRun
+from lending.protocol.task_events import Answered, Event, Field, Option, Plan, Question, Said, encode
 
 HEARD = "heard"  # the prefix of a steering message's line in a history; its ID and text follow
 

@@ -11,8 +11,8 @@ from dataclasses import dataclass
 
 import msgspec
 
-from mesh.protocol.agent_io import AnswerCall, RunCall, RunTask
-from mesh.protocol.call_io import CallExecuted, ExecuteCall, ForTask
+from lending.protocol.agent_io import AnswerCall, RunCall, RunTask
+from lending.protocol.call_io import CallExecuted, ExecuteCall, ForTask
 from mesh.protocol.commands import SERVICE_OPERATIONS, Failure, FailureKind, Outcome
 from wire.time import SECOND
 from zenmesh.codes import plain

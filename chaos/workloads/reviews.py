@@ -14,14 +14,14 @@ from chaos.simulator.host import Host
 from chaos.simulator.world import World
 from chaos.workloads.coding import MAINTAINER
 from chaos.workloads.workers import POOL
+from lending.protocol.borrower.store import TaskStore
+from lending.protocol.borrower.task import Task
+from lending.protocol.commands import TaskSay, TaskStop, TaskSubmit
+from lending.protocol.lender.project.review import Review
+from lending.protocol.lender.project.reviews import Reviews
+from lending.protocol.messages import ReviewState
+from lending.protocol.review_commands import AcceptReview, RejectReview, SendReviewBack
 from mesh.protocol.commands import Operation
-from mesh.protocol.work.borrower.store import TaskStore
-from mesh.protocol.work.borrower.task import Task
-from mesh.protocol.work.commands import TaskSay, TaskStop, TaskSubmit
-from mesh.protocol.work.lender.project.review import Review
-from mesh.protocol.work.lender.project.reviews import Reviews
-from mesh.protocol.work.messages import ReviewState
-from mesh.protocol.work.review_commands import AcceptReview, RejectReview, SendReviewBack
 from wire.rng import Rng
 
 MOST_STEPS = 6

@@ -1,6 +1,6 @@
 """Simulated agents. They use virtual time instead of CPU, and stop when their node stops.
 
-`Workers` executes the orders of `mesh.protocol.agent_io`. A `Behaviour` determines a run's duration and result.
+`Workers` executes the orders of `lending.protocol.agent_io`. A `Behaviour` determines a run's duration and result.
 Scenarios derive the duration and result from the seed, while tests set both explicitly.
 
 When a run moves, two files move with it: its progress, and a checksum of that progress. If the two files come from
@@ -27,7 +27,7 @@ from chaos.simulator.disk import SimulatedDisk
 from chaos.workloads.coding import STEP_TOKENS, Work, Workspaces, step_at
 from chaos.workloads.dialogue import Listener, heard_in
 from chaos.workloads.project_calls import PATIENCE, Caller
-from mesh.protocol.agent_io import (
+from lending.protocol.agent_io import (
     AgentGone,
     AgentReady,
     AllowWarm,
@@ -61,8 +61,8 @@ from mesh.protocol.agent_io import (
     TellRun,
     ThawRun,
 )
-from mesh.protocol.work.lender.roster import task_in
-from mesh.protocol.work.review_io import BasesCompared, CompareBases, MakeBranch
+from lending.protocol.lender.roster import task_in
+from lending.protocol.review_io import BasesCompared, CompareBases, MakeBranch
 from wire.errors import ZenmeshError
 from wire.ids import sha256
 from wire.rng import Rng

@@ -1,7 +1,7 @@
 """Formats the slash commands that are forwarded to the agent.
 
 Only the agent knows which commands it supports. If a prompt starts with an unknown command, the agent's adapter
-(`mesh.agents.acp.prompts`) looks at the rest of the line:
+(`lending.coding.acp.prompts`) looks at the rest of the line:
 
 - If more text follows, as in `/health returns 500`, the prompt is sent to the model as an ordinary message.
 - If the command is alone on its line, the prompt is rejected.

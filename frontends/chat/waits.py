@@ -53,7 +53,7 @@ def wait_of(talk: ChatController) -> Wait | None:
 
 def wait_of_turn(turn: TaskInfo, transcript: Transcript) -> Wait:
     """Return what an unfinished turn is waiting for."""
-    from mesh.agents.gateway.failures import BAD_KEY
+    from lending.gateway.failures import BAD_KEY
 
     since, reason, lender = turn["submitted_ms"] / 1000, turn["reason"] or "", turn["swarm"]
     if turn["state"] == "QUEUED":

@@ -21,8 +21,8 @@ import typer
 
 from chaos.live.swarm import ZENMESH, Swarm
 from frontends.demo import coder
-from mesh.agents.sandbox.remedies import how_to_install, sandbox_remedy
-from mesh.agents.sandbox.sandbox import find_sandbox
+from lending.sandbox.remedies import how_to_install, sandbox_remedy
+from lending.sandbox.sandbox import find_sandbox
 from wire.errors import Unavailable
 
 NAMES = ("bob", "alice", "carol", "dave", "erin", "frank", "grace", "heidi")

@@ -7,7 +7,7 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 
-from mesh.agents.acp.project_tools import Json
+from lending.coding.acp.project_tools import Json
 from zenmesh import Busy, NotRunning, ZenmeshError
 
 BEAT_S = 3.0

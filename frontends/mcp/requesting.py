@@ -12,7 +12,7 @@ from mcp.types import ElicitResult
 from pydantic import BaseModel, Field, create_model
 from rich.cells import chop_cells
 
-from mesh.agents.acp.project_tools import Json, ProjectTools
+from lending.coding.acp.project_tools import Json, ProjectTools
 from zenmesh import Rejected
 from zenmesh.presets import PRESETS
 

@@ -20,7 +20,7 @@ from bootstrap.version import VERSION
 from frontends.mcp.heartbeat import QuestionHeartbeat
 from frontends.mcp.requesting import request_change
 from frontends.mcp.tools import Tools
-from mesh.agents.acp.project_tools import Json, ProjectTools, tools_of
+from lending.coding.acp.project_tools import Json, ProjectTools, tools_of
 from zenmesh import Client, ZenmeshError
 from zenmesh.client.async_client import in_thread
 from zenmesh.client.restrictions import CAPS, askable, changeable, restrictions

@@ -34,7 +34,7 @@ from frontends.web.logins import Logins
 from frontends.web.own_operations import OWN_OPERATIONS
 from frontends.web.readers import Peeking
 from frontends.web.scopes import SCOPES, Scope
-from mesh.api.files import OPERATIONS as FILE_OPERATIONS
+from lending.storage.file_routes import OPERATIONS as FILE_OPERATIONS
 from mesh.api.routes import PREFIX, answer
 from mesh.api.server import Limits
 from mesh.protocol.commands import Failure, FailureKind

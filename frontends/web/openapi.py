@@ -6,7 +6,7 @@ import functools
 import json
 from importlib.resources import files
 
-import mesh.protocol.work.application  # noqa: F401  registers the operations of lending
+import lending.protocol.application  # noqa: F401  registers the operations of lending
 from bootstrap.version import VERSION
 from frontends.web.logins import Token
 from frontends.web.own_operations import OWN_OPERATIONS

@@ -10,7 +10,7 @@ import re
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 
-from mesh.agents.gateway.mirrors.names import NPM, PYPI, pypi_files
+from lending.gateway.mirrors.names import NPM, PYPI, pypi_files
 from tests.code.hashing import iterations_by_hash
 from tests.code.sources import PURE, Source
 

@@ -10,8 +10,8 @@ from dataclasses import dataclass
 from pathlib import Path, PurePosixPath
 
 ROOT = Path(__file__).parents[2]
-PACKAGES = ("wire", "crdt", "consensus", "mesh", "bootstrap", "frontends", "chaos", "zenmesh")
-PURE = ("wire", "crdt", "consensus", "mesh/protocol")
+PACKAGES = ("wire", "crdt", "consensus", "mesh", "lending", "bootstrap", "frontends", "chaos", "zenmesh")
+PURE = ("wire", "crdt", "consensus", "mesh/protocol", "lending/protocol")
 
 # These are generated or follow another project's interface, so their style is not checked.
 _FOREIGN = ("packaging/fastecdsa-shim/",)

@@ -17,8 +17,8 @@ NO_AGENTS = re.compile(
 )
 # Gemini is also a model API, and Claude a family of models.
 OF_MODELS = {
-    "mesh/agents/gateway": "gemini",
-    "mesh/agents/gateway/named_prices.py": "claude",
+    "lending/gateway": "gemini",
+    "lending/gateway/named_prices.py": "claude",
     "frontends/cli/lending/model_trial.py": "gemini",
     "frontends/cli/lending/lend.py": "openai or gemini",
 }

@@ -15,7 +15,7 @@ import pytest
 from tests.code.sources import PACKAGES, PURE, ROOT, modules
 
 CONTRACTS = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["importlinter"]["contracts"]
-INTERPRETERS = ("mesh.runtime", "mesh.agents", "mesh.api", "bootstrap", "frontends", "zenmesh")
+INTERPRETERS = ("mesh.runtime", "mesh.api", "lending", "bootstrap", "frontends", "zenmesh")
 
 
 def test_every_package_is_assigned_to_a_layer() -> None:
@@ -27,7 +27,7 @@ def test_every_package_is_assigned_to_a_layer() -> None:
 def test_only_the_interpreter_packages_may_import_trio() -> None:
     trio = next(contract for contract in CONTRACTS if contract["name"].startswith("trio"))
     everyone = {part.strip() for layer in CONTRACTS[0]["layers"] for part in layer.split("|")}
-    assert set(trio["source_modules"]) == everyone - set(INTERPRETERS)
+    assert set(trio["source_modules"]) == everyone - set(INTERPRETERS) | {"lending.protocol"}
 
 
 def test_no_front_end_reaches_a_private_attribute_of_zenmesh() -> None:
@@ -60,7 +60,7 @@ def loaded_by(module: str) -> set[str]:
 
 @pytest.mark.long
 def test_adapter_needs_nothing_that_its_sandbox_hides() -> None:
-    assert not {"wire", "crdt", "consensus", "bootstrap", "cbor2"} & loaded_by("mesh.agents.acp.adapter")
+    assert not {"wire", "crdt", "consensus", "mesh", "bootstrap", "cbor2"} & loaded_by("lending.coding.acp.adapter")
 
 
 def test_node_starts_without_importing_optional_modules() -> None:

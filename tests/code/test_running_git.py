@@ -7,7 +7,7 @@ from tests.code.sources import PACKAGES, modules
 IN_NO_REPOSITORY_OF_A_USER = {
     "bootstrap/version.py",  # zenmesh's own checkout
     "frontends/demo/work.py",  # makes a new repository
-    "mesh/agents/run/git_program.py",  # runs in the sandbox
+    "lending/agents/run/git_program.py",  # runs in the sandbox
 }
 FOR_HER_TO_TYPE = "shlex.join"
 

@@ -37,7 +37,14 @@ def test_two_threads_decode_a_prepared_type() -> None:
 
 
 def test_the_modules_that_run_in_threads_prepare_the_types_that_they_decode() -> None:
-    folders = "zenmesh/files/*", "mesh/agents", "mesh/agents/run", "mesh/agents/sandbox", "mesh/agents/workspaces"
+    folders = (
+        "zenmesh/files/*",
+        "lending/agents",
+        "lending/agents/run",
+        "lending/common",
+        "lending/sandbox",
+        "lending/workspaces",
+    )
     paths = [
         ROOT / "zenmesh/common/manifest.py",
         *(path for folder in folders for path in ROOT.glob(f"{folder}/*.py")),

@@ -22,33 +22,19 @@ EXACT = (
     *(inspect.TupleType, inspect.VarTupleType, inspect.NamedTupleType, inspect.StructType, inspect.Field),
 )
 # The structs of these modules are passed only in memory, and never encoded.
-SEAM = tuple(
-    f"mesh.protocol.{name}"
-    for name in (
-        "events",
-        "effects",
-        "agent_io",
-        "chunk_io",
-        "archive_io",
-        "call_io",
-        "peers.relay_io",
-        "members.fleet.notices",
-        "members.pairing.orders",
-        "work.check_io",
-        "work.commands",
-        "work.notify_io",
-        "work.review_io",
-        "work.plan_commands",
-        "work.review_commands",
-        "work.borrower.notices",
-        "work.lender.notices",
-        "core.notices",
-    )
+_OF_THE_CORE = "events effects peers.relay_io members.fleet.notices members.pairing.orders core.notices"
+_OF_LENDING = (
+    "agent_io chunk_io archive_io call_io check_io commands notify_io review_io plan_commands review_commands"
+    " borrower.notices lender.notices"
+)
+SEAM = (
+    *(f"mesh.protocol.{name}" for name in _OF_THE_CORE.split()),
+    *(f"lending.protocol.{name}" for name in _OF_LENDING.split()),
 )
 
 # The structs of these modules are mutable, and are written only to the node's own disk.
 KEPT = tuple(
-    f"mesh.protocol.work.{name}" for name in ("borrower.attempt", "borrower.task", "comparison", "plans.records")
+    f"lending.protocol.{name}" for name in ("borrower.attempt", "borrower.task", "comparison", "plans.records")
 )
 
 

@@ -8,7 +8,7 @@ import re
 import jsonschema
 import pytest
 
-import mesh.protocol.work.application  # noqa: F401  registers the operations of lending
+import lending.protocol.application  # noqa: F401  registers the operations of lending
 import zenmesh
 from mesh.api.routes import OPERATIONS
 from tests.support.api_reference import ROOT, api_objects, generated, other_objects

@@ -20,6 +20,7 @@ FOLDERS = (
     "crdt",
     "examples",
     "mesh",
+    "lending",
     "packaging",
     "wire",
     "zenmesh",

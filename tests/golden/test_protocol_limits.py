@@ -10,12 +10,12 @@ from consensus.history import SPACING
 from crdt import batch, fork, ops
 from crdt.sync import messages as sync
 from crdt.sync import server, session
+from lending.protocol.borrower.borrowing import LEASE_LOST
+from lending.protocol.config import NodeConfig
+from lending.protocol.lender.lending import OWNER_GRACE
+from lending.protocol.messages import LEASE_TTL
 from mesh.protocol.core.context import FUTURE_MS
 from mesh.protocol.discovery.announcing import FUTURE_TOLERANCE_MS
-from mesh.protocol.work.borrower.borrowing import LEASE_LOST
-from mesh.protocol.work.config import NodeConfig
-from mesh.protocol.work.lender.lending import OWNER_GRACE
-from mesh.protocol.work.messages import LEASE_TTL
 from tests.support.protocol_doc import CHAPTERS
 from tests.support.protocol_tables import size_text
 from wire import cbor

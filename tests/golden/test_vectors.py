@@ -25,14 +25,14 @@ from consensus.bft import messages as bft
 from consensus.bft import replica
 from crdt import batch, fork, ops
 from crdt.sync import messages as sync
+from lending.protocol import messages as work_messages
+from lending.protocol import request_messages
+from lending.protocol.backups.messages import WorkCopied, WorkCopy
+from lending.protocol.messages import MoveOffers
+from lending.protocol.migration import messages as migration_messages
 from mesh.protocol import messages
 from mesh.protocol.members.fleet.messages import FleetAnswer, FleetRequest
 from mesh.protocol.members.pairing.exchange import PairRequest, PairResponse
-from mesh.protocol.work import messages as work_messages
-from mesh.protocol.work import request_messages
-from mesh.protocol.work.backups.messages import WorkCopied, WorkCopy
-from mesh.protocol.work.messages import MoveOffers
-from mesh.protocol.work.migration import messages as migration_messages
 from mesh.runtime.mdns import codec
 from tests.support.plain_trie import trie_nodes, trie_root
 from tests.support.vectors import DIRECTORY, FILES

@@ -14,7 +14,7 @@ import pytest
 import trio
 
 from frontends.cli.project.proposal import propose
-from mesh.protocol.agent_io import Mode, Pool, Project, RunOutput, RunProgress
+from lending.protocol.agent_io import Mode, Pool, Project, RunOutput, RunProgress
 from tests.interop.test_coding_agents import MODELS
 from tests.support import small_acp_agent
 from tests.support.agents import bubblewrap, working
@@ -23,7 +23,7 @@ from tests.support.npm import CACHE
 from tests.support.processes import Federation
 from tests.support.registry import ARCHITECTURE, TOOLS, Registry, layer, special, system
 from tests.support.scripted_model import Say, ScriptedModel, Shell
-from tests.unit.agents.test_workspaces import POOL, turn
+from tests.unit.lending.agents.test_workspaces import POOL, turn
 from zenmesh import files
 
 MIB = 1 << 20

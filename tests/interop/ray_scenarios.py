@@ -21,7 +21,7 @@ from tests.support.ray_cluster import ADDRESS, RayCluster
 from tests.support.scripted_model import INPUT_TOKENS, OUTPUT_TOKENS, Say, ScriptedModel
 
 PATIENCE_S = 180
-OURS = ("ray::ZenmeshAgent", "mesh.agents.ray.worker", "supervisor.py", "helper.py")
+OURS = ("ray::ZenmeshAgent", "lending.ray.worker", "supervisor.py", "helper.py")
 
 # Its input is Python, whose variable `answer` is the result.
 HELPER = """
@@ -149,7 +149,7 @@ def test_the_gateway_adds_the_key_on_the_node(bob, cluster, model):
     assert task.result(PATIENCE_S) == "Forty-two."
     assert task.info["usage"] == {"input_tokens": INPUT_TOKENS, "output_tokens": OUTPUT_TOKENS}
     assert model.requests[-1].headers["authorization"] == f"Bearer {KEY}"
-    assert not any(KEY in str(process.environ()) for process in cluster.processes("mesh.agents.ray.worker"))
+    assert not any(KEY in str(process.environ()) for process in cluster.processes("lending.ray.worker"))
 
 
 def test_a_task_moves_between_ray_and_a_plain_node_and_back(swarms, bob):

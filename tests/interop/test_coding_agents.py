@@ -13,7 +13,7 @@ import socket
 
 import pytest
 
-from mesh.agents.acp import vendor
+from lending.coding.acp import vendor
 from tests.support import npm
 from tests.support.agent_scripts import repeat_result
 from tests.support.cases import in_soak

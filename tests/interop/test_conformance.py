@@ -17,7 +17,7 @@ import pytest
 import tomlkit
 
 import zenmesh
-from mesh.agents.acp.turn import DECIDE, NOT_APPROVED, UNKNOWN_OUTCOME
+from lending.coding.acp.turn import DECIDE, NOT_APPROVED, UNKNOWN_OUTCOME
 from tests.code.sources import PACKAGES, ROOT
 from tests.interop.okapi import agent as okapi_agent
 from tests.interop.okapi import preset as okapi_preset

@@ -16,7 +16,7 @@ import pytest
 
 from bootstrap.version import VERSION
 from chaos.live.netns import Lan
-from mesh.agents.gateway import bridge
+from lending.gateway import bridge
 from tests.support.coding import KEY, repository
 from tests.support.installing import copy_source
 from tests.support.processes import patiently

@@ -23,7 +23,7 @@ pytestmark = [pytest.mark.processes, pytest.mark.first]
 IMPORTS = """
 from mesh.runtime.stubs import import_libp2p_lean
 assert import_libp2p_lean()
-import frontends.web.connections, mesh.agents.gateway.prices, mesh.agents.gateway.server
+import frontends.web.connections, lending.gateway.prices, lending.gateway.server
 """
 
 

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from mesh.agents.run.git_steps import ONE_COMMIT
+from lending.agents.run.git_steps import ONE_COMMIT
 from tests.support import small_acp_agent
 from tests.support.coding import TURN_S, repository, submit, typed
 from tests.support.earlier import BEFORE_CHECKPOINTS, Earlier

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from mesh.protocol.work.config import NodeConfig
+from lending.protocol.config import NodeConfig
 from tests.support.earlier import BEFORE_FEATURES, Earlier
 from tests.support.processes import Federation, Home, Status
 

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from mesh.agents.gateway.mirrors.names import NPM, PYPI
+from lending.gateway.mirrors.names import NPM, PYPI
 from tests.support import npm, pypi
 from tests.support.cases import in_soak
 from tests.support.coding import KEY, git, last_task, lend, repository, submit, typed

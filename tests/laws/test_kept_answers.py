@@ -7,12 +7,12 @@ from hypothesis import strategies as st
 
 from consensus.membership import Membership, MemberState
 from consensus.quorum import QuorumSetting
+from lending.protocol.config import NodeConfig
 from mesh.protocol.effects import Dial
 from mesh.protocol.messages import Hello, Ping
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.dialer import Dialer
 from mesh.protocol.peers.links import Link, Links
-from mesh.protocol.work.config import NodeConfig
 from tests.support.chain_builder import ChainBuilder, swarm
 from wire.errors import RemoteError
 from wire.ids import PeerId, SwarmId

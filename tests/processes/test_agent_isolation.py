@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
+from bootstrap.client.legacy import CallFailed
 from chaos.live.relays import free_port
-from mesh.agents.sandbox.remedies import sandbox_remedy
-from mesh.api.client import CallFailed
+from lending.sandbox.remedies import sandbox_remedy
 from tests.support.agents import bubblewrap
 from tests.support.processes import Federation
 

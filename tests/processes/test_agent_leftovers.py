@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 
 from bootstrap.home import archive, ownership
-from mesh.agents.context import MAX_VALUE, is_json
-from mesh.protocol.agent_io import Mode, RunOutput
+from lending.agents.context import MAX_VALUE, is_json
+from lending.protocol.agent_io import Mode, RunOutput
 from tests.support.agents import AgentDriver, bubblewrap, eventually, shell, speaker, working
 from zenmesh import files
 

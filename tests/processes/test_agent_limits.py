@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from mesh.agents.context import SPARE_DISK
-from mesh.protocol.agent_io import Mode
+from lending.agents.context import SPARE_DISK
+from lending.protocol.agent_io import Mode
 from tests.support.agents import bubblewrap, shell, working
 from zenmesh import files
 

@@ -17,8 +17,8 @@ import pytest
 import trio
 
 from frontends.cli.lending.lend_program import find_command
-from mesh.agents.sandbox.sandbox import Sandbox, find_sandbox
-from mesh.protocol.agent_io import AgentGone, AgentReady, Mode, Pool, RunOutput, TellRun
+from lending.protocol.agent_io import AgentGone, AgentReady, Mode, Pool, RunOutput, TellRun
+from lending.sandbox.sandbox import Sandbox, find_sandbox
 from tests.support.agents import bubblewrap, eventually, shell, working
 from zenmesh.files import unpack
 
@@ -205,7 +205,7 @@ async def test_certificates_loaded_at_import_match_the_gateway(tmp_path: Path, m
     async with working(tmp_path, pool, sandbox=bubblewrap()) as driver:
         at_import, in_task = await driver.result("test-1")
         assert at_import == in_task
-        (gateway,) = (child for child in psutil.Process().children() if "mesh.agents.gateway" in child.cmdline())
+        (gateway,) = (child for child in psutil.Process().children() if "lending.gateway" in child.cmdline())
         gateway.kill()
         await eventually(lambda: "stopped; restarting it" in caplog.text)
         at_next_import, in_next_task = await driver.result("test-1")
@@ -217,7 +217,7 @@ async def test_system_store_can_be_a_symlink_chain_that_leaves_the_sandbox(tmp_p
     store.symlink_to("../current.pem")
     (tmp_path / "current.pem").symlink_to("real.pem")
     (tmp_path / "real.pem").touch()
-    monkeypatch.setattr("mesh.agents.sandbox.program.SYSTEM_BUNDLES", [str(store)])
+    monkeypatch.setattr("lending.sandbox.program.SYSTEM_BUNDLES", [str(store)])
     monkeypatch.setenv("HTTPS_PROXY", "http://127.0.0.1:9")
     pool = shell(closed=True, allow_hosts=("packages.test",), readable=(str(store.parent),))
     async with working(tmp_path, pool, sandbox=bubblewrap()) as driver:
@@ -270,7 +270,7 @@ async def test_closed_agent_works_with_a_nixos_path_and_an_ldap_account(
         (profile / name).symlink_to(shutil.which(name))
     monkeypatch.setenv("PATH", str(profile))
     line = f"from-ldap:x:{os.getuid()}:{os.getgid()}::/tmp:/bin/sh\n"
-    monkeypatch.setattr("mesh.agents.sandbox.program.account_files", lambda: {"passwd": line.encode()})
+    monkeypatch.setattr("lending.sandbox.program.account_files", lambda: {"passwd": line.encode()})
     sandbox = find_sandbox(tmp_path / "node")
     assert sandbox.problem == ""
     async with working(tmp_path / "node", shell(closed=True), sandbox=sandbox) as driver:

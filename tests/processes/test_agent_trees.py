@@ -14,8 +14,8 @@ import msgspec
 import pytest
 import trio
 
-from mesh.agents.sandbox import supervisor
-from mesh.protocol.agent_io import AgentGone, AgentReady, Mode, RunOutput
+from lending.protocol.agent_io import AgentGone, AgentReady, Mode, RunOutput
+from lending.sandbox import supervisor
 from tests.support.agents import PATIENCE_S, SPEAKER, shell, speaker, working
 from tests.support.processes import Federation
 

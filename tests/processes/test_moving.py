@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from chaos.live.conditions import CLEAR, CUT, Way
-from mesh.protocol.work.migration.source import Step
+from lending.protocol.migration.source import Step
 from tests.support.moving import scene
 from tests.support.processes import patiently
 

@@ -11,7 +11,7 @@ import sys
 
 import pytest
 
-from mesh.agents.gateway.mirrors.names import PYPI
+from lending.gateway.mirrors.names import PYPI
 from tests.support import small_acp_agent
 from tests.support.coding import repository, submit, typed
 from tests.support.indexes import Index

@@ -11,8 +11,8 @@ import pytest
 
 import zenmesh
 from bootstrap.client.directories import download
+from bootstrap.client.legacy import Client
 from bootstrap.home.socket_path import find_socket
-from mesh.api.client import Client
 from tests.support.commands import conforms
 from tests.support.processes import ZENMESH, Federation
 from tests.support.trees import LINES, exactly, repository, scramble, sh, write

@@ -12,8 +12,8 @@ import pytest
 import trio
 import trio.testing
 
-from mesh.agents.run import steps
-from mesh.agents.sandbox.processes import Launcher, Process, Program
+from lending.agents.run import steps
+from lending.sandbox.processes import Launcher, Process, Program
 from tests.support.agents import PATIENCE_S, bubblewrap, shell, working
 
 pytestmark = [pytest.mark.processes, pytest.mark.sandbox]

@@ -9,8 +9,8 @@ from chaos.scenarios.scenario import Scenario
 from chaos.simulator.runner import run
 from chaos.simulator.world import SECOND, World
 from chaos.workloads.workers import POOL
-from mesh.protocol.work.borrower.tasks import Tasks
-from mesh.protocol.work.lender.backlog import Backlogs
+from lending.protocol.borrower.tasks import Tasks
+from lending.protocol.lender.backlog import Backlogs
 
 
 def batch_and_crash(victim):

@@ -9,10 +9,10 @@ from chaos.scenarios.actions import Cancel, Cheat, Crash, MoveConversations, Say
 from chaos.scenarios.scenario import Scenario
 from chaos.simulator.runner import run
 from chaos.workloads.coding import Workspaces
-from mesh.protocol.work.borrower import submission
-from mesh.protocol.work.borrower.conversations.steering import Steering
-from mesh.protocol.work.borrower.tasks import Tasks
-from mesh.protocol.work.lender import runs
+from lending.protocol.borrower import submission
+from lending.protocol.borrower.coding.steering import Steering
+from lending.protocol.borrower.tasks import Tasks
+from lending.protocol.lender import runs
 from wire.time import SECOND
 
 TALK = Scenario(

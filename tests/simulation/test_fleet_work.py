@@ -7,11 +7,11 @@ from msgspec import structs
 
 from chaos.simulator.fleet_world import member_node
 from chaos.workloads import workers
+from lending.protocol.backups.takeovers import Takeovers
+from lending.protocol.commands import GetAgents, TaskShow, TaskSubmit, TaskWait
+from lending.protocol.lender.runs import Runs
 from mesh.protocol.effects import RecordKind
 from mesh.protocol.outbox import Outbox
-from mesh.protocol.work.backups.takeovers import Takeovers
-from mesh.protocol.work.commands import GetAgents, TaskShow, TaskSubmit, TaskWait
-from mesh.protocol.work.lender.runs import Runs
 from tests.simulation.test_autopilot import decide, fleet_of, is_ready, members, stop
 from tests.simulation.test_fleet import Fleet
 from tests.support.outcomes import mentions, warns

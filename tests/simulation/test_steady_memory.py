@@ -11,9 +11,9 @@ from functools import partial
 import pytest
 
 from crdt.owner_log import Limits
+from lending.protocol.commands import GetAgents
+from lending.protocol.config import NodeConfig
 from mesh.protocol.core.timers import Timers
-from mesh.protocol.work.commands import GetAgents
-from mesh.protocol.work.config import NodeConfig
 from tests.support.daily_use import BORROWER, LENDER, MEMBERS, NOT_MEMORY, OWNER, Team
 from tests.support.sizes import memory_of
 
@@ -35,7 +35,7 @@ BYTES_A_ROUND = 200
 
 def test_no_container_of_a_node_grows(monkeypatch: pytest.MonkeyPatch) -> None:
     for bound in BOUNDS:
-        monkeypatch.setattr(f"mesh.protocol.work.{bound}", 2)
+        monkeypatch.setattr(f"lending.protocol.{bound}", 2)
     monkeypatch.setattr("chaos.simulator.process.Limits", partial(Limits, retained_bytes=10_000))
     team, measured = Team(), []
     for rounds in (WARM_ROUNDS, ROUNDS, ROUNDS):

@@ -17,10 +17,9 @@ import msgspec
 import trio
 
 from bootstrap.daemon.pools import CALL_SERVER
-from mesh.agents.pool import Agents
-from mesh.agents.sandbox.sandbox import Sandbox
-from mesh.agents.threads import joining_threads
-from mesh.protocol.agent_io import (
+from lending.agents.pool import Agents
+from lending.common.threads import joining_threads
+from lending.protocol.agent_io import (
     AgentReady,
     FreezeRun,
     Mode,
@@ -31,7 +30,8 @@ from mesh.protocol.agent_io import (
     RunTask,
     StopRun,
 )
-from mesh.storage.chunks import ChunkStore
+from lending.sandbox.sandbox import Sandbox
+from lending.storage.chunks import ChunkStore
 from tests.support.needs import found_sandbox, require
 
 Body = TypeVar("Body", bound=msgspec.Struct)

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Literal, NotRequired, TypedDict
 
-import mesh.protocol.work.application  # noqa: F401  registers the operations of lending
+import lending.protocol.application  # noqa: F401  registers the operations of lending
 from frontends.cli.lending.blocking import Blocked
 from frontends.cli.lending.lend_change import Lent
 from frontends.cli.lending.update_steps import Updated

@@ -1,10 +1,10 @@
 """Steps for tests of a small world in which the borrower alpha has a backup."""
 
-from mesh.protocol.commands import GetStatus
-from mesh.protocol.work.commands import (
+from lending.protocol.commands import (
     TaskList,
 )
-from mesh.protocol.work.lender.conversations import Conversations
+from lending.protocol.lender.conversations import Conversations
+from mesh.protocol.commands import GetStatus
 from tests.support import images
 from tests.support.borrower import ask, pool, sim_of
 from wire.frame import code_of

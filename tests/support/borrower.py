@@ -7,10 +7,10 @@ from typing import Any
 import msgspec
 
 from chaos.workloads.workers import Run
-from mesh.protocol.agent_io import Pool
+from lending.protocol.agent_io import Pool
+from lending.protocol.commands import TaskItem, TaskShow, TaskSubmit, TaskSubmitMany, TaskWait
 from mesh.protocol.commands import Failure, GetStatus
 from mesh.protocol.outbox import pack
-from mesh.protocol.work.commands import TaskItem, TaskShow, TaskSubmit, TaskSubmitMany, TaskWait
 from tests.support import images
 from tests.support.lenders import Row, ask
 from tests.support.simulated_agents import SimulatedAgents

@@ -16,12 +16,12 @@ from chaos.scenarios.actions import AnyAction, Verdict
 from chaos.scenarios.scenario import Scenario
 from chaos.simulator.world import SECOND, World
 from chaos.workloads.workers import POOL
+from lending.protocol.commands import TaskOptions
+from lending.protocol.plan_commands import PlanStep, RunPlan
+from lending.storage.task_archive import MemoryArchive
 from mesh.protocol.config import ProfileName
 from mesh.protocol.core.verifier import MemoVerifier
 from mesh.protocol.node.node import Node
-from mesh.protocol.work.commands import TaskOptions
-from mesh.protocol.work.plan_commands import PlanStep, RunPlan
-from mesh.storage.task_archive import MemoryArchive
 from tests.support.sizes import containers_of
 
 DAY = 86_400 * SECOND

@@ -9,12 +9,12 @@ from pathlib import Path
 
 import trio
 
-import mesh.protocol.work.application  # noqa: F401  registers the operations of lending
-from mesh.api.files import StoreRoutes
+import lending.protocol.application  # noqa: F401  registers the operations of lending
+from lending.storage.chunks import ChunkStore
+from lending.storage.file_routes import StoreRoutes
 from mesh.api.metrics import Metrics
 from mesh.api.server import Control, Limits, serve
 from mesh.protocol.commands import Failure, FailureKind, GetStatus, MemoryPut, Operation, Outcome, Success
-from mesh.storage.chunks import ChunkStore
 
 
 class FakeControl:

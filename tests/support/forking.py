@@ -44,7 +44,7 @@ _MOST_BYTES = 200_000  # the largest request that a Unix socket takes as one mes
 _PARENT_DEATH = 1  # PR_SET_PDEATHSIG of <sys/prctl.h>
 _ON_INTERRUPT = signal.getsignal(signal.SIGINT)  # the handler at start; a script's background jobs ignore SIGINT
 # Few forks need these. They would double the server's start, and make each fork larger.
-_RARE = ("frontends.acp.", "frontends.chat.", "frontends.mcp.", "mesh.agents.acp.", "mesh.agents.ray.")
+_RARE = ("frontends.acp.", "frontends.chat.", "frontends.mcp.", "lending.coding.acp.", "lending.ray.")
 _LATE = ("multiaddr.codecs.cid", "multiaddr.codecs.ip4", "libp2p.network.connection.swarm_connection")  # on first use
 _OPTIONS = inspect.signature(subprocess.Popen._execute_child)
 _starting = threading.Lock()
@@ -129,7 +129,7 @@ def _module_and_arguments(command: Any) -> list[str]:
 
 def _is_ours(command: Any) -> bool:
     words = _module_and_arguments(command)
-    return bool(words) and words[0].startswith(("bootstrap.", "frontends.cli", "mesh.agents.gateway", "tests."))
+    return bool(words) and words[0].startswith(("bootstrap.", "frontends.cli", "lending.gateway", "tests."))
 
 
 def _start_server() -> socket.socket:
@@ -230,7 +230,7 @@ def _import_all() -> None:
     from mesh.runtime.stubs import import_libp2p_lean
 
     import_libp2p_lean()
-    for package in ("mesh", "bootstrap", "frontends", "chaos"):
+    for package in ("mesh", "lending", "bootstrap", "frontends", "chaos"):
         for module in pkgutil.walk_packages(import_module(package).__path__, f"{package}."):
             if not module.name.startswith(_RARE) and not module.name.endswith("__main__"):
                 import_module(module.name)

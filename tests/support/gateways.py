@@ -12,9 +12,9 @@ from typing import Any
 import httpx
 from anyio.from_thread import BlockingPortal, start_blocking_portal
 
-from mesh.agents.gateway.control import Gateway
-from mesh.agents.gateway.messages import SOCKET, UpstreamError
-from mesh.protocol.agent_io import Pool, RunUsage
+from lending.gateway.control import Gateway
+from lending.gateway.messages import SOCKET, UpstreamError
+from lending.protocol.agent_io import Pool, RunUsage
 
 
 class Run:

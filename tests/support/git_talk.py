@@ -7,7 +7,7 @@ import sys
 from pathlib import Path
 from unittest import mock
 
-from mesh.agents.run import git_program
+from lending.agents.run import git_program
 from tests.support.trees import MemoryChunks, as_git_sees, sh
 from zenmesh import files
 from zenmesh.files.borrower import committing

@@ -12,6 +12,7 @@ from typing import Any
 from consensus.blocks import SuspendTx, encode_tx
 from consensus.governance.proposals import Choice
 from consensus.membership import MemberState
+from lending.protocol.config import NodeConfig
 from mesh.protocol.commands import (
     Failure,
     GetDecisions,
@@ -27,7 +28,6 @@ from mesh.protocol.failover.detector import Detector
 from mesh.protocol.governance.replica_driver import ReplicaDriver
 from mesh.protocol.node.node import Node
 from mesh.protocol.outbox import Outbox
-from mesh.protocol.work.config import NodeConfig
 from tests.support import images
 from tests.support.small_swarms import SimFederation
 from wire import cbor, cose

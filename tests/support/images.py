@@ -22,7 +22,7 @@ from functools import wraps
 from types import CellType, CodeType, FunctionType, ModuleType, SimpleNamespace
 from typing import Any, ClassVar, ParamSpec, TypeVar
 
-from mesh.storage.chunks import ChunkStore
+from lending.storage.chunks import ChunkStore
 
 # Objects of other test modules cannot be part of an image.
 WORLD = {f"tests.support.{name}" for name in ("small_world", "small_swarms", "simulated_agents", "images")}

@@ -6,15 +6,15 @@ from typing import Any
 
 import msgspec
 
-from mesh.protocol.agent_io import Mode, Pool
+from lending.protocol.agent_io import Mode, Pool
+from lending.protocol.commands import Drain, GetAgents, TaskShow, TaskSubmit, TaskWait
+from lending.protocol.transfers import Transfers
 from mesh.protocol.commands import Success
 from mesh.protocol.effects import Send
 from mesh.protocol.events import Notice
 from mesh.protocol.features import Feature
 from mesh.protocol.outbox import pack
 from mesh.protocol.trace import TraceKind
-from mesh.protocol.work.commands import Drain, GetAgents, TaskShow, TaskSubmit, TaskWait
-from mesh.protocol.work.transfers import Transfers
 from tests.support import images
 from tests.support.simulated_agents import SimulatedAgents
 from tests.support.small_swarms import SimFederation

@@ -14,7 +14,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
-from mesh.agents.gateway import bridge
+from lending.gateway import bridge
 from tests.support import pypi
 from tests.support.loopback import loopback_only
 from tests.support.processes import patiently

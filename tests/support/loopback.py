@@ -12,7 +12,7 @@ import sys
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
-from mesh.agents.gateway import bridge
+from lending.gateway import bridge
 from tests.support.scripted_model import ScriptedModel
 
 QUIET = {"DO_NOT_TRACK": "1", "CLAUDE_CODE_DISABLE_NONESSENTIAL_TRAFFIC": "1", "LANG": "C.UTF-8", "TERM": "dumb"}

@@ -7,9 +7,9 @@ start(sim, "beta", "gamma", "delta")             # updated, and ready to govern
 from __future__ import annotations
 
 from consensus.governance.proposals import Choice
+from lending.protocol.config import NodeConfig
 from mesh.protocol.commands import MemoryPut
 from mesh.protocol.config import VotingPolicy
-from mesh.protocol.work.config import NodeConfig
 from tests.support import images
 from tests.support.small_swarms import CREATORS_RULE, SimFederation
 from wire.time import SECOND

@@ -11,12 +11,12 @@ from pathlib import Path
 from typing import Any
 
 from bootstrap.client.directories import upload
+from bootstrap.client.legacy import Client
 from bootstrap.home.socket_path import find_socket
 from chaos.live.conditions import CLEAR, Network, Way
 from chaos.live.relays import NODE_HOST, Relays, free_port
 from frontends.demo.agent import index
-from mesh.api.client import Client
-from mesh.protocol.work.migration.source import Step
+from lending.protocol.migration.source import Step
 from tests.support import indexing_agent
 from tests.support.processes import QUICK, Federation, Home, Launch, Process, agree, patiently
 

@@ -16,7 +16,7 @@ from importlib.util import find_spec
 import pytest
 
 from chaos.live import netns
-from mesh.agents.sandbox.sandbox import find_sandbox
+from lending.sandbox.sandbox import find_sandbox
 from tests.support import earlier
 
 SOAK = os.environ.get("ZENMESH_SOAK") == "1"

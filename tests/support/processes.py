@@ -31,11 +31,11 @@ from pathlib import Path
 from types import TracebackType
 from typing import IO, Any
 
+from bootstrap.client.legacy import CallFailed, Client
 from bootstrap.home.config import render_config
 from bootstrap.home.socket_path import find_socket
 from chaos.live.relays import free_port
 from chaos.live.swarm import INVITES
-from mesh.api.client import CallFailed, Client
 from tests.support import forking
 from wire.errors import NotRunning
 

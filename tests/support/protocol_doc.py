@@ -40,15 +40,15 @@ from consensus.fields import Sealed
 from consensus.governance import proposals
 from crdt import batch, ops
 from crdt.sync import messages as sync
-from mesh.protocol import agent_io, messages, spending
+from lending.protocol import agent_io, permits, request_messages, spending
+from lending.protocol import messages as work_messages
+from lending.protocol.backups import messages as backup_messages
+from lending.protocol.directory import catalog
+from lending.protocol.migration import messages as migration_messages
+from mesh.protocol import messages
 from mesh.protocol.members.fleet import messages as fleet_messages
 from mesh.protocol.members.pairing import exchange
 from mesh.protocol.peers import relay_credentials
-from mesh.protocol.work import messages as work_messages
-from mesh.protocol.work import permits, request_messages
-from mesh.protocol.work.backups import messages as backup_messages
-from mesh.protocol.work.directory import catalog
-from mesh.protocol.work.migration import messages as migration_messages
 from tests.support import releases
 from tests.support.consensus_doc import CONSENSUS_TABLES
 from tests.support.details_doc import details

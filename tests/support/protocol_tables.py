@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
+from lending.protocol.senders import SENDERS
 from mesh.protocol import config as node_config
 from mesh.protocol.peers import relaying, scores
-from mesh.protocol.work.senders import SENDERS
 from mesh.runtime import lanes, relay
 from mesh.runtime import network as links
 from mesh.runtime import reader as readers

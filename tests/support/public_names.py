@@ -19,7 +19,7 @@ from inspect import Parameter
 from pathlib import Path
 from typing import Any, TypeVar
 
-PACKAGES = ("wire", "crdt", "consensus", "mesh", "bootstrap", "frontends", "chaos", "zenmesh")
+PACKAGES = ("wire", "crdt", "consensus", "mesh", "lending", "bootstrap", "frontends", "chaos", "zenmesh")
 
 Parameters = list[tuple[str, int, bool]]  # name, kind, whether a call must give it
 

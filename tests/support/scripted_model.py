@@ -23,7 +23,7 @@ from contextlib import ExitStack
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from mesh.agents.gateway.scripted.answers import (
+from lending.gateway.scripted.answers import (
     CACHED_TOKENS,
     INPUT_TOKENS,
     OUTPUT_TOKENS,
@@ -37,7 +37,7 @@ from mesh.agents.gateway.scripted.answers import (
     stream_of,
     token_count,
 )
-from mesh.agents.gateway.scripted.server import serving
+from lending.gateway.scripted.server import serving
 from tests.support.vendor_rules import account_of, refusals
 
 __all__ = [

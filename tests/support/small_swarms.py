@@ -17,7 +17,9 @@ from consensus.genesis import VERSION, Params, make_genesis
 from consensus.membership import Member, MemberState
 from consensus.tickets import Anchor, parse_ticket
 from crdt.owner_log import Limits
-from mesh.protocol.agent_io import Pool
+from lending.protocol.agent_io import Pool
+from lending.protocol.application import lending_application
+from lending.protocol.config import NodeConfig
 from mesh.protocol.commands import Invite, Renew, Success
 from mesh.protocol.core.context import Identity, WallReading
 from mesh.protocol.machine import Machine
@@ -26,8 +28,6 @@ from mesh.protocol.members.intent import JoinIntent
 from mesh.protocol.members.joiner import Joiner
 from mesh.protocol.node.assembly import Recovered, assemble_node
 from mesh.protocol.node.node import Node
-from mesh.protocol.work.application import lending_application
-from mesh.protocol.work.config import NodeConfig
 from tests.support import images
 from tests.support.small_world import WALL_START_MS, Host, World
 from wire.ids import FederationId, PeerId, peer_id_of, swarm_id_of

@@ -20,7 +20,8 @@ from chaos.scenarios.scenario import Scenario
 from chaos.simulator.clocks import WALL_START_MS, Clocks
 from chaos.simulator.disk import SimulatedDisk
 from chaos.simulator.process import STATE
-from mesh.protocol.archive_io import WriteArchive
+from lending.protocol.archive_io import WriteArchive
+from lending.storage.task_archive import MemoryArchive
 from mesh.protocol.commands import Operation, Outcome
 from mesh.protocol.effects import Conclude, Deliberate, Effect, Halt, Instruct, Joined, Send, Trace
 from mesh.protocol.events import AddressesChanged, InEvent, MessageReceived, PeerUp, WallClock
@@ -28,7 +29,6 @@ from mesh.protocol.machine import Machine
 from mesh.protocol.node.assembly import Recovered, recovered_of
 from mesh.protocol.trace import TraceRecord
 from mesh.storage import store
-from mesh.storage.task_archive import MemoryArchive
 from wire.ids import PeerId
 from wire.time import SECOND
 from wire.types import Channel

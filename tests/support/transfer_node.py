@@ -19,16 +19,16 @@ from typing import Any
 import msgspec
 import trio
 
+from lending.protocol.transfers import Transfers
+from lending.storage.chunk_worker import ChunkWorker
+from lending.storage.chunks import ChunkStore
 from mesh.protocol.core.timers import Timers
 from mesh.protocol.effects import Effect, Trust
 from mesh.protocol.events import InEvent, MessageReceived, Notice, PeerDown, PeerUp
 from mesh.protocol.features import FEATURES
 from mesh.protocol.outbox import Outbox
-from mesh.protocol.work.transfers import Transfers
-from mesh.runtime.chunk_worker import ChunkWorker
 from mesh.runtime.loop import NodeLoop
 from mesh.runtime.network import Libp2pNetwork, NetworkConfig, open_network
-from mesh.storage.chunks import ChunkStore
 from mesh.storage.store import Store
 from wire import cbor
 from wire.frame import unpack_message

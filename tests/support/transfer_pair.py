@@ -18,15 +18,15 @@ from types import SimpleNamespace
 from typing import Any
 
 from chaos.simulator.disk import SimulatedDisk
-from mesh.protocol.chunk_io import StoreChunk
+from lending.protocol.chunk_io import StoreChunk
+from lending.protocol.transfers import Transfers
+from lending.storage.chunk_worker import ChunkWorker
+from lending.storage.chunks import ChunkStore, missing
 from mesh.protocol.core.timers import Timers
 from mesh.protocol.effects import Instruct, Send
 from mesh.protocol.features import FEATURES
 from mesh.protocol.messages import Chunk, ChunkRequest
 from mesh.protocol.outbox import Outbox
-from mesh.protocol.work.transfers import Transfers
-from mesh.runtime.chunk_worker import ChunkWorker
-from mesh.storage.chunks import ChunkStore, missing
 from wire import cbor
 from wire.delta import Delta
 from wire.errors import RemoteError

@@ -13,7 +13,7 @@ from contextlib import suppress
 from hashlib import sha256
 from pathlib import Path
 
-from mesh.storage.chunks import MissingChunk
+from lending.storage.chunks import MissingChunk
 from zenmesh import files
 from zenmesh.common.manifest import CHUNK, SMALL
 

@@ -20,9 +20,9 @@ from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 from types import TracebackType
 
+from bootstrap.client.legacy import CallFailed, Client
 from bootstrap.home.socket_path import find_socket
 from chaos.live.netns import Lan
-from mesh.api.client import CallFailed, Client
 from tests.support.documents import Command
 from wire.errors import NotRunning
 

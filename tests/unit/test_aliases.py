@@ -10,10 +10,10 @@ import pytest
 
 from consensus.epoch_ends import EpochEnds
 from crdt.clock_corrections import made_at
+from lending.protocol.borrower.offers import Requirements
+from lending.protocol.borrower.task import Task
 from mesh.protocol.commands import GetStatus
 from mesh.protocol.outbox import Outbox
-from mesh.protocol.work.borrower.offers import Requirements
-from mesh.protocol.work.borrower.task import Task
 from tests.support import public_names
 from tests.support.governed import sim_of
 from tests.support.trees import MemoryChunks, repository

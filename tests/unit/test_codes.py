@@ -13,18 +13,18 @@ import cbor2
 import msgspec
 import pytest
 
-import mesh.protocol.work.application  # noqa: F401  registers the operations of lending
+import lending.protocol.application  # noqa: F401  registers the operations of lending
 import zenmesh
 from frontends.cli.failures import tell
 from frontends.cli.lending import lend_change
 from frontends.cli.work.task_branches import make_branch
 from frontends.text.complaints import failure_report
+from lending.protocol.borrower.task import Task
+from lending.protocol.commands import TaskState
+from lending.protocol.messages import LeaseRefusal
 from mesh.api import routes
 from mesh.protocol.commands import Failure, FailureKind
 from mesh.protocol.core.sendable import for_earlier_versions, sendable
-from mesh.protocol.work.borrower.task import Task
-from mesh.protocol.work.commands import TaskState
-from mesh.protocol.work.messages import LeaseRefusal
 from wire import cbor
 from wire.types import MessageType
 from zenmesh.codes import Code, Coded, Serious
@@ -189,7 +189,7 @@ def test_a_task_of_an_old_home_has_codes():
 
 @pytest.mark.long
 def test_manual_lists_no_unused_code():
-    packages = "zenmesh", "wire", "mesh", "bootstrap", "frontends"
+    packages = "zenmesh", "wire", "mesh", "lending", "bootstrap", "frontends"
     source = "".join(path.read_text() for name in packages for path in (ROOT / name).rglob("*.py"))
     assert set(Code.__members__) - set(re.findall(r"\bCode\.(\w+)", source)) == set()
 

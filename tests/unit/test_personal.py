@@ -7,7 +7,7 @@ from pathlib import PurePosixPath
 import pytest
 
 from frontends.cli.work.user_settings import offer_personal
-from mesh.storage.chunks import ChunkStore
+from lending.storage.chunks import ChunkStore
 from tests.support.outcomes import mentions
 from zenmesh import UsageError, files
 from zenmesh.client.restrictions import user_settings, with_defaults

@@ -13,11 +13,11 @@ from frontends.cli.work.task_batches import map_
 from frontends.cli.work.tasks import submit
 from frontends.hive import requests
 from frontends.mcp.tools import Tools
-from mesh.protocol.agent_io import Project
-from mesh.protocol.spending import Usage
-from mesh.protocol.work.borrower.derivation import derive, get_setting, set_setting
-from mesh.protocol.work.borrower.task import Task
-from mesh.protocol.work.commands import TaskSubmit
+from lending.protocol.agent_io import Project
+from lending.protocol.borrower.derivation import derive, get_setting, set_setting
+from lending.protocol.borrower.task import Task
+from lending.protocol.commands import TaskSubmit
+from lending.protocol.spending import Usage
 from tests.support.agent_options import EXAMPLES
 from zenmesh import TaskOptions
 from zenmesh.common.settings import SETTINGS, Derived, Gets, offered_by

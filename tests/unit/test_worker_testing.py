@@ -17,8 +17,8 @@ from typing import Any
 import pytest
 import trio
 
-from mesh.agents.run.dialogue import MAX_RESULT
-from mesh.agents.run.lines import MAX_INPUT
+from lending.agents.run.dialogue import MAX_RESULT
+from lending.agents.run.lines import MAX_INPUT
 from zenmesh import UsageError
 from zenmesh.agent import Failed, Task, UnknownOutcome, agent
 from zenmesh.testing import (

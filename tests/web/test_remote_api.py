@@ -22,7 +22,7 @@ import jsonschema
 import jwt
 import pytest
 
-import mesh.protocol.work.application  # noqa: F401  registers the operations of lending
+import lending.protocol.application  # noqa: F401  registers the operations of lending
 import zenmesh
 from bootstrap.home.home import Home as HomeFiles
 from chaos.live.netns import Lan
@@ -34,7 +34,8 @@ from frontends.web.grants import Grants
 from frontends.web.logins import ALGORITHM, TOKEN_KEY
 from frontends.web.own_operations import OWN_OPERATIONS
 from frontends.web.scopes import SCOPES, Scope
-from mesh.api import files, routes
+from lending.storage import file_routes as files
+from mesh.api import routes
 from tests.support import processes
 from tests.support.commands import Machine, command, machine
 from tests.support.needs import SOAK

@@ -17,7 +17,7 @@ from types import ModuleType
 from zenmesh.errors import Unavailable
 
 ROOT = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
-PACKAGES = ("bootstrap", "chaos", "consensus", "crdt", "frontends", "mesh", "wire", "zenmesh")
+PACKAGES = ("bootstrap", "chaos", "consensus", "crdt", "frontends", "lending", "mesh", "wire", "zenmesh")
 RESTART = "zenmesh's files have changed since the node started: restart the node"
 
 

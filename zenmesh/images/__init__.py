@@ -1,4 +1,4 @@
-"""The borrower's side of project container images. `mesh/agents/sandbox/images/` turns an image into a sandbox root.
+"""The borrower's side of project container images. `lending/sandbox/images/` turns an image into a sandbox root.
 
 names.py         image references, and a lender's allowlist
 devcontainer.py  reads the image from a `devcontainer.json`

@@ -18,7 +18,7 @@ from pathlib import Path
 import msgspec
 
 from bootstrap.daemon.releases.private_keys import contains_private_key
-from mesh.agents.sandbox.sandbox import is_below
+from lending.sandbox.sandbox import is_below
 from wire.errors import UsageError
 from zenmesh.common import own_files
 from zenmesh.common.release_imports import split_search_path

@@ -9,9 +9,9 @@ from dataclasses import replace
 from bootstrap.daemon.releases.startup import startup_problem
 from bootstrap.daemon.releases.store import Release, ReleaseStore
 from bootstrap.daemon.worker_code import code_version, function_of
-from mesh.agents.pool import without_terms
-from mesh.agents.sandbox.sandbox import Sandbox
-from mesh.protocol.agent_io import Engine, Mode, Pool
+from lending.agents.pool import without_terms
+from lending.protocol.agent_io import Engine, Mode, Pool
+from lending.sandbox.sandbox import Sandbox
 from mesh.runtime.reporting import LOGGER
 from wire.errors import UsageError, ZenmeshError
 

@@ -15,11 +15,11 @@ from pathlib import Path
 
 import trio
 
-from mesh.agents.context import AgentContext, Host, PoolContext, first_error
-from mesh.agents.sandbox.processes import Process
-from mesh.agents.sandbox.sandbox import Sandbox
-from mesh.protocol.agent_io import Pool
-from mesh.storage.chunks import ChunkStore
+from lending.agents.context import AgentContext, Host, PoolContext, first_error
+from lending.protocol.agent_io import Pool
+from lending.sandbox.processes import Process
+from lending.sandbox.sandbox import Sandbox
+from lending.storage.chunks import ChunkStore
 from wire.errors import ConfigError
 from zenmesh import files
 

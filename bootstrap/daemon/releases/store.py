@@ -26,9 +26,9 @@ import msgspec
 from bootstrap.daemon.releases.contents import Contents, find_imports, is_secret
 from bootstrap.daemon.worker_code import fingerprint, function_of
 from bootstrap.home.home import Home
-from mesh.agents.sandbox.program import INHERITED, PYTHON
-from mesh.agents.sandbox.sandbox import is_below
-from mesh.protocol.agent_io import Engine, Pool
+from lending.protocol.agent_io import Engine, Pool
+from lending.sandbox.program import INHERITED, PYTHON
+from lending.sandbox.sandbox import is_below
 from mesh.storage.files import POSIX, disk_errors, replace_file
 from wire.errors import UsageError, ZenmeshError
 from zenmesh import files

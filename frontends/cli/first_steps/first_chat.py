@@ -22,7 +22,7 @@ from zenmesh.common.checker import CHECKER
 from zenmesh.presets import PRESETS
 
 if TYPE_CHECKING:
-    from mesh.agents.gateway.apis import Api
+    from lending.gateway.apis import Api
 
 _AGENTS = tuple(name for name, preset in PRESETS.items() if not preset.needs_model)
 
@@ -77,8 +77,8 @@ def offer_agent(option: str | None, type_: str | None) -> None:
     if any(type_ or row.get("coding_agent") or row["type"] == "coder" for row in own):
         return
     from frontends.cli.lending.lend_change import change_pool
-    from mesh.agents.gateway.apis import APIS
-    from mesh.agents.sandbox.sandbox import find_sandbox
+    from lending.gateway.apis import APIS
+    from lending.sandbox.sandbox import find_sandbox
 
     if (sandbox := find_sandbox()).problem:
         raise UsageError(

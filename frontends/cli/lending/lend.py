@@ -19,7 +19,7 @@ from zenmesh.presets import PRESETS, listed
 if TYPE_CHECKING:
     from bootstrap.home.home import Home
     from frontends.cli.lending.lend_change import Lent
-    from mesh.protocol.agent_io import Pool
+    from lending.protocol.agent_io import Pool
 
 Text = str | None
 Texts = list[str] | None
@@ -205,7 +205,7 @@ def lend(
     If the code of TYPE has changed, its workers restart after their current task. Other types are not redeployed.
     """
     from frontends.cli.lending.lend_change import change_pool, remove_pool
-    from mesh.protocol.agent_io import Lack
+    from lending.protocol.agent_io import Lack
 
     fields = {
         "preset": preset or None,
@@ -348,7 +348,7 @@ def _show_pool(pool: Pool, result: Result) -> None:
     from bootstrap.daemon.worker_code import function_of
     from frontends.cli.lending.lend_change import restart_notice
     from frontends.cli.lending.lend_quota import quota_text
-    from mesh.agents.sandbox.sandbox import wants_closed
+    from lending.sandbox.sandbox import wants_closed
 
     function, _ = function_of(pool.command)
     borrowers = "every member" if "*" in pool.lend_to else ", ".join(pool.lend_to)

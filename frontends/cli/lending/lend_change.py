@@ -27,17 +27,17 @@ from frontends.cli.lending.lend_quota import cache_warnings, price_warnings, wit
 from frontends.cli.lending.lend_tools import environment_warnings, read_warnings, try_tools
 from frontends.cli.lending.lend_trial import try_pool
 from frontends.cli.lending.reloading import reload_pools
-from mesh.agents.gateway.addresses import is_loopback
-from mesh.agents.gateway.apis import APIS
-from mesh.agents.gateway.control import key_problem
-from mesh.agents.gateway.mirrors.names import mirror_problem
-from mesh.agents.gateway.private.tokens import token_problem
-from mesh.agents.sandbox.images.pulling import INSTALL, missing_programs
-from mesh.agents.sandbox.launch import FIRST_FREE_PORT, GATEWAY_PORT, is_bridged
-from mesh.agents.sandbox.sandbox import Sandbox, wants_closed
-from mesh.agents.sandbox.tool_search import find_tools
-from mesh.protocol.agent_io import Engine, Lack, Pool
-from mesh.protocol.work.check_io import CHECKER
+from lending.gateway.addresses import is_loopback
+from lending.gateway.apis import APIS
+from lending.gateway.control import key_problem
+from lending.gateway.mirrors.names import mirror_problem
+from lending.gateway.private.tokens import token_problem
+from lending.protocol.agent_io import Engine, Lack, Pool
+from lending.protocol.check_io import CHECKER
+from lending.sandbox.images.pulling import INSTALL, missing_programs
+from lending.sandbox.launch import FIRST_FREE_PORT, GATEWAY_PORT, is_bridged
+from lending.sandbox.sandbox import Sandbox, wants_closed
+from lending.sandbox.tool_search import find_tools
 from wire.errors import ConfigError, NotRunning, UsageError, ZenmeshError
 from zenmesh.codes import Code
 from zenmesh.common.coded_rows import warnings_in

@@ -9,7 +9,7 @@ import sys
 from collections.abc import Sequence
 
 from bootstrap.daemon.worker_code import FUNCTION_AGENT
-from mesh.agents.sandbox.tool_search import ask_program
+from lending.sandbox.tool_search import ask_program
 from wire.errors import UsageError
 from zenmesh.common.release_imports import DEFAULT_PATH
 

@@ -8,11 +8,11 @@ import shlex
 from collections.abc import Collection, Iterable, Iterator
 from urllib.parse import urlsplit
 
-from mesh.agents.gateway.addresses import allows_url
-from mesh.agents.gateway.mirrors.names import INDEX_HOSTS
-from mesh.agents.gateway.own_settings import own_indexes
-from mesh.agents.sandbox.packages import index_host
-from mesh.protocol.agent_io import Pool
+from lending.gateway.addresses import allows_url
+from lending.gateway.mirrors.names import INDEX_HOSTS
+from lending.gateway.own_settings import own_indexes
+from lending.protocol.agent_io import Pool
+from lending.sandbox.packages import index_host
 from wire.errors import UsageError
 
 

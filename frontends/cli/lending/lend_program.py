@@ -14,11 +14,11 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from bootstrap.system.agents import installed_command
-from mesh.agents.sandbox.processes import obstacle, script_of
-from mesh.agents.sandbox.sandbox import is_below
-from mesh.agents.sandbox.system import SYSTEM
-from mesh.agents.sandbox.tool_search import ask_program
-from mesh.agents.sandbox.tools import interpreter_of
+from lending.sandbox.processes import obstacle, script_of
+from lending.sandbox.sandbox import is_below
+from lending.sandbox.system import SYSTEM
+from lending.sandbox.tool_search import ask_program
+from lending.sandbox.tools import interpreter_of
 from wire.errors import UsageError
 from zenmesh.presets.preset import Preset
 

@@ -9,10 +9,10 @@ from pathlib import Path
 from typing import Any
 
 from frontends.cli.node.notify import notify_command
-from mesh.agents.sandbox.sandbox import Sandbox
-from mesh.agents.workspaces.knows import known_files
-from mesh.agents.workspaces.works_on import project_in
-from mesh.protocol.agent_io import Pool
+from lending.protocol.agent_io import Pool
+from lending.sandbox.sandbox import Sandbox
+from lending.workspaces.knows import known_files
+from lending.workspaces.works_on import project_in
 from wire.errors import UsageError
 from zenmesh.client.restrictions import own_excludes
 from zenmesh.common.manifest import Kind, shown

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
-from mesh.agents.gateway.named_prices import named_price
-from mesh.agents.gateway.price_table import use_table
-from mesh.protocol.agent_io import TOKENS_PER_DAY, USD_PER_DAY, Pool
-from mesh.protocol.spending import dollars, micro_usd
+from lending.gateway.named_prices import named_price
+from lending.gateway.price_table import use_table
+from lending.protocol.agent_io import TOKENS_PER_DAY, USD_PER_DAY, Pool
+from lending.protocol.spending import dollars, micro_usd
 from wire.errors import UsageError
 
 DEFAULT_QUOTA = {"usd_per_day": USD_PER_DAY, "unpriced_quota": TOKENS_PER_DAY}
@@ -54,7 +54,7 @@ def unpriced_models(pool: Pool) -> list[str]:
     if not pool.models:
         return []
     use_table(pool.price_table)
-    from mesh.agents.gateway.prices import Prices  # slow to load
+    from lending.gateway.prices import Prices  # slow to load
 
     prices = Prices(pool.model_url, pool.prices)
     return [model for model in pool.models if prices.of(model) is None]

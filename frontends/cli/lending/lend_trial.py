@@ -14,8 +14,8 @@ from bootstrap.daemon.releases.startup import READY
 from bootstrap.daemon.worker_code import function_of
 from bootstrap.home.config import Config
 from bootstrap.home.home import Home
-from mesh.agents.sandbox.sandbox import wants_closed
-from mesh.protocol.agent_io import Mode, Pool
+from lending.protocol.agent_io import Mode, Pool
+from lending.sandbox.sandbox import wants_closed
 from wire.errors import UsageError
 
 TRIAL_TIMEOUT_S = {Mode.ONCE: 3.0, Mode.LINES: 15.0, Mode.ACP: 90.0}

@@ -22,18 +22,18 @@ from bootstrap.daemon.pools import pools_of, sandbox_of
 from bootstrap.home.config import Config
 from bootstrap.home.home import Home
 from bootstrap.system.service_variables import FILE, variables_differing_in_service
-from mesh.agents.context import LOGGER
-from mesh.agents.gateway.apis import smallest_request
-from mesh.agents.gateway.control import key_problem
-from mesh.agents.gateway.failures import LARGER_CONTEXT, is_too_long
-from mesh.agents.gateway.scripted.answers import Raw, Request, Say, encoded, shell_call, token_count
-from mesh.agents.gateway.scripted.server import serving
-from mesh.agents.pool import Agents
-from mesh.agents.sandbox.sandbox import Sandbox
-from mesh.agents.threads import joining_threads
-from mesh.protocol.agent_io import AgentGone, AgentReady, Engine, Mode, Pool, RunEnded, RunTask, RunUsage
-from mesh.protocol.spending import NO_USAGE, Usage, dollars
-from mesh.storage.chunks import ChunkStore
+from lending.agents.context import LOGGER
+from lending.agents.pool import Agents
+from lending.common.threads import joining_threads
+from lending.gateway.apis import smallest_request
+from lending.gateway.control import key_problem
+from lending.gateway.failures import LARGER_CONTEXT, is_too_long
+from lending.gateway.scripted.answers import Raw, Request, Say, encoded, shell_call, token_count
+from lending.gateway.scripted.server import serving
+from lending.protocol.agent_io import AgentGone, AgentReady, Engine, Mode, Pool, RunEnded, RunTask, RunUsage
+from lending.protocol.spending import NO_USAGE, Usage, dollars
+from lending.sandbox.sandbox import Sandbox
+from lending.storage.chunks import ChunkStore
 from zenmesh import files
 from zenmesh.presets import PRESETS
 

@@ -14,9 +14,9 @@ from frontends.cli.asking import warn
 from frontends.cli.lending.lend_change import save_and_reload
 from frontends.cli.lending.lend_program import find_command
 from frontends.cli.lending.model_trial import try_agent
-from mesh.agents.gateway.named_prices import named_price
-from mesh.agents.gateway.price_table import PACKAGE, Rates, rates_in, version_in
-from mesh.protocol.agent_io import Engine, Pool
+from lending.gateway.named_prices import named_price
+from lending.gateway.price_table import PACKAGE, Rates, rates_in, version_in
+from lending.protocol.agent_io import Engine, Pool
 from wire.errors import UsageError, ZenmeshError
 from zenmesh.presets import PRESETS
 from zenmesh.presets.preset import Preset

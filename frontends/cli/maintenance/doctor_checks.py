@@ -38,15 +38,15 @@ from frontends.cli.maintenance.doctor_reach import reach_finding, relay_findings
 from frontends.cli.node.health_text import quorum_remedy
 from frontends.cli.node.status_text import MAX_NAMED, other_version
 from frontends.cli.work.agents import has_failed
-from mesh.agents.gateway.control import key_problem
-from mesh.agents.gateway.mirrors.names import mirror_problem
-from mesh.agents.gateway.private.tokens import token_problem
-from mesh.agents.ray.cluster import ray_problem
-from mesh.agents.sandbox.images.pulling import missing_programs
-from mesh.agents.sandbox.images.store import DIRECTORY as IMAGES
-from mesh.agents.sandbox.images.store import stored_in
-from mesh.agents.sandbox.processes import obstacle
-from mesh.protocol.agent_io import Engine, Pool
+from lending.gateway.control import key_problem
+from lending.gateway.mirrors.names import mirror_problem
+from lending.gateway.private.tokens import token_problem
+from lending.protocol.agent_io import Engine, Pool
+from lending.ray.cluster import ray_problem
+from lending.sandbox.images.pulling import missing_programs
+from lending.sandbox.images.store import DIRECTORY as IMAGES
+from lending.sandbox.images.store import stored_in
+from lending.sandbox.processes import obstacle
 from mesh.protocol.discovery.clones import CLONE_ADVICE, OTHER_CLONE_ADVICE, fleet_clone_advice
 from mesh.protocol.discovery.wall_clock import is_measured
 from mesh.runtime.interfaces import Scope, interface_addresses

@@ -16,9 +16,9 @@ import psutil
 
 from bootstrap.system.service_variables import variables_of_service
 from frontends.cli.maintenance.doctor_machine import Finding
-from mesh.agents.gateway.private.tokens import IndexToken
-from mesh.agents.gateway.reach import TRY_S, Targets, Tried
-from mesh.protocol.agent_io import Pool
+from lending.gateway.private.tokens import IndexToken
+from lending.gateway.reach import TRY_S, Targets, Tried
+from lending.protocol.agent_io import Pool
 from wire.errors import ZenmeshError
 from zenmesh.common import launch
 
@@ -60,7 +60,7 @@ def _variables_of_node(home: Path, pid: int | None) -> Mapping[str, str]:
 def _tried(pools: Sequence[Pool], variables: Mapping[str, str]) -> list[list[Tried]]:
     try:
         ran = subprocess.run(
-            launch.command("mesh.agents.gateway.reach"),
+            launch.command("lending.gateway.reach"),
             input=msgspec.json.encode([_targets_of(pool) for pool in pools]),
             env=variables,
             cwd="/",

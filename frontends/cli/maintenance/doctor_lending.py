@@ -9,8 +9,8 @@ from bootstrap.system.agents import installation_of, is_newer
 from frontends.cli.asking import Result
 from frontends.cli.lending.lend_quota import unpriced_models
 from frontends.cli.maintenance.doctor_machine import Finding
-from mesh.agents.gateway.named_prices import NAME_A_PRICE
-from mesh.agents.gateway.price_table import PACKAGE, version_in
+from lending.gateway.named_prices import NAME_A_PRICE
+from lending.gateway.price_table import PACKAGE, version_in
 from zenmesh.codes import Code
 from zenmesh.common.coded_rows import warnings_in
 from zenmesh.presets import PRESETS

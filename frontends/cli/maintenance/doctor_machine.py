@@ -12,8 +12,8 @@ from bootstrap.system.managers import service_class
 from bootstrap.system.platforms import Platform, mount_of, platform_of
 from bootstrap.system.service import manage
 from bootstrap.system.service_variables import named_by_pools, saved_names
-from mesh.agents.sandbox.remedies import sandbox_remedy
-from mesh.agents.sandbox.sandbox import find_sandbox
+from lending.sandbox.remedies import sandbox_remedy
+from lending.sandbox.sandbox import find_sandbox
 from wire.errors import ZenmeshError
 
 _WINDOWS_DRIVES = ("9p", "drvfs", "virtiofs")

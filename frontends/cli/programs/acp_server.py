@@ -43,7 +43,7 @@ def acp(
             "this command must be started by an editor, which communicates with it over pipes. In a terminal, use"
             " `zenmesh chat`"
         )
-    from mesh.agents.acp.library import import_acp_lean
+    from lending.coding.acp.library import import_acp_lean
 
     import_acp_lean()
     from frontends.acp.server import serve

@@ -17,7 +17,7 @@ def allow(home: str | None, top: Path, settings: Result) -> None:
 
     The user's consent is saved for later checks. Raises UsageError.
     """
-    from mesh.agents.sandbox import consent
+    from lending.sandbox import consent
 
     hosts, tools = settings.get("hosts", ()), _tools(settings)
     if not (hosts or tools):
@@ -40,7 +40,7 @@ def warn_of_exposed_paths(home: str | None, top: Path, settings: Result) -> None
 
     Nothing is printed if the user has already given consent.
     """
-    from mesh.agents.sandbox import consent
+    from lending.sandbox import consent
 
     if is_home(home) and consent.given(_file(home, top, settings)) is None:
         places = consent.proposed(_tools(settings)).places
@@ -57,7 +57,7 @@ def _tools(settings: Result) -> list[str]:
 
 
 def _file(home: str | None, top: Path, settings: Result) -> Path:
-    from mesh.agents.sandbox.consent import consent_file
+    from lending.sandbox.consent import consent_file
     from zenmesh.files.borrower.origins import name_of
 
     return consent_file(home_of(home).agents, name_of(top.resolve()), settings.get("hosts", ()), _tools(settings))

@@ -15,7 +15,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from mesh.agents.gateway.mirrors.names import NPM, intercepted_hosts
+from lending.gateway.mirrors.names import NPM, intercepted_hosts
 
 MAX_BYTES = 8 << 20  # the maximum number of bytes read from a file
 WORD = re.compile(r"\w[\w.-]*", re.ASCII)

@@ -20,7 +20,7 @@ from zenmesh.common.test_files import commands_in
 from zenmesh.project.project_file import project_fields
 
 if TYPE_CHECKING:
-    from mesh.protocol.agent_io import Pool
+    from lending.protocol.agent_io import Pool
 
 _PROGRAM = re.compile(r"[A-Za-z][\w.+-]*")
 _OF_THE_SHELL = re.compile(
@@ -64,7 +64,7 @@ def warn_of_checker(home: str | None, tasks: Sequence[tuple[Path, Result]]) -> N
 
 
 def _warn_of_programs() -> None:
-    from mesh.agents.sandbox.images.pulling import INSTALL, missing_programs
+    from lending.sandbox.images.pulling import INSTALL, missing_programs
 
     if missing := missing_programs():
         warn(
@@ -78,10 +78,10 @@ def lacks_of(pool: Pool | None, setup: str, check: str, services: Sequence[Resul
 
     `pool` is None if the built-in checker pool is used.
     """
-    from mesh.agents.sandbox.program import PYTHON
-    from mesh.agents.sandbox.sandbox import is_below
-    from mesh.agents.sandbox.system import SYSTEM
-    from mesh.agents.sandbox.tools import needs_of
+    from lending.sandbox.program import PYTHON
+    from lending.sandbox.sandbox import is_below
+    from lending.sandbox.system import SYSTEM
+    from lending.sandbox.tools import needs_of
 
     tools = [os.path.expanduser(tool) for tool in (pool.tools if pool else ())]
     shown = [*SYSTEM, *PYTHON, *map(os.path.expanduser, pool.readable if pool else ())]

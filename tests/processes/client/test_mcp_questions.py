@@ -48,7 +48,7 @@ def test_questions_are_charged_once_and_end_with_their_call(tmp_path: Path, monk
                 calls.cancel_scope.cancel()
             assert "\n42\n" in await call("ask", project="api", question="echo $((40 + 2))")
             with monkeypatch.context() as patch:
-                patch.setattr("mesh.agents.acp.project_tools.WAIT_S", 0)
+                patch.setattr("lending.coding.acp.project_tools.WAIT_S", 0)
                 (question,) = re.findall("[0-9a-f]{32}", await call("ask", project="api", question="sleep 600"))
                 assert question in await call("wait_answer", question_id=question)
             write(tmp_path, {"zenmesh/settings.toml": 'ask = ["alice/web"]\n'})

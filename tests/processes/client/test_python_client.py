@@ -48,7 +48,7 @@ def test_the_manual_runs_from_a_wheel_and_passes_mypy(alpha: Home, repo: Path, t
     with zipfile.ZipFile(next(tmp_path.glob("*.whl"))) as wheel:
         wheel.extractall(packages)
     (packages / "dependencies.pth").write_text(site.getsitepackages()[0])
-    for name in ("mesh", "bootstrap", "wire"):
+    for name in ("mesh", "lending", "bootstrap", "wire"):
         (repo / f"{name}.py").write_text("raise SystemExit('the module of the user was imported')\n")
     assert run(python, "-c", "import zenmesh; print(zenmesh.__file__)").startswith(str(packages))
     manual = (ROOT / "docs/guides/python.md").read_text()

@@ -18,43 +18,9 @@ from consensus.secret import Secret
 from consensus.validators import Validator, ValidatorSet
 from crdt.sync import messages as sync
 from crdt.trie import Inner, Trie
-from mesh.protocol.agent_io import Check, CheckedTree, Reply
-from mesh.protocol.members.fleet.messages import Contact, FleetAnswer, FleetRequest, Pledge
-from mesh.protocol.members.pairing.exchange import PairRequest, PairResponse, PairStatus, Parties
-from mesh.protocol.messages import (
-    BlockRecord,
-    Capabilities,
-    ChainBlocks,
-    ChainRequest,
-    Chunk,
-    ChunkRequest,
-    Cloned,
-    Discovery,
-    Heartbeat,
-    Held,
-    HeldRow,
-    Hello,
-    JoinForward,
-    JoinOutcome,
-    Ping,
-    ProbeReport,
-    ProbeRequest,
-    Refusal,
-    RelayList,
-    Report,
-    ReportedAgent,
-    ReportedAgents,
-    ReportedAvailability,
-    ReportedBooking,
-    ReportedMetrics,
-    ReportedStatus,
-    ReportParts,
-    Seek,
-    Sought,
-)
-from mesh.protocol.spending import Allowance, Usage
-from mesh.protocol.work.backups.messages import Parcel, WorkCopied, WorkCopy
-from mesh.protocol.work.messages import (
+from lending.protocol.agent_io import Check, CheckedTree, Reply
+from lending.protocol.backups.messages import Parcel, WorkCopied, WorkCopy
+from lending.protocol.messages import (
     AgentOffers,
     BookingAnswer,
     BookingRelease,
@@ -95,7 +61,7 @@ from mesh.protocol.work.messages import (
     TaskSteer,
     Window,
 )
-from mesh.protocol.work.migration.messages import (
+from lending.protocol.migration.messages import (
     MoveAbort,
     MoveActive,
     MoveAnswer,
@@ -104,8 +70,42 @@ from mesh.protocol.work.migration.messages import (
     MoveHandoff,
     MoveRequest,
 )
-from mesh.protocol.work.permits import permit_for
-from mesh.protocol.work.request_messages import ReportedReview, RequestAck, RequestCancel, RequestReport, RunCost
+from lending.protocol.permits import permit_for
+from lending.protocol.request_messages import ReportedReview, RequestAck, RequestCancel, RequestReport, RunCost
+from lending.protocol.spending import Allowance, Usage
+from mesh.protocol.members.fleet.messages import Contact, FleetAnswer, FleetRequest, Pledge
+from mesh.protocol.members.pairing.exchange import PairRequest, PairResponse, PairStatus, Parties
+from mesh.protocol.messages import (
+    BlockRecord,
+    Capabilities,
+    ChainBlocks,
+    ChainRequest,
+    Chunk,
+    ChunkRequest,
+    Cloned,
+    Discovery,
+    Heartbeat,
+    Held,
+    HeldRow,
+    Hello,
+    JoinForward,
+    JoinOutcome,
+    Ping,
+    ProbeReport,
+    ProbeRequest,
+    Refusal,
+    RelayList,
+    Report,
+    ReportedAgent,
+    ReportedAgents,
+    ReportedAvailability,
+    ReportedBooking,
+    ReportedMetrics,
+    ReportedStatus,
+    ReportParts,
+    Seek,
+    Sought,
+)
 from tests.support.protocol_examples import CREATED_MS, JOINER_NODE, NODE, QUEEN
 from tests.support.vectors.form import File, Section, Vector
 from tests.support.vectors.scene import AUTHOR, STAMP, SWARM, fork_proof, genesis, raw, ticket, written

@@ -45,13 +45,14 @@ def test_process_metrics_are_exported() -> None:
 @pytest.mark.parametrize(
     ("where", "table", "exported"),
     [
-        ("mesh/protocol", "counters", [name.removeprefix("node_") for name in NODE]),
+        ("mesh/protocol lending/protocol", "counters", [name.removeprefix("node_") for name in NODE]),
         ("mesh/runtime", "(?:stats|_offences)", [name.partition("_")[2] for name in (*NETWORK, *HOOK)]),
     ],
 )
 def test_every_counter_is_exported_from_the_start(where: str, table: str, exported: list[str]) -> None:
     others = {"joiner.py", "relay_server"}  # a relay has metrics of its own
-    sources = (path for path in Path(where).rglob("*.py") if others.isdisjoint(path.parts))
+    paths = (path for folder in where.split() for path in Path(folder).rglob("*.py"))
+    sources = (path for path in paths if others.isdisjoint(path.parts))
     counted = {name for path in sources for name in re.findall(rf'{table}\["([a-z_]+)"', path.read_text())}
     assert len(counted) > 10
     assert counted <= set(exported)

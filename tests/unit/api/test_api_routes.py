@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-import mesh.protocol.work.application  # noqa: F401  registers the operations of lending
+import lending.protocol.application  # noqa: F401  registers the operations of lending
 from consensus.blocks import MAX_TX
 from consensus.governance.proposals import Choice, Subject
 from mesh.api import routes

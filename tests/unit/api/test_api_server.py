@@ -17,9 +17,9 @@ from pathlib import Path
 import pytest
 import trio
 
-import mesh.protocol.work.application  # noqa: F401  registers the operations of lending
+import lending.protocol.application  # noqa: F401  registers the operations of lending
+from bootstrap.client.legacy import CallFailed, Client
 from mesh.api import sockets
-from mesh.api.client import CallFailed, Client
 from mesh.api.server import Limits, serve
 from mesh.protocol.commands import FailureKind, GetPeers, GetStatus, Invite, MemoryPut, Success
 from tests.support.fakecontrol import FakeControl, serving

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from frontends.cli.lending.lend_program import find_preset
-from mesh.agents.gateway.mirrors.names import PYPI, pypi_files
+from lending.gateway.mirrors.names import PYPI, pypi_files
 from tests.docs.test_commands_in_docs import all_commands
 from tests.support.commands import command, machine
 from tests.support.documents import ROOT
@@ -23,7 +23,7 @@ pytestmark = pytest.mark.long
 
 SOURCES = (
     *("frontends/cli/project/*.py", "frontends/cli/lending/lend*.py", "frontends/cli/maintenance/doctor*.py"),
-    *("mesh/agents/sandbox/**/*.py", "mesh/agents/gateway/*.py", "zenmesh/images/*.py", "bootstrap/daemon/pools.py"),
+    *("lending/sandbox/**/*.py", "lending/gateway/*.py", "zenmesh/images/*.py", "bootstrap/daemon/pools.py"),
 )
 ADVICE = re.compile(r"`zenmesh ([^`]+)`")
 

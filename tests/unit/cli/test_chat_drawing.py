@@ -22,7 +22,7 @@ from frontends.chat.status import above, wait_parts
 from frontends.chat.transcript import Transcript
 from frontends.chat.view import View
 from frontends.chat.waits import wait_of_turn
-from mesh.agents.gateway.failures import BAD_KEY
+from lending.gateway.failures import BAD_KEY
 
 COLOUR = re.compile(r"\x1b\[[0-9;]*m")
 ESCAPES = "\x1b]8;;http://evil.test\x1b\\x\x1b]52;c;QQ==\x07\x1b[2J\x9b2J\r\x01\u202e"

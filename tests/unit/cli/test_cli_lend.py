@@ -11,8 +11,8 @@ import pytest
 
 from bootstrap.home.config_edit import editing
 from frontends.cli.lending.lend_quota import DEFAULT_QUOTA, with_quota
-from mesh.agents.gateway.mirrors.names import PYPI
-from mesh.agents.workspaces.knows import update_copy
+from lending.gateway.mirrors.names import PYPI
+from lending.workspaces.knows import update_copy
 from tests.support.coding import repository
 from tests.support.commands import command, conforms, machine
 from tests.support.outcomes import mentions

@@ -12,7 +12,7 @@ import pytest
 
 from frontends.cli.project import commands
 from frontends.cli.project.proposal import propose
-from mesh.agents.gateway.mirrors.names import NPM
+from lending.gateway.mirrors.names import NPM
 from tests.support.commands import command, conforms
 from zenmesh.errors import UsageError
 from zenmesh.project.project_file import FILE, settings_in

@@ -65,13 +65,13 @@ def test_project_modules_cannot_shadow_imports_in_a_command_service_or_child(tmp
     names = (*PACKAGES, "typer", "trio", "secrets", "signal")
     assert beside(tmp_path, names, SCRIPT, "version").startswith("zenmesh ")
     assert "--listen" in beside(tmp_path, names, *SystemdService(tmp_path).command, "--help")
-    assert beside(tmp_path, names, *launch.command("mesh.agents.gateway")) == ""
+    assert beside(tmp_path, names, *launch.command("lending.gateway")) == ""
 
 
 @pytest.mark.long
 def test_the_command_of_an_earlier_service_still_starts(tmp_path: Path) -> None:
     command = sys.executable, "-P", "-m", "frontends.cli", "chaos", "list"
-    assert beside(tmp_path, ("mesh", "wire", "chaos"), *command)
+    assert beside(tmp_path, ("mesh", "lending", "wire", "chaos"), *command)
 
 
 @pytest.mark.long

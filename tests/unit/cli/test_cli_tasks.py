@@ -11,9 +11,9 @@ from unittest.mock import Mock
 import pytest
 
 from frontends.cli.work import task_progress, tasks
-from mesh.protocol.agent_io import AgentGone, AgentReady, Mode, Pool
+from lending.protocol.agent_io import AgentGone, AgentReady, Mode, Pool
+from lending.protocol.commands import PRIORITIES
 from mesh.protocol.events import Notice
-from mesh.protocol.work.commands import PRIORITIES
 from tests.support.commands import Machine, serving_sim
 from tests.support.outcomes import mentions
 from tests.support.simulated_agents import SimulatedAgents

@@ -10,8 +10,8 @@ import genai_prices
 import pytest
 import trio
 
-from mesh.agents import threads
-from mesh.agents.pool import Agents
+from lending.agents.pool import Agents
+from lending.common import threads
 from tests.support import small_acp_agent
 from tests.support.commands import command, conforms, machine
 from tests.support.gateways import gateway

@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 
 from bootstrap.client.directories import check_out, download, upload
-from mesh.api.client import CallFailed, Client
+from bootstrap.client.legacy import CallFailed, Client
+from lending.storage.chunks import ChunkStore
 from mesh.protocol.commands import FailureKind
-from mesh.storage.chunks import ChunkStore
 from tests.support.fakecontrol import FakeControl, serving_in_thread
 from wire.manifest import CHUNK
 from zenmesh.files import DirectoryError

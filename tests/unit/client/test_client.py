@@ -16,14 +16,14 @@ from typing import Any
 import pytest
 import trio
 
-import mesh.protocol.work.application  # noqa: F401  registers the operations of lending
+import lending.protocol.application  # noqa: F401  registers the operations of lending
 import zenmesh
 from bootstrap.daemon.pools import CALL_SERVER
 from bootstrap.home.socket_path import prepare_socket, release_socket, socket_directory
-from mesh.agents.calls import TaskSocket
+from lending.agents.calls import TaskSocket
+from lending.protocol.agent_io import AnswerCall
 from mesh.api import routes
 from mesh.api.server import Limits
-from mesh.protocol.agent_io import AnswerCall
 from mesh.protocol.commands import Failure, FailureKind, Success
 from tests.support.fakecontrol import FakeControl, serving, serving_in_thread
 from tests.support.outcomes import raises

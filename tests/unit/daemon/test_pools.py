@@ -10,8 +10,8 @@ import pytest
 from bootstrap.daemon.pools import pools_of, sandbox_of
 from bootstrap.home.config import check_config
 from bootstrap.home.home import Home
-from mesh.agents.sandbox.sandbox import Sandbox
-from mesh.protocol.agent_io import Pool
+from lending.protocol.agent_io import Pool
+from lending.sandbox.sandbox import Sandbox
 from tests.support.outcomes import raises
 from wire.errors import ConfigError
 

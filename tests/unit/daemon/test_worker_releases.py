@@ -24,8 +24,8 @@ from bootstrap.daemon.releases.store import ReleaseStore
 from bootstrap.daemon.worker_code import FUNCTION_AGENT
 from bootstrap.home.home import Home
 from frontends.cli.lending.lend_function import function_command
-from mesh.agents.sandbox.sandbox import Sandbox
-from mesh.protocol.agent_io import Engine, Mode, Pool
+from lending.protocol.agent_io import Engine, Mode, Pool
+from lending.sandbox.sandbox import Sandbox
 from tests.support.needs import found_sandbox
 from wire.errors import UsageError
 from zenmesh.common.release_imports import RELEASE_VARIABLE

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from mesh.storage.chunks import ChunkStore, MissingChunk
+from lending.storage.chunks import ChunkStore, MissingChunk
 from tests.support.outcomes import raises
 from wire.manifest import CHUNK
 from wire.types import MIB

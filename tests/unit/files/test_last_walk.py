@@ -10,8 +10,8 @@ from functools import partial
 
 import pytest
 
-from mesh.api.files import carry_out
-from mesh.storage.chunks import ChunkStore, missing
+from lending.storage.chunks import ChunkStore, missing
+from lending.storage.file_routes import carry_out
 from tests.support.processes import patiently
 from tests.support.trees import MemoryChunks, repository, scramble, sh
 from zenmesh import files

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from mesh.storage.chunks import ChunkStore
+from lending.storage.chunks import ChunkStore
 from tests.support.coding import git, repository
 from zenmesh.common.manifest import Kind
 from zenmesh.files import entries_of, send_repository

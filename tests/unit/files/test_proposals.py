@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import msgspec
 import pytest
 
-from mesh.agents.workspaces.works_on import change_of
+from lending.workspaces.works_on import change_of
 from tests.support.coding import repository
 from tests.support.outcomes import mentions, raises
 from tests.support.trees import MemoryChunks, exactly, sh, write

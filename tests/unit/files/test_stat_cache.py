@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from mesh.api.files import carry_out
-from mesh.storage.chunks import ChunkStore, chunks_of, missing
+from lending.storage.chunks import ChunkStore, chunks_of, missing
+from lending.storage.file_routes import carry_out
 from tests.support.outcomes import mentions
 from tests.support.trees import MemoryChunks, repository, scramble, sh
 from zenmesh import NotRunning, files

@@ -8,7 +8,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from mesh.agents.acp.record import RECORD, Record
+from lending.coding.acp.record import RECORD, Record
 from tests.support.outcomes import mentions
 from tests.support.transcripts import ID, claude_file, codex_file, item, said
 from tests.support.trees import MemoryChunks

@@ -1,6 +1,6 @@
 """Transfer a task's git data into and out of a lender's sandbox, as plain files in `.git/zenmesh`.
 
-Only a program inside the sandbox opens the repository (see `mesh.agents.run.git_program`).
+Only a program inside the sandbox opens the repository (see `lending.agents.run.git_program`).
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ def receive_git(sent: bytes, changes: bytes | None, store: Chunks, directory: Pa
 class LentRepository:
     """Records the initial state of a task's `.git`, so that the repository can be reused for a later turn.
 
-    Between turns, the `update` step of `mesh.agents.run.git_program` resets `.git` to that state, but keeps the
+    Between turns, the `update` step of `lending.agents.run.git_program` resets `.git` to that state, but keeps the
     objects and the index. Any git settings that the agent changed are therefore discarded.
 
     Create this object before any program has run in `directory`. `made` lists extra paths for git to ignore, in

@@ -10,6 +10,7 @@ import pytest
 
 from consensus.governance.proposals import Choice
 from consensus.tickets import parse_ticket
+from lending.protocol.config import NodeConfig
 from mesh.protocol.commands import DropRelay, Failure, GetStatus, Invite
 from mesh.protocol.config import VotingPolicy
 from mesh.protocol.discovery.relays import FORGET_AFTER, GRACE, REVIEW_PAUSE, relay_list
@@ -19,7 +20,6 @@ from mesh.protocol.peers.reach import Reach, widest
 from mesh.protocol.peers.relay_address import MAX_RELAYS, RelayAddress, admits, parse_relay
 from mesh.protocol.peers.relay_credentials import Credentials
 from mesh.protocol.peers.relay_io import OTHER_PEER, REFUSED, RelaysChanged, RelaysConfigured, RelayState, UseRelays
-from mesh.protocol.work.config import NodeConfig
 from tests.support.governed import propose, swarm_hex, voting
 from tests.support.outcomes import mentions
 from tests.support.small_swarms import SimFederation

@@ -13,6 +13,7 @@ from consensus.history import HistoryRecord
 from consensus.snapshot import encode
 from consensus.state import State
 from consensus.tickets import parse_ticket
+from lending.protocol.config import NodeConfig
 from mesh.protocol.commands import GetDecisions, GetMembers
 from mesh.protocol.config import VotingPolicy
 from mesh.protocol.discovery.handshake import Handshake
@@ -21,7 +22,6 @@ from mesh.protocol.governance import proofs
 from mesh.protocol.governance.replica_driver import ReplicaDriver
 from mesh.protocol.members.intent import JoinIntent
 from mesh.protocol.messages import BlockRecord, ChainBlocks, ChainRequest, StateSyncMode
-from mesh.protocol.work.config import NodeConfig
 from tests.support.governed import propose, refused, result, suspend, voting
 from tests.support.small_swarms import SimFederation
 from wire import cbor

@@ -5,12 +5,12 @@ from __future__ import annotations
 import pytest
 
 from consensus.accusations import Accusation, open_accusation, seal_accusation
+from lending.protocol.config import NodeConfig
 from mesh.protocol.effects import Publish, RecordKind, Send
 from mesh.protocol.failover.detector import Detector, Health
 from mesh.protocol.failover.probes import Probes
 from mesh.protocol.governance.replica_driver import ReplicaDriver
 from mesh.protocol.outbox import Outbox
-from mesh.protocol.work.config import NodeConfig
 from tests.support.governed import propose, result, settled
 from wire import cbor, keys
 from wire.frame import unpack_message

@@ -7,6 +7,7 @@ from copy import deepcopy
 import pytest
 
 from consensus.membership import Member, MemberState
+from lending.protocol.config import NodeConfig
 from mesh.protocol.commands import Failure, FailureKind, GetMembers, MemoryGet, MemoryPut, Success
 from mesh.protocol.core.claims import includes_honest_member
 from mesh.protocol.effects import Reply
@@ -18,7 +19,6 @@ from mesh.protocol.replication.own_log_check import FORGOTTEN_FILE, OwnLogCheck,
 from mesh.protocol.replication.quorum_contact import QuorumContact
 from mesh.protocol.replication.signing import Signing
 from mesh.protocol.trace import TraceKind
-from mesh.protocol.work.config import NodeConfig
 from tests.support.governed import NAMES, contradiction, propose, refused, result, sim_of, suspend
 from tests.support.outcomes import failed_with, mentions
 from tests.support.small_swarms import SimFederation

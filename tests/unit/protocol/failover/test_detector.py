@@ -8,11 +8,11 @@ from chaos.simulator.links import DIAL_TIMEOUT
 from consensus.accusations import Accusation, seal_accusation
 from consensus.blocks import SuspendTx, encode_tx
 from consensus.membership import MemberState
+from lending.protocol.config import NodeConfig
 from mesh.protocol.commands import Failure, FailureKind, Propose, Success
 from mesh.protocol.effects import RecordKind
 from mesh.protocol.failover.detector import TIMER, Detector, Health
 from mesh.protocol.trace import TraceKind
-from mesh.protocol.work.config import NodeConfig
 from tests.support.governed import NAMES, propose, settled, suspend
 from tests.support.small_swarms import CREATORS_RULE, SimFederation
 from wire.frame import pack_message

@@ -8,13 +8,13 @@ from dataclasses import dataclass, field
 import pytest
 
 from consensus.governance.proposals import Choice
+from lending.protocol.config import NodeConfig
 from mesh.protocol.config import VotingPolicy
 from mesh.protocol.effects import Send
 from mesh.protocol.failover.probes import LOOKS, MAX_REQUESTERS, Probes
 from mesh.protocol.messages import ProbeReport, ProbeRequest
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
-from mesh.protocol.work.config import NodeConfig
 from tests.support.small_swarms import SimFederation, formed
 from wire import cbor
 from wire.frame import unpack_message

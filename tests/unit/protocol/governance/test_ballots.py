@@ -7,6 +7,7 @@ import pytest
 from consensus.governance.proposals import Choice
 from consensus.membership import MemberState
 from consensus.tickets import parse_ticket
+from lending.protocol.config import NodeConfig
 from mesh.protocol.commands import FailureKind, GetDecisions, Propose, Vote
 from mesh.protocol.config import VotingPolicy
 from mesh.protocol.effects import RecordKind, Send
@@ -15,7 +16,6 @@ from mesh.protocol.governance.replica_driver import ReplicaDriver
 from mesh.protocol.governance.voting import Voting
 from mesh.protocol.members.intent import JoinIntent
 from mesh.protocol.replication.signing import Signing
-from mesh.protocol.work.config import NodeConfig
 from tests.support.governed import URGENT, decisions, proposals, propose, put_to_vote, refused, result, sim_of
 from tests.support.outcomes import failed_with
 from tests.support.small_swarms import SimFederation, Swarm

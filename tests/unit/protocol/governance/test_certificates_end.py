@@ -8,11 +8,11 @@ import pytest
 
 from consensus.certificates import YEAR_MS
 from consensus.membership import MemberState
+from lending.protocol.config import NodeConfig
 from mesh.protocol.commands import GetMembers, GetStatus
 from mesh.protocol.governance import expiry
 from mesh.protocol.governance.expiry import DAY_MS
 from mesh.protocol.governance.replica_driver import ReplicaDriver
-from mesh.protocol.work.config import NodeConfig
 from tests.support.governed import propose, result, sim_of, voting
 from tests.support.outcomes import mentions
 from tests.support.small_swarms import CREATORS_RULE, SimFederation, formed

@@ -10,13 +10,13 @@ import pytest
 from bootstrap.client.verify import NotProven, portable, serialize_decision, verify
 from consensus.governance import state
 from consensus.governance.proposals import Choice, Subject
+from lending.protocol.config import NodeConfig
 from mesh.protocol.commands import FollowDecisions, GetDecisions, GetProposals, Leave, Propose, Vote
 from mesh.protocol.config import VotingPolicy
 from mesh.protocol.governance import decision_feed
 from mesh.protocol.governance.ballots import cast_on
 from mesh.protocol.governance.voting import Voting
 from mesh.protocol.outbox import Outbox
-from mesh.protocol.work.config import NodeConfig
 from tests.support.governed import everyone_at, propose, refused, result, voting
 from tests.support.outcomes import failed_with, mentions, raises
 from tests.support.small_swarms import SimFederation

@@ -11,6 +11,7 @@ import pytest
 from consensus.chain import Chain
 from consensus.governance.proposals import Choice
 from consensus.membership import MemberState
+from lending.protocol.config import NodeConfig
 from mesh.protocol.commands import (
     Failure,
     FailureKind,
@@ -28,7 +29,6 @@ from mesh.protocol.governance import proofs
 from mesh.protocol.governance.replica_driver import ReplicaDriver
 from mesh.protocol.messages import BlockRecord, ChainBlocks, ChainRequest, StateSyncMode
 from mesh.protocol.outbox import Outbox, pack
-from mesh.protocol.work.config import NodeConfig
 from tests.support.governed import (
     NAMES,
     URGENT,

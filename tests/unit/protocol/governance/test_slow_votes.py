@@ -6,8 +6,8 @@ from dataclasses import replace
 
 import pytest
 
+from lending.protocol.borrower.notifications import Notifications
 from mesh.protocol.commands import FailureKind, Invite, Propose, Vote
-from mesh.protocol.work.borrower.notifications import Notifications
 from tests.support.governed import decisions, refused, result, sim_of, status, swarm_hex
 from tests.support.outcomes import warns
 from tests.support.small_swarms import SimFederation

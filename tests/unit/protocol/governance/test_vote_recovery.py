@@ -7,13 +7,13 @@ import pytest
 from consensus.bft.messages import Heard, ViewChange
 from consensus.bft.safety import SafetyRules
 from consensus.governance.proposals import BallotBody, Choice, seal_ballot
+from lending.protocol.config import NodeConfig
 from mesh.protocol.commands import GetStatus, Vote
 from mesh.protocol.effects import Effect, Persist, RecordKind, Send
 from mesh.protocol.events import MessageReceived, PeerDown, PeerUp
 from mesh.protocol.governance.replica_driver import ReplicaDriver
 from mesh.protocol.governance.voting import Voting
 from mesh.protocol.replication.own_log_check import FORGOTTEN, OwnLogCheck
-from mesh.protocol.work.config import NodeConfig
 from tests.support.governed import put_to_vote, result, sim_of
 from tests.support.small_swarms import SimFederation, formed
 from wire import cbor, cose

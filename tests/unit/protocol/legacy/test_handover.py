@@ -6,8 +6,8 @@ from dataclasses import replace
 
 import pytest
 
+from lending.protocol.config import NodeConfig
 from mesh.protocol.commands import GetStatus
-from mesh.protocol.work.config import NodeConfig
 from tests.support.governed import result
 from tests.support.outcomes import mentions
 from tests.support.small_swarms import CREATORS_RULE, SimFederation, formed

@@ -10,6 +10,7 @@ import pytest
 
 from consensus.admission import JoinRequest, JoinResponse, JoinStatus
 from consensus.genesis import Params
+from lending.protocol.config import NodeConfig
 from mesh.protocol.commands import GetStatus, Join
 from mesh.protocol.core.context import WallReading
 from mesh.protocol.effects import Dial, Effect, Instruct, Reply, Send
@@ -19,7 +20,6 @@ from mesh.protocol.members.intent import parse_intent
 from mesh.protocol.members.joiner import Joiner
 from mesh.protocol.members.pairing.orders import CodeKnown, PairingFailed
 from mesh.protocol.outbox import pack
-from mesh.protocol.work.config import NodeConfig
 from tests.support.chain_builder import ChainBuilder, peer
 from tests.support.governed import status
 from tests.support.small_swarms import formed

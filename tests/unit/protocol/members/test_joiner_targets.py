@@ -6,13 +6,13 @@ from collections.abc import Iterable
 
 import pytest
 
+from lending.protocol.config import NodeConfig
 from mesh.protocol.core.context import WallReading
 from mesh.protocol.effects import Dial
 from mesh.protocol.events import DialFailed, PeerFound
 from mesh.protocol.members.applicant import Applicant
 from mesh.protocol.members.intent import JoinIntent
 from mesh.protocol.members.joiner import Joiner
-from mesh.protocol.work.config import NodeConfig
 from wire.ids import FederationId, PeerId, PublicKey, SwarmId, peer_id_of
 from wire.time import SECOND
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from consensus.genesis import VERSION, Params
+from lending.protocol.config import NodeConfig
 from mesh.protocol.commands import (
     Admit,
     Failure,
@@ -23,7 +24,6 @@ from mesh.protocol.events import PeerFound
 from mesh.protocol.lifecycle import Lifecycle
 from mesh.protocol.members.intent import JoinIntent
 from mesh.protocol.members.joiner import Joiner
-from mesh.protocol.work.config import NodeConfig
 from tests.support.governed import refused, result, status
 from tests.support.outcomes import failed_with, mentions
 from tests.support.small_swarms import CREATORS_RULE, SimFederation, formed

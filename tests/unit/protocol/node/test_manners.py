@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from crdt import batch, fork
 from crdt.ops import Op, OpKind
 from crdt.replica import Replica
+from lending.protocol.transfers import PATIENCE
 from mesh.protocol.commands import MemoryPut, Success
 from mesh.protocol.effects import RecordKind
 from mesh.protocol.events import GossipReceived, MessageReceived
@@ -17,7 +18,6 @@ from mesh.protocol.messages import Chunk, JoinOutcome
 from mesh.protocol.node.node import Node
 from mesh.protocol.peers.scores import PENALTY
 from mesh.protocol.topics import state_topic
-from mesh.protocol.work.transfers import PATIENCE
 from tests.support.small_swarms import formed
 from wire import cbor
 from wire.errors import BadSignature, Offence

@@ -5,12 +5,12 @@ from __future__ import annotations
 import pytest
 
 from consensus.certificates import YEAR_MS
+from lending.protocol.config import NodeConfig
 from mesh.protocol.commands import Failure, FailureKind, Leave
 from mesh.protocol.config import PROFILES, ProfileName
 from mesh.protocol.events import Command
 from mesh.protocol.members.terms import Terms
 from mesh.protocol.outbox import Outbox
-from mesh.protocol.work.config import NodeConfig
 from tests.support.governed import refused
 from tests.support.small_swarms import formed
 from wire.frame import unpack_message

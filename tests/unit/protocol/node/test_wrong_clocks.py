@@ -5,12 +5,12 @@ from __future__ import annotations
 import msgspec
 import pytest
 
+from lending.protocol.borrower.tasks import Task
 from mesh.protocol.commands import Invite, MemoryGet, MemoryPut
 from mesh.protocol.discovery.announcing import Announcing
 from mesh.protocol.events import AddressesChanged
 from mesh.protocol.governance.decisions import open_proposals
 from mesh.protocol.replication.shared import SharedGet, SharedPut
-from mesh.protocol.work.borrower.tasks import Task
 from tests.support.governed import propose, put_to_vote, result, sim_of
 from tests.support.small_swarms import SimFederation
 from wire.time import SECOND

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections import Counter
 
+from lending.protocol.config import NodeConfig
 from mesh.protocol.effects import Dial, SaveFile
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.dialer import Dialer
-from mesh.protocol.work.config import NodeConfig
 from wire.ids import PeerId
 from wire.rng import Rng
 from wire.time import SECOND

@@ -6,8 +6,8 @@ from dataclasses import replace
 
 import pytest
 
+from lending.protocol.config import NodeConfig
 from mesh.protocol.peers.neighbours import estimate_offline, neighbours
-from mesh.protocol.work.config import NodeConfig
 from wire.ids import SwarmId
 from wire.rng import Rng
 

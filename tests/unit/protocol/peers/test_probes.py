@@ -6,10 +6,10 @@ from dataclasses import replace
 
 import pytest
 
+from lending.protocol.config import NodeConfig
 from mesh.protocol.messages import Hello, Ping
 from mesh.protocol.peers.links import Link, Links
 from mesh.protocol.peers.relaying import relayed_address
-from mesh.protocol.work.config import NodeConfig
 from wire.ids import PeerId, SwarmId
 from wire.time import SECOND
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from lending.protocol.config import NodeConfig
 from mesh.protocol.effects import Dial
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.dialer import Dialer
@@ -13,7 +14,6 @@ from mesh.protocol.peers.relaying import (
     carrier_of,
     relayed_address,
 )
-from mesh.protocol.work.config import NodeConfig
 from tests.support.outcomes import mentions
 from wire.ids import PeerId
 from wire.rng import Rng

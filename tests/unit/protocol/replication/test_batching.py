@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from crdt.ops import Op, OpKind
+from lending.protocol.config import NodeConfig
 from mesh.protocol.commands import Success
 from mesh.protocol.effects import Persist, Reply
 from mesh.protocol.outbox import Outbox
@@ -12,7 +13,6 @@ from mesh.protocol.replication.memory import COLLECTION
 from mesh.protocol.replication.quorum_contact import QuorumContact
 from mesh.protocol.replication.signing import Signing
 from mesh.protocol.replication.writer import Write, Writer
-from mesh.protocol.work.config import NodeConfig
 from tests.support.small_swarms import formed
 
 KEY = "k%05d"  # 6 bytes

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from crdt.ops import Op, OpKind
+from lending.protocol.config import NodeConfig
 from mesh.protocol.commands import Failure, FailureKind, MemoryPut, Success
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.timers import Timers
@@ -16,7 +17,6 @@ from mesh.protocol.replication.memory import COLLECTION
 from mesh.protocol.replication.quorum_contact import QuorumContact
 from mesh.protocol.replication.signing import Signing
 from mesh.protocol.replication.writer import Write, Writer
-from mesh.protocol.work.config import NodeConfig
 from tests.support.small_swarms import SimFederation, formed
 from wire.time import SECOND
 

@@ -9,6 +9,7 @@ import msgspec
 import pytest
 
 from crdt.ops import Op, OpKind
+from lending.protocol.config import NodeConfig
 from mesh.protocol.commands import MemoryGet, MemoryList, MemoryPut, Operation
 from mesh.protocol.events import Command
 from mesh.protocol.outbox import Outbox
@@ -17,7 +18,6 @@ from mesh.protocol.replication.shared import SharedIncrement, SharedPut, SharedR
 from mesh.protocol.replication.subscriptions import ReadMessages
 from mesh.protocol.replication.watches import WatchMemory
 from mesh.protocol.replication.writer import Writer
-from mesh.protocol.work.config import NodeConfig
 from tests.support.governed import propose, refused, result, sim_of, swarm_hex
 from tests.support.small_swarms import SimFederation, formed
 from wire.time import SECOND

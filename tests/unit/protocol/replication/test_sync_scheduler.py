@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from lending.protocol.config import NodeConfig
 from mesh.protocol.replication.sync_scheduler import MAX_ROOTS, SyncScheduler
-from mesh.protocol.work.config import NodeConfig
 from wire.ids import PeerId
 from wire.time import SECOND
 

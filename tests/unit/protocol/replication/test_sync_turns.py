@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import pytest
 
+from lending.protocol.config import NodeConfig
 from mesh.protocol.commands import MemoryGet, MemoryPut, Success
 from mesh.protocol.effects import Trace
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.replication.anti_entropy import TIMER, AntiEntropy
 from mesh.protocol.replication.own_log_check import OwnLogCheck
 from mesh.protocol.trace import TraceKind
-from mesh.protocol.work.config import NodeConfig
 from tests.support.small_swarms import formed
 from wire.time import SECOND
 from wire.types import Channel

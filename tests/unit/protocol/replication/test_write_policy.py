@@ -7,12 +7,12 @@ import pytest
 from consensus.governance.proposals import Choice
 from crdt.ops import Op, OpKind
 from crdt.shared import VALUES
+from lending.protocol.config import NodeConfig
 from mesh.protocol.commands import FailureKind, GetStatus, MemoryGet, MemoryPut, Outcome
 from mesh.protocol.config import VotingPolicy
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.replication.shared import SharedIncrement, SharedList, SharedPut, SharedRemove
 from mesh.protocol.replication.writer import Write, Writer
-from mesh.protocol.work.config import NodeConfig
 from tests.support.governed import propose, refused, result, sim_of, swarm_hex, voting
 from tests.support.outcomes import failed_with
 from tests.support.small_swarms import SimFederation

@@ -1,0 +1,22 @@
+"""Tasks, leases, migration and agents: the application that runs on the mesh.
+
+    protocol/           the rules for borrowers and lenders, as pure services of the node
+
+The other folders do the I/O that those rules request:
+
+    agents/             runs pools of agent processes, and each task on one of them
+    sandbox/            isolates an agent's process
+    workspaces/         manages the directories in which agents work
+    gateway/            proxies an agent's requests to models and allowed hosts
+    project_services/   runs a project's background services, such as a database
+    coding/             adapts coding agents to the agent contract
+    ray/                runs agents on a Ray cluster
+    storage/            stores files and the archive of tasks
+    common/             helpers for the folders above
+
+This package is internal. docs/reference/stability.md says which names keep working.
+"""
+
+import zenmesh._renamed  # noqa: F401  it keeps the imports of earlier releases working
+
+IS_ZENMESH = True  # tells `zenmesh._renamed` that this is not a user's package of the same name

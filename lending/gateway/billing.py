@@ -1,0 +1,81 @@
+"""Computes a request's maximum cost and its actual cost.
+
+The server reports token counts for a complete response. For an interrupted response, the counts are estimated from
+the text received, the cached fraction of the run's previous prompt, and the server's observed output rate.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from msgspec.structs import replace
+
+from lending.gateway.meter import TOKENS_PER_SECOND, Meter
+from lending.gateway.prices import Prices, priced
+from lending.gateway.requests import Upstream
+from lending.protocol.spending import MAX_TOKENS, NO_USAGE, Usage
+
+
+@dataclass(slots=True)
+class OutputRate:
+    """The highest output token rate observed in any complete response from a server."""
+
+    tokens_per_s: float = 0
+
+
+class Billing:
+    """Computes the cost of each model request in one run."""
+
+    def __init__(self, prices: Prices, pace: OutputRate) -> None:
+        self._prices = prices
+        self._pace = pace
+        self._cached_share = 0.0
+
+    def most(self, upstream: Upstream) -> Usage:
+        """Return the worst-case usage to reserve for a request: maximum input and output, at the highest price."""
+        if not upstream.most_tokens:
+            return NO_USAGE
+        prompt, price = upstream.size.prompt, self._prices.of(upstream.model, upstream.tier)
+        fresh = Usage(prompt, min(MAX_TOKENS, upstream.size.answer))
+        for_an_hour, for_12_hours = (prompt * (ttl in upstream.body) for ttl in (b'"1h"', b'"12h"'))
+        written = priced(replace(fresh, cache_write_tokens=prompt), price, for_an_hour, None, for_12_hours)
+        return max(priced(fresh, price), written, key=lambda usage: usage.micro_usd)
+
+    def cost(self, upstream: Upstream, meter: Meter, took_s: float, *, cut: bool) -> Usage:
+        """Return the token usage and cost of a request that the model server accepted.
+
+        Set `cut` if the response was interrupted. The output that was generated but not received is then estimated.
+        """
+        return sum((part for _, part in self.by_model(upstream, meter, took_s, cut=cut)), NO_USAGE)
+
+    def by_model(self, upstream: Upstream, meter: Meter, took_s: float, *, cut: bool) -> list[tuple[str, Usage]]:
+        """Return a request's usage as (model, usage) pairs.
+
+        The requested model comes first. It is followed by any other models that the server consulted for this
+        response, which the API reports as advisors.
+        """
+        unseen_s = took_s if cut and not (meter.ending.reason or meter.error) else 0
+        usage = meter.usage(min(upstream.size.answer, int(unseen_s * self._pace.tokens_per_s)))
+        if not meter.has_counts:
+            usage = replace(usage, cache_read_tokens=int(usage.input_tokens * self._cached_share))
+        elif not unseen_s and usage.total:
+            self._cached_share = usage.cache_read_tokens / usage.input_tokens
+            pace = min(TOKENS_PER_SECOND, usage.output_tokens / max(took_s, 0.001))
+            self._pace.tokens_per_s = max(self._pace.tokens_per_s, pace)
+        price = self._prices.of(upstream.model, {**upstream.tier, **meter.tier})
+        advice = [(model, priced(part, self._prices.of(model) or price)) for model, part in meter.advice]
+        if not usage.total:
+            return []
+        own = _possible(usage - sum((part for _, part in advice), NO_USAGE))
+        own = priced(own, price, meter.cached_for_an_hour, meter.media, meter.cached_for_12_hours)
+        return [(upstream.model, own), *advice]
+
+
+def _possible(usage: Usage) -> Usage:
+    """Limit the number of cached tokens to the number of input tokens.
+
+    Some servers report more cached tokens than input tokens, and the price table rejects such counts.
+    """
+    from_cache = min(usage.cache_read_tokens, usage.input_tokens)
+    to_cache = min(usage.cache_write_tokens, usage.input_tokens - from_cache)
+    return replace(usage, cache_read_tokens=from_cache, cache_write_tokens=to_cache)

@@ -1,0 +1,104 @@
+"""Looks up a model's price: first in the lender's configured prices, then in the `genai-prices` table.
+
+The table is slow to load and uses a lot of memory, so the node never imports this module. The automatic updater of
+`genai-prices` is not enabled.
+"""
+
+from __future__ import annotations
+
+import math
+import re
+from collections.abc import Iterable, Mapping
+from datetime import UTC, datetime
+from functools import lru_cache
+
+from genai_prices import types as table
+from genai_prices.data_snapshot import get_snapshot
+from msgspec.structs import replace
+
+from lending.gateway.addresses import is_bedrock
+from lending.gateway.named_prices import ANY_MODEL, named_price
+from lending.protocol.spending import MAX_TOKENS, USD, Usage
+
+MAX_NAME = 200  # characters of a model's name
+
+# These vendors' models cannot be self-hosted, so an unknown server that offers one must be a proxy for the vendor.
+# Other models may run locally for free.
+_CLOSED_VENDORS = ("anthropic", "openai", "google")
+_OPEN_MODELS = re.compile(r"gpt-oss|gemma")
+# Affixes of model names: Anthropic's context window, OpenRouter's routes, and Google's "models/" prefix.
+_AFFIXES = re.compile(r"^models/|\[1m\]$|(:(nitro|floor|exacto|online|thinking|extended))+$")
+
+Price = table.ModelPrice
+
+
+class Prices:
+    """Looks up model prices for the model server at `url`.
+
+    `named` lists the prices that the lender has configured, in the format that `named_price` parses.
+    """
+
+    def __init__(self, url: str, named: Iterable[str] = ()) -> None:
+        seller = next((one.id for one in get_snapshot().providers if re.match(one.api_pattern, url)), "")
+        self._sellers = ("aws", "") if not seller and is_bedrock(url) else (seller,)  # the table lacks Bedrock Mantle
+        self._named = {
+            one.model.removesuffix("[1m]"): Price(
+                input_mtok=one.input,
+                output_mtok=one.output,
+                cache_read_mtok=one.cache_read,
+                cache_write_mtok=one.cache_write,
+                cache_write_1h_mtok=one.cache_write_1h,
+            )
+            for one in map(named_price, named)
+        }
+
+    def of(self, model: str, tier: Mapping[str, str] | None = None) -> Price | None:
+        """Return the current price of `model`, or None if it is unknown."""
+        names = (model, _AFFIXES.sub("", model)) if len(model) <= MAX_NAME else ()
+        if named := [self._named[name] for name in (*names, ANY_MODEL) if name in self._named]:
+            return named[0]
+        found = (_listed(seller, name.lower()) for seller in self._sellers for name in names)
+        listed = next(filter(None, found), None)
+        return None if listed is None else listed.get_prices(datetime.now(UTC), dict(tier or {}))
+
+
+def priced(
+    usage: Usage,
+    price: Price | None,
+    cached_for_an_hour: int = 0,
+    media: Mapping[str, int] | None = None,
+    cached_for_12_hours: int = 0,
+) -> Usage:
+    """Return a copy of `usage` with its cost calculated from `price`.
+
+    Separate rates apply to long prompts, and to image and audio output. `media` contains the token counts for that
+    output.
+    """
+    if price is None:
+        return usage
+    images = min((media or {}).get("image", 0), usage.output_tokens)
+    tokens = table.Usage(
+        input_tokens=usage.input_tokens,
+        output_tokens=usage.output_tokens,
+        cache_read_tokens=usage.cache_read_tokens,
+        cache_write_tokens=usage.cache_write_tokens,
+        cache_write_1h_tokens=min(cached_for_an_hour, usage.cache_write_tokens),
+        output_image_tokens=images,
+        output_audio_tokens=min((media or {}).get("audio", 0), usage.output_tokens - images),
+    )
+    dollars = price.calc_price(tokens)["total_price"]
+    if twice := min(cached_for_12_hours, usage.cache_write_tokens):  # the table lacks this rate: twice the usual one
+        all_written = table.Usage(input_tokens=usage.input_tokens, cache_write_tokens=usage.input_tokens)
+        dollars += price.calc_price(all_written)["input_price"] * twice / usage.input_tokens
+    cost = math.ceil(dollars * USD)
+    return replace(usage, priced_tokens=min(MAX_TOKENS, usage.total), micro_usd=min(MAX_TOKENS, cost))
+
+
+@lru_cache(maxsize=256)
+def _listed(seller: str, model: str) -> table.ModelInfo | None:
+    providers = get_snapshot().providers
+    if not seller and _OPEN_MODELS.search(model):
+        return None
+    sellers, name = ((seller,), model) if seller else (_CLOSED_VENDORS, model.rpartition("/")[2])
+    found = (one.find_model(name, all_providers=providers) for one in providers if one.id in sellers)
+    return next(filter(None, found), None)

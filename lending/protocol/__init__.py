@@ -1,0 +1,1 @@
+"""The pure protocol of leases, tasks and migration. `application.py` adds its services to a node."""

@@ -1,0 +1,165 @@
+"""A backup's copy of its queen's work.
+
+Ended tasks and effects are written to the backup's own task store, because they are numerous and need no processing.
+All other records are kept by `Copy`, and no service reads them until the backup takes over.
+
+Each snapshot starts a new generation of COPIED records. A generation takes effect only when its last record is
+written, so a crash in the middle of a snapshot leaves the previous generation intact.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+from dataclasses import dataclass, field
+
+from msgspec import Struct
+
+from lending.protocol.backups.messages import Record
+from lending.protocol.borrower.live import SavedOutput
+from lending.protocol.borrower.store import TaskStore
+from lending.protocol.borrower.task import Effect, Task
+from lending.protocol.files import Files
+from mesh.protocol.core.service import Service
+from mesh.protocol.effects import RecordKind
+from mesh.protocol.messages import Natural
+from mesh.protocol.outbox import Outbox
+from wire import cbor
+from wire.time import Instant
+
+COMPLETE = 0  # a pseudo record kind that marks the end of a snapshot
+DROPPED = RecordKind.ARCHIVED  # a pseudo record kind: the task with this ID has ended or was removed
+
+
+class Copied(Struct, frozen=True, array_like=True):
+    """The body of a COPIED record, which wraps one of the queen's records."""
+
+    generation: Natural
+    kind: Natural
+    body: bytes
+
+
+@dataclass(slots=True)
+class _OpenTask:
+    body: bytes = b""
+    roots: list[bytes] = field(default_factory=list)
+    output: list[bytes] = field(default_factory=list)
+
+
+@dataclass(slots=True)
+class _Generation:
+    number: int
+    tasks: dict[str, _OpenTask] = field(default_factory=dict)
+    others: list[Record] = field(default_factory=list)
+
+    def put(self, kind: int, body: bytes) -> None:
+        if kind == RecordKind.TASK:
+            task = cbor.decode_as(body, Task, len(body))
+            kept = self.tasks.setdefault(task.id, _OpenTask())
+            kept.body, kept.roots = body, task.roots
+        elif kind == RecordKind.OUTPUT:
+            self.tasks.get(cbor.decode_as(body, SavedOutput, len(body)).task, _OpenTask()).output.append(body)
+        elif kind == DROPPED:
+            self.tasks.pop(body.decode(), None)
+        else:
+            self.others.append((kind, body))
+
+    def records(self) -> list[Record]:
+        tasks = [(int(RecordKind.TASK), task.body) for task in self.tasks.values()]
+        output = [(int(RecordKind.OUTPUT), body) for task in self.tasks.values() for body in task.output]
+        return [*tasks, *output, *self.others]
+
+
+class Copy(Service):
+    """Stores the records that the queen replicates to this backup."""
+
+    name = "copy"
+
+    def __init__(self, store: TaskStore, files: Files) -> None:
+        self._store = store
+        self._now = _Generation(0)
+        self._next = self._now  # the newest generation, complete or not
+        files.keep_found(self.name, lambda now: self.roots())
+
+    def restore(self, kind: RecordKind, body: bytes) -> bool:
+        if kind is RecordKind.COPIED:
+            self._put(cbor.decode_as(body, Copied, len(body)))
+        return kind is RecordKind.COPIED
+
+    def records(self) -> Iterable[tuple[RecordKind, bytes]]:
+        rows = [*self.work(), (COMPLETE, b"")] if self._now.number else []
+        return [(RecordKind.COPIED, cbor.encode_struct(Copied(self._now.number, *row))) for row in rows]
+
+    @property
+    def is_empty(self) -> bool:
+        return not (self._now.tasks or self._now.others)
+
+    def work(self) -> list[Record]:
+        """Return the records that describe unfinished work."""
+        return self._now.records()
+
+    def open_tasks(self) -> list[str]:
+        return list(self._now.tasks)
+
+    def roots(self) -> set[bytes]:
+        return {root for task in self._now.tasks.values() for root in task.roots}
+
+    def add(self, records: Iterable[Record], without: Collection[str], now: Instant, out: Outbox) -> None:
+        """Store records from the queen. Records that belong to the tasks in `without` are skipped."""
+        self._write(self._now.number, self._open_work(records, without, now, out), out)
+
+    def replace(self, records: Iterable[Record], without: Collection[str], now: Instant, out: Outbox) -> None:
+        """Store a snapshot in place of all earlier records."""
+        self.keep(self._open_work(records, without, now, out), out)
+
+    def keep(self, records: Iterable[Record], out: Outbox) -> None:
+        """Replace the stored copy with exactly these records, written as a new generation of COPIED records."""
+        self._write(self._next.number + 1, [*records, (COMPLETE, b"")], out)
+
+    def drop(self, ids: Iterable[str], out: Outbox) -> list[bytes]:
+        """Remove these tasks from the backup's copy, and return the root hashes of their directories.
+
+        The tasks' records remain on disk until the next compaction.
+        """
+        found = {id_: self._now.tasks[id_].roots for id_ in ids if id_ in self._now.tasks}
+        self._write(self._now.number, [(DROPPED, id_.encode()) for id_ in found], out)
+        return [root for roots in found.values() for root in roots]
+
+    def _open_work(
+        self, records: Iterable[Record], without: Collection[str], now: Instant, out: Outbox
+    ) -> list[Record]:
+        """Write ended tasks and effects to the task store, and return the records of the unfinished work.
+
+        Tasks whose IDs are in `without` are skipped.
+        """
+        kept: list[Record] = []
+        for kind, body in records:
+            if kind == RecordKind.TASK:
+                if (task := cbor.decode_as(body, Task, len(body))).id in without:
+                    continue
+                if task.ended:
+                    self._store.keep_copy(task, now)
+                kept.append((DROPPED, task.id.encode()) if task.ended else (kind, body))
+            elif kind == RecordKind.EFFECT:
+                self._store.keep_effect(cbor.decode_as(body, Effect), now, out)
+            elif kind == RecordKind.OUTPUT:
+                kept += [] if cbor.decode_as(body, SavedOutput, len(body)).task in without else [(kind, body)]
+            elif kind not in (RecordKind.ARCHIVED, COMPLETE):  # this node has its own archive
+                kept.append((kind, body))
+        self._store.commit(now, out)
+        return kept
+
+    def _write(self, generation: int, records: Iterable[Record], out: Outbox) -> None:
+        for kind, body in records:
+            self._put(copied := Copied(generation, int(kind), body))
+            out.persist(RecordKind.COPIED, cbor.encode_struct(copied))
+
+    def _put(self, copied: Copied) -> None:
+        if copied.generation > self._next.number:
+            self._next = _Generation(copied.generation)
+        for generation in (self._now, self._next):
+            if generation.number == copied.generation:
+                if copied.kind == COMPLETE:
+                    self._now = generation
+                else:
+                    generation.put(copied.kind, copied.body)
+                return

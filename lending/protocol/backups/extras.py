@@ -1,0 +1,171 @@
+"""The successor's side of a task transfer after a failover.
+
+"Extras" are tasks that ended at the replaced queen without the successor's knowledge. How an extra is merged depends
+on the task's state at the successor:
+
+- Unknown: the task is stored.
+- Open, failed or cancelled: if the task is done at the old queen, it becomes done with that result. If it was
+  cancelled at the old queen and is still open here, it ends.
+- Done: the task keeps its result. If it is also done at the old queen, both runs are counted.
+- Removed: the task stays removed.
+
+The successor knows that a task was removed because its request to delete the old queen's copy is still pending. The
+old queen does not confirm deletion requests until the transfer is complete.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Set
+from contextlib import suppress
+from itertools import count
+
+from msgspec.structs import replace
+
+from lending.protocol.archive_io import Search
+from lending.protocol.backups.messages import Parcel
+from lending.protocol.borrower.notices import TasksHandedOver
+from lending.protocol.borrower.store import TaskStore
+from lending.protocol.borrower.task import MAX_ATTEMPTS, Effect, Task
+from lending.protocol.borrower.tasks import COUNTED_TURNS, Tasks
+from lending.protocol.commands import TaskState
+from lending.protocol.config import config_of
+from lending.protocol.spending import NO_USAGE
+from lending.protocol.usage import DAY_MS, KEEP_DAYS
+from mesh.protocol.core.context import Context
+from mesh.protocol.effects import RecordKind
+from mesh.protocol.outbox import Outbox
+from wire import cbor
+from wire.errors import StoreError
+from wire.time import Instant
+from zenmesh.codes import Code, Coded
+
+PASSED_OVER = "after a takeover, the conversation continued from an earlier turn, so this turn was skipped"
+
+_OUTCOME = (  # the fields of a task that come with its result
+    *("value", "value_only", "exit_status", "output", "output_files", "exact", "result_files", "log", "warning"),
+    *("at", "agent", "conversation", "keeper", "checkpoint", "check", "plan", "heard", "commit", "noted"),
+    *("blocked", "awaits", "comparison", "combination", "works_on", "swarms", "batch", "review", "diff", "builds_on"),
+    *("awaits_code", "first_turn"),
+)
+
+
+class Extras:
+    """Merges a replaced queen's parcels into this node's tasks. Merging a parcel is idempotent."""
+
+    def __init__(self, context: Context, store: TaskStore, tasks: Tasks) -> None:
+        self._context = context
+        self._store = store
+        self._tasks = tasks
+
+    def take(self, parcel: Parcel, removed: Set[str], missing: Set[bytes], now: Instant, out: Outbox) -> None:
+        """Merge a parcel's ended tasks and their effects into this node's store. Raises RemoteError.
+
+        Tasks in `removed` are ignored. A task that needs a directory in `missing` is skipped, and is requested again
+        on the next connection.
+        """
+        tasks = [cbor.decode_as(body, Task, len(body)) for kind, body in parcel.records if kind == RecordKind.TASK]
+        effects = [cbor.decode_as(body, Effect) for kind, body in parcel.records if kind == RecordKind.EFFECT]
+        tasks = [task for task in tasks if task.ended and task.id not in removed and self._is_recent(task, now)]
+        keys = {task.key for task in tasks}
+        # Effects come first, because a task that was stored before a crash is not requested again.
+        for effect in effects:
+            with suppress(StoreError):
+                if effect.task_key in keys and self._store.effect(effect.task_key, effect.key) is None:
+                    self._store.keep_effect(effect, now, out)
+        for task in sorted(tasks, key=self._rank):
+            with suppress(StoreError):
+                if missing.isdisjoint(task.roots):
+                    self._take(task, now, out)
+        self._store.commit(now, out)
+        out.notify(TasksHandedOver())
+
+    def _is_recent(self, task: Task, now: Instant) -> bool:
+        """Return True if the task ended within this node's retention period.
+
+        An older task is not merged, because this node would already have expired it. Merging it could even bring back
+        a task that the user removed, since the record of that removal expires too.
+        """
+        days = min(KEEP_DAYS, config_of(self._context).archive_days)
+        return task.ended_ms >= self._context.wall_ms(now) - days * DAY_MS
+
+    def _rank(self, extra: Task) -> tuple[bool, bool]:
+        """Return a sort key that determines the order in which transferred tasks are merged.
+
+        Tasks that are still open on this node are merged last, and running tasks last of all. Merging a result can
+        start other open tasks, and this order avoids starting a task that the same parcel reports as done.
+        """
+        own = self._store.active(extra.id)
+        return own is not None, own is not None and own.state is TaskState.RUNNING
+
+    def _take(self, extra: Task, now: Instant, out: Outbox) -> None:
+        if (known := self._store.get(extra.id)) is None:
+            self._place(extra)
+            self._store.keep_copy(extra, now)
+        elif extra.state is TaskState.CANCELLED and extra.code != Code.PARENT_ENDED:
+            # PARENT_ENDED is excluded because such a subtask is cancelled only if its parent also ends on this node.
+            self._tasks.terminate(known, TaskState.CANCELLED, Coded(extra.code, extra.error), now, out)
+        elif extra.state is TaskState.DONE and (own := self._store.whole(known)) is not None:
+            if own.state is not TaskState.DONE:
+                self._finish(own, extra, now, out)
+            elif own.lacks_runs_of(extra):
+                _count_runs(own, extra)
+                self._store.save(own, now)
+
+    def _place(self, turn: Task) -> None:
+        """Renumber a transferred turn so that it sorts before the turns that this node added after the failover."""
+        if (before := self._store.get(turn.continues)) is None:
+            return
+        turns = self._store.search(Search(conversation=turn.conversation), COUNTED_TURNS)
+        own = (one for one in turns if not one.copied and (one.state is TaskState.DONE or not one.ended))
+        if (first := min((one.number for one in own if one.number > before.number), default=None)) is None:
+            return
+        turn.warn(Code.LATER_WORK, PASSED_OVER)
+        if turn.number >= first:
+            last = max(one.number for one in (before, *turns) if one.number < first)
+            turn.number = next(filter(self._is_free, count(last + 1)))
+
+    def _is_free(self, number: int) -> bool:
+        return all(task.number != number for task in self._store.search(Search(before=number + 1), 1))
+
+    def _finish(self, own: Task, extra: Task, now: Instant, out: Outbox) -> None:
+        """Complete a task with the result from the old queen, and stop the task's current run."""
+        if extra.roots and not self._store.has_files(extra, now):
+            return
+        if self._store.get(extra.next_turn) is not None:
+            own.next_turn = own.next_turn or extra.next_turn
+        if not own.attempts:
+            own.attempt, own.run, own.lender = extra.attempt, extra.run, extra.lender
+        own.leave("an earlier attempt finished first", self._context.wall_ms(now))
+        _count_runs(own, extra)
+        for name in _OUTCOME:
+            setattr(own, name, getattr(extra, name))
+        own.copied = True
+        self._tasks.terminate(own, TaskState.DONE, "", now, out)
+        own.state, own.error, own.lines = TaskState.DONE, "", extra.lines  # even if it had already ended
+        self._store.save(own, now)
+        self._tasks.changed(own, now, out)
+
+
+def _count_runs(own: Task, extra: Task) -> None:
+    """Merge the runs and usage from `extra`, the old queen's copy of a task, into `own`, this node's copy.
+
+    The last attempt of `own` stays last: the added runs are inserted before it.
+    """
+    known = {(one.run, one.lender) for one in own.attempts}
+    others = [one for one in extra.attempts if (one.run, one.lender) not in known]
+    spent = {one.run: one.usage for one in own.attempts}
+    new = [replace(one, usage=spent.get(one.run, NO_USAGE)) for one in others[: MAX_ATTEMPTS - len(own.attempts)]]
+    own.attempts = (*own.attempts[:-1], *new, *own.attempts[-1:])
+    for theirs in extra.attempts:
+        if (ours := own.attempt_of(theirs.run)) is not None:
+            own.budget.count(ours, theirs.usage - ours.usage)
+            if theirs.answered:
+                ours.answered, ours.ended_ms, ours.cause = True, theirs.ended_ms, theirs.cause
+                if all(one.run != theirs.run for one in extra.reserved):
+                    own.budget.release(theirs.run)
+    if extra.comparison:  # the usage of an ended comparison is the total of its attempts
+        own.usage += extra.usage - own.usage
+        own.subtask_tokens, own.subtask_micro_usd = extra.subtask_tokens, extra.subtask_micro_usd
+    else:
+        own.subtask_tokens = max(own.subtask_tokens, extra.subtask_tokens)
+        own.subtask_micro_usd = max(own.subtask_micro_usd, extra.subtask_micro_usd)

@@ -1,0 +1,175 @@
+"""The queen's end of a stream of parcels to one backup. Each new connection starts a new stream.
+
+The first parcel contains a snapshot of the borrower's services. Later parcels contain the records written since then,
+and a new snapshot whenever those records exceed the size of the last snapshot. The parcels also carry a paginated
+list of the archived tasks, and any ended tasks that the backup requests. Only one part of a parcel is in flight at a
+time.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+
+from lending.protocol.archive_io import Search
+from lending.protocol.backups.messages import MAX_LISTED, PART, Parcel, Record, WorkCopied, WorkCopy
+from lending.protocol.borrower.store import TaskStore, checksum
+from lending.protocol.borrower.task import Task
+from lending.protocol.files import Files
+from mesh.protocol.core.context import Context
+from mesh.protocol.effects import RecordKind
+from mesh.protocol.outbox import Outbox
+from wire import cbor
+from wire.errors import StoreError
+from wire.ids import PeerId
+from wire.time import Instant, seconds
+from wire.types import MIB, Channel, MessageType
+
+AGAIN = seconds(2)  # the initial delay before a part is resent; it doubles each time
+FIRST_AGAIN = seconds(0.1)  # for a stream's first part: a new backup may still lack the block that names it
+LONGEST_PAUSE = seconds(60)
+MAX_QUEUED = 16 * MIB  # bytes of records. Beyond this, a snapshot and a new listing replace them
+SNAPSHOT_AFTER = 4 * MIB  # the minimum number of record bytes between snapshots
+ENDED_PER_PARCEL = 20  # requested tasks per parcel; limited because new records wait for these tasks' files
+
+
+class Parts:
+    """Sends one parcel at a time, split into parts, and lets the peer fetch the parcel's directories."""
+
+    def __init__(
+        self, context: Context, peer: PeerId, store: TaskStore, files: Files, *, extras: bool = False
+    ) -> None:
+        self._context = context
+        self._peer = peer
+        self._store = store
+        self._files = files
+        self._extras = extras
+        self.id = context.rng.bytes(16)
+        self._number = 0  # the number of the part in flight, or of the next part
+        self._unsent = memoryview(b"")  # the rest of the current parcel, starting with the part in flight
+        self._offered: list[bytes] = []
+
+    @property
+    def is_idle(self) -> bool:
+        return not self._unsent
+
+    def send(self, parcel: Parcel, now: Instant, out: Outbox) -> None:
+        self._offered = directories(self._store, parcel, now)
+        for root in self._offered:
+            self._files.offer(root, self._peer)
+        self._unsent = memoryview(cbor.encode_struct(parcel))
+        self._send(AGAIN if self._number else FIRST_AGAIN, now, out)
+
+    def confirmed(self, answer: WorkCopied, now: Instant, out: Outbox) -> bool:
+        """Handle an acknowledgement by sending the next part, if any.
+
+        Return True if the peer has the whole parcel.
+        """
+        if answer.number != self._number or not self._unsent:
+            return False
+        self._number, self._unsent = self._number + 1, self._unsent[PART:]
+        if self._unsent:
+            self._send(AGAIN, now, out)
+            return False
+        self.close()
+        return True
+
+    def close(self) -> None:
+        """Stop sending the current parcel, and stop offering its directories to the peer."""
+        self._context.timers.cancel(("copy", self.id))
+        for root in self._offered:
+            self._files.withdraw(root, self._peer)
+        self._offered, self._unsent = [], memoryview(b"")
+
+    def _send(self, pause: Instant, now: Instant, out: Outbox) -> None:
+        def again(then: Instant, late: Outbox) -> None:
+            self._send(min(2 * pause, LONGEST_PAUSE), then, late)
+
+        part = WorkCopy(self.id, self._number, bytes(self._unsent[:PART]), len(self._unsent) <= PART, self._extras)
+        out.send(self._peer, Channel.MESH, MessageType.WORK_COPY, part)
+        self._context.timers.set(("copy", self.id), now + pause, again)
+
+
+class Stream:
+    """Batches records into parcels and sends them to one backup."""
+
+    def __init__(
+        self, context: Context, peer: PeerId, store: TaskStore, files: Files, snapshot: Callable[[], list[Record]]
+    ) -> None:
+        self._store = store
+        self._snapshot = snapshot
+        self._parts = Parts(context, peer, store, files)
+        self.id = self._parts.id
+        self._queue: list[Record] = []
+        self._queued = 0  # bytes
+        self._room = 0  # bytes of records until the next snapshot
+        self._page: Search | None = Search()  # the next page of the archive
+        self._wanted: list[str] = []
+        self._has_ended_tasks = False  # the parcel in flight lists or carries ended tasks
+
+    @property
+    def is_copying(self) -> bool:
+        """True until the backup has received every archived task."""
+        return self._page is not None or bool(self._wanted) or self._has_ended_tasks
+
+    @property
+    def has_news(self) -> bool:
+        """True if there is a new parcel to send and no parcel is in flight."""
+        return self._parts.is_idle and bool(self._queue or self._room <= 0 or self.is_copying)
+
+    def add(self, records: Sequence[Record]) -> None:
+        size = sum(len(body) for _, body in records)
+        self._queue += records
+        self._queued, self._room = self._queued + size, self._room - size
+        if self._queued > MAX_QUEUED:
+            self.start_over()
+
+    def start_over(self) -> None:
+        """Discard the queued records and send a snapshot next."""
+        if self._queue:  # they may include tasks that have since been archived
+            self._page = Search()
+        self._queue, self._queued, self._room = [], 0, 0
+
+    def send_next(self, now: Instant, out: Outbox) -> None:
+        """Start sending the next parcel. The caller must first commit all changes to the task store."""
+        snapshot = self._snapshot() if self._room <= 0 else None
+        if snapshot is not None:
+            self._room = max(SNAPSHOT_AFTER, sum(len(body) for _, body in snapshot))
+        self._has_ended_tasks = self.is_copying
+        listed = () if self._wanted else self._next_page()
+        parcel = Parcel((*self._queue, *self._ended_tasks()), None if snapshot is None else tuple(snapshot), listed)
+        self._queue, self._queued = [], 0
+        self._parts.send(parcel, now, out)
+
+    def confirmed(self, answer: WorkCopied, now: Instant, out: Outbox) -> bool:
+        """Handle an acknowledgement by sending the next part, if any.
+
+        Return True if the backup has the whole parcel.
+        """
+        if not self._parts.confirmed(answer, now, out):
+            return False
+        self._has_ended_tasks = False
+        self._wanted += answer.wanted[: MAX_LISTED - len(self._wanted)]
+        return True
+
+    def close(self) -> None:
+        self._parts.close()
+
+    def _next_page(self) -> tuple[tuple[str, int], ...]:
+        page, self._page, tasks = self._page, None, list[Task]()
+        with suppress(StoreError):  # a damaged archive must not stop the copy of the running work
+            tasks += () if page is None else self._store.archived(page, MAX_LISTED)
+        if len(tasks) == MAX_LISTED:
+            self._page = Search(before=tasks[-1].number)
+        return tuple((task.id, checksum(task)) for task in tasks)
+
+    def _ended_tasks(self) -> list[Record]:
+        ids, self._wanted = self._wanted[:ENDED_PER_PARCEL], self._wanted[ENDED_PER_PARCEL:]
+        return [record for id_ in ids for record in self._store.records_of(id_)]
+
+
+def directories(store: TaskStore, parcel: Parcel, now: Instant) -> list[bytes]:
+    """Return the directories needed by the latest version of each task in a parcel. Raises RemoteError."""
+    bodies = (body for kind, body in parcel.all_records() if kind == RecordKind.TASK)
+    tasks = {task.id: task for task in (cbor.decode_as(body, Task, len(body)) for body in bodies)}
+    return list(dict.fromkeys(root for task in tasks.values() if store.has_files(task, now) for root in task.roots))

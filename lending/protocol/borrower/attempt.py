@@ -1,0 +1,44 @@
+"""One attempt at a task, as its borrower stores it."""
+
+from __future__ import annotations
+
+from msgspec import Struct
+
+from lending.protocol.messages import TaskResult
+from lending.protocol.spending import NO_USAGE, Usage
+from mesh.protocol.messages import Natural
+
+LAST = 1 << 32  # the checkpoint number of a final result: above all others
+
+
+class Attempt(Struct, array_like=True, kw_only=True):
+    """One run at one lender. A run that migrates to another lender is recorded as a further `Attempt`."""
+
+    run: str
+    lender: str
+    swarm: str
+    agent: str
+    started_ms: Natural
+    ended_ms: Natural = 0
+    cause: str = ""  # why the attempt ended
+    usage: Usage = NO_USAGE  # the run's total, including at earlier lenders
+    answered: bool = False  # its result has been processed
+    failed: bool = False  # the agent reported an error, or died
+    checkpoint: Natural = 0  # the number of this attempt's last checkpoint; LAST once its result has arrived
+    unfit: bool = False  # its pool lacks what the project needs
+    cause_code: str = ""
+    release: str = ""  # the ID of the worker's release, if the lender has reported one
+
+    def answer(self, result: TaskResult) -> None:
+        """Record that the lender has returned a result for this attempt, and whether the agent failed.
+
+        A lender-side error, such as an upstream API error, does not count as an agent failure.
+        """
+        self.answered = True
+        self.failed = not (result.is_good or result.trouble)
+        self.unfit = result.unfit and not result.is_good
+
+
+def task_of(run: str) -> str:
+    """Return the ID of the task that a run belongs to."""
+    return run.partition(".")[0]

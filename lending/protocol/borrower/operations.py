@@ -1,0 +1,245 @@
+"""Operations on existing tasks: show, wait, list, read output and cancel."""
+
+from __future__ import annotations
+
+from base64 import b64encode
+from collections.abc import Callable, Iterable, Iterator, Mapping
+
+from msgspec.structs import replace
+
+from lending.protocol.archive_io import Search
+from lending.protocol.borrower.answers import Answers, Refused, output_of, refusable
+from lending.protocol.borrower.live import event_rows, plain_lines
+from lending.protocol.borrower.notices import Attached
+from lending.protocol.borrower.store import TaskStore
+from lending.protocol.borrower.task import Line, Task
+from lending.protocol.borrower.tasks import Tasks
+from lending.protocol.borrower.waiters import GRACE_S
+from lending.protocol.commands import (
+    CancelBatch,
+    TaskEvents,
+    TaskGetOutput,
+    TaskList,
+    TaskLogs,
+    TaskShow,
+    TaskState,
+    TaskStop,
+    TaskWait,
+    TaskWaitMany,
+)
+from mesh.protocol.commands import FailureKind
+from mesh.protocol.core.context import Context
+from mesh.protocol.core.names import ambiguity, swarm_named, unique_name
+from mesh.protocol.core.service import OnCommand, Service
+from mesh.protocol.features import Feature, needed_for
+from mesh.protocol.outbox import Outbox
+from wire.time import SECOND, Instant
+from wire.types import MIB
+from zenmesh import results
+from zenmesh.codes import Code
+from zenmesh.common.old_sentences import frozen
+
+WAIT_BYTES = 4 * MIB  # the maximum size of the results in one reply
+PAGE_BYTES = 128 * MIB
+ROW_BYTES = 1024  # an estimate, without the result
+
+
+class TaskOperations(Service):
+    """Handles every `task/…` operation except those that submit or remove tasks."""
+
+    def __init__(
+        self,
+        context: Context,
+        store: TaskStore,
+        tasks: Tasks,
+        answers: Answers,
+        cancel_request: Callable[[Task, Instant, Outbox], bool] = lambda task, now, out: False,
+    ) -> None:
+        self._cancel_request = cancel_request
+        self._context = context
+        self._store = store
+        self._tasks = tasks
+        self._answers = answers
+
+    def commands(self) -> Mapping[type, OnCommand]:
+        table: dict[type, OnCommand] = {
+            TaskShow: self._show,
+            TaskWait: self._wait,
+            TaskWaitMany: self.wait_many,
+            TaskList: self.list_page,
+            TaskLogs: self._logs,
+            TaskEvents: self._events,
+            TaskGetOutput: self._output,
+            TaskStop: self._cancel,
+            CancelBatch: self._cancel_batch,
+        }
+        return {kind: refusable(handle) for kind, handle in table.items()}
+
+    def _show(self, request_id: int, operation: TaskShow, now: Instant, out: Outbox) -> None:
+        self._wait(request_id, TaskWait(task=operation.task, wait_s=0, peek=operation.peek), now, out)
+
+    def _wait(self, request_id: int, operation: TaskWait, now: Instant, out: Outbox) -> None:
+        answers = self._answers
+        task = answers.find(operation.task)
+        answer = answers.later(request_id, lambda then: answers.row(answers.fetch(task, then, operation.peek), then))
+
+        def has_news() -> bool:
+            return operation.seen not in (None, answers.revision(task))
+
+        self._tasks.waiters.add(request_id, [task], now + operation.wait_s * SECOND, answer, now, out, has_news)
+
+    def wait_many(
+        self, request_id: int, operation: TaskWaitMany, now: Instant, out: Outbox, room: int = WAIT_BYTES
+    ) -> None:
+        tasks = {task.id: task for task in map(self._answers.find, operation.tasks)}.values()
+
+        def ended(then: Instant) -> results.TaskList:
+            rows = []
+            for task in _within(room, (self._answers.whole(task) for task in tasks if task.ended)):
+                if not operation.peek:
+                    self._store.mark_fetched(task, then)
+                rows.append(self._answers.row(task, then))
+            return {"tasks": rows}
+
+        answer = self._answers.later(request_id, ended)
+        self._tasks.waiters.add(request_id, tasks, now + operation.wait_s * SECOND, answer, now, out)
+
+    def list_page(
+        self, request_id: int, operation: TaskList, now: Instant, out: Outbox, room: int = PAGE_BYTES
+    ) -> None:
+        search = Search(
+            state=operation.state,
+            type=operation.type,
+            parent=None if operation.parent is None else self._answers.find(operation.parent).id,
+            before=operation.before,
+        )
+        count, swarm = operation.limit + 1, operation.swarm
+        found = self._store.search(search, count) if swarm is None else self._at_swarm(swarm, search, count)
+        page: Iterable[Task] = found[: operation.limit]
+        if operation.results:
+            page = _within(room, (self._store.whole(task) or task for task in page))
+        rows = [self._answers.row(task, now, results=operation.results) for task in page]
+        cursor = found[len(rows) - 1].number if len(rows) < len(found) else None
+        self._answers.reply(request_id, results.TaskList(tasks=rows[::-1], next=cursor), now, out)
+
+    def _at_swarm(self, text: str, search: Search, count: int) -> list[Task]:
+        """Search for the tasks that ran at one swarm.
+
+        The archive stores only swarm names. If several swarms share the name, the results are filtered by the
+        lender's peer ID.
+        """
+        chain = self._context.chain
+        if (unclear := ambiguity(chain, text)) is not None:
+            raise Refused(unclear.kind, unclear.message)
+        member = chain.state.membership.everyone.get(swarm_named(chain, text))
+        search = replace(search, swarm=text if member is None else member.name)
+        if member is None or unique_name(chain, member.swarm) == member.name:
+            return self._store.search(search, count)
+        nodes, found = {term.peer for term in member.terms.values()}, list[Task]()
+        while len(found) < count and (page := self._store.search(search, count)):
+            found += (task for task in page if self._lender_of(task) in nodes)
+            search = replace(search, before=page[-1].number)
+        return found[:count]
+
+    def _lender_of(self, task: Task) -> str:
+        """Return the peer ID of the lender that API results show in the task's `swarm` field."""
+        if task.comparison and task.comparison.winner:
+            task = self._store.get(task.comparison.winner.task) or task
+        return next((one.lender for one in reversed(task.attempts) if one.swarm == task.at), "")
+
+    def _logs(self, request_id: int, operation: TaskLogs, now: Instant, out: Outbox) -> None:
+        task = self._answers.whole(self._answers.find(operation.task))
+        shown = (line for line in plain_lines(self._lines(task)) if line.kind != "stdout" or not task.ended)
+        lines = "".join(f"{line.text}\n" for line in shown)
+        log = (task.log or lines) if task.ended else (lines or task.log)
+        self._answers.reply(request_id, results.TaskLog(id=task.id, log=log), now, out)
+
+    def _lines(self, task: Task) -> tuple[Line, ...]:
+        if not task.ended:
+            return self._store.live(task).lines()
+        # An old lender sends no live output, only the log at the end.
+        log = [] if any(plain_lines(task.lines)) else task.log.splitlines()
+        last = task.lines[-1].seq if task.lines else 0
+        return *task.lines, *(Line(seq, "stderr", text) for seq, text in enumerate(log, last + 1))
+
+    def _events(self, request_id: int, operation: TaskEvents, now: Instant, out: Outbox) -> None:
+        task = self._answers.whole(self._answers.find(operation.task))
+        revision = self._answers.revision(task)
+        if operation.attached:
+            out.notify(Attached(task, max(operation.wait_s, operation.attached_s - GRACE_S)))
+
+        def has_news() -> bool:
+            return self._store.live(task).seq > operation.after or self._answers.revision(task) != revision
+
+        def events(then: Instant) -> results.TaskEvents:
+            if operation.attached:
+                self._mark_read(task, then)
+            lines = [line for line in self._lines(task) if line.seq > operation.after]
+            return {
+                "id": task.id,
+                "events": list(event_rows(lines if operation.typed else plain_lines(lines))),
+                "next": lines[-1].seq if lines else operation.after,
+                "ended": task.ended,
+                "task": self._answers.row(task, then, results=False),
+            }
+
+        answer = self._answers.later(request_id, events)
+        self._tasks.waiters.add(request_id, [task], now + operation.wait_s * SECOND, answer, now, out, has_news)
+
+    def _mark_read(self, task: Task, now: Instant) -> None:
+        if (task.state is TaskState.FAILED or task.decided_alone) and not task.read:
+            task.read = True
+            self._store.save(task, now)
+
+    def _output(self, request_id: int, operation: TaskGetOutput, now: Instant, out: Outbox) -> None:
+        task = self._answers.fetch(self._answers.find(operation.task), now, operation.peek)
+        short, root = task.id[:8], task.output_files
+        if not task.ended:
+            raise Refused(
+                FailureKind.REJECTED, f"task {short} has not ended: run `zenmesh task wait {short}` to wait for it"
+            )
+        if root is not None and not self._store.has_files(task, now):
+            raise Refused(
+                FailureKind.FAILED, f"the output of task {short} has expired: large output is kept for 7 days"
+            )
+        inexact = (
+            f"this output may differ from what was printed: exact output requires {needed_for(Feature.BYTES)} at"
+            f" {task.at}"
+        )
+        result: results.TaskOutput = {
+            "id": task.id,
+            "output": b64encode(output_of(task)).decode() if root is None else None,
+            "output_files": None if root is None else root.hex(),
+            "warnings": [inexact] if task.value_only else [],
+        }
+        self._answers.reply(request_id, result, now, out)
+
+    def _cancel(self, request_id: int, operation: TaskStop, now: Instant, out: Outbox) -> None:
+        task = self._answers.find(operation.task)
+        if task.ended and not self._cancel_request(task, now, out):
+            raise Refused(FailureKind.REJECTED, f"task {task.id[:8]} has already ended: {task.state}")
+        self._tasks.terminate(task, TaskState.CANCELLED, "", now, out)
+        self._answers.reply(request_id, self._answers.row(task, now), now, out)
+
+    def _cancel_batch(self, request_id: int, operation: CancelBatch, now: Instant, out: Outbox) -> None:
+        active, name = self._store.all_active(), operation.batch
+        if not any(task.in_batch == name for task in active):
+            found = self._store.search(Search(prefix=name), 2)
+            name = found[0].in_batch if len(found) == 1 else ""
+        if not (tasks := [task for task in active if name and task.in_batch == name]):
+            why = f"no batch with the key or task ID {operation.batch} has queued or running tasks"
+            raise Refused(FailureKind.REJECTED, f"{why}: see `zenmesh task list`")
+        error = frozen("error", Code.BATCH_CANCELLED)  # an older client stops submitting when it sees this text
+        # Queued tasks first, so none takes a freed agent.
+        for task in sorted(tasks, key=lambda task: task.state is TaskState.RUNNING):
+            self._tasks.terminate(task, TaskState.CANCELLED, error, now, out)
+        self._answers.reply(request_id, results.CancelledBatch(batch=name, cancelled=len(tasks)), now, out)
+
+
+def _within(room: int, tasks: Iterable[Task]) -> Iterator[Task]:
+    """Yield tasks for as long as their results fit in `room` bytes. The first task is always yielded."""
+    for index, task in enumerate(tasks):
+        room -= ROW_BYTES + len(task.value or task.output or b"") + len(task.error)
+        if index and room < 0:
+            return
+        yield task

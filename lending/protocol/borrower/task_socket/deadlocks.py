@@ -1,0 +1,80 @@
+"""Detects tasks that wait for subtasks while holding every agent that could run those subtasks.
+
+The search starts with all tasks that are blocked in a call, and repeatedly drops each task whose wait can still end.
+Any tasks that remain are deadlocked. To break the deadlock, the node fails the queued subtasks of the newest
+deadlocked task. That task then receives an error, and the other tasks can continue.
+
+This node sees only its own tasks, so it cannot detect a deadlock among the tasks of several borrowers.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+
+from lending.protocol.borrower.offers import ReceivedOffers
+from lending.protocol.borrower.task import Task
+from lending.protocol.borrower.tasks import Tasks
+from lending.protocol.commands import TaskState
+from mesh.protocol.core.context import Context
+from mesh.protocol.outbox import Outbox
+from wire.time import Instant, seconds
+from zenmesh.codes import Code, Coded
+
+CHECK_EVERY = seconds(1)
+
+
+class Deadlocks:
+    """Looks for deadlocks once a second, while tasks wait for their subtasks."""
+
+    def __init__(self, context: Context, offers: ReceivedOffers, tasks: Tasks) -> None:
+        self._context = context
+        self._offers = offers
+        self._tasks = tasks
+        self._waiting: dict[int, Task] = {}  # by request
+
+    def watch(self, request_id: int, parent: Task, now: Instant) -> None:
+        """Start checking for deadlocks that involve this call from `parent`.
+
+        Does nothing unless the call is waiting for subtasks.
+        """
+        if self._tasks.waiters.awaited(request_id):
+            if not self._waiting:
+                self._context.timers.set("deadlocks", now + CHECK_EVERY, self._check)
+            self._waiting[request_id] = parent
+
+    def _check(self, now: Instant, out: Outbox) -> None:
+        awaited: dict[str, list[Task]] = {}
+        for request_id, parent in list(self._waiting.items()):
+            subtasks = self._tasks.waiters.awaited(request_id)
+            if subtasks and parent.state is TaskState.RUNNING:
+                awaited.setdefault(parent.id, []).extend(subtasks)
+            else:
+                del self._waiting[request_id]
+        if self._waiting:
+            self._context.timers.set("deadlocks", now + CHECK_EVERY, self._check)
+        blocked = {parent.id: parent for parent in self._waiting.values()}
+        while free := [id_ for id_ in blocked if not all(self._is_stuck(task, blocked) for task in awaited[id_])]:
+            blocked = {id_: parent for id_, parent in blocked.items() if id_ not in free}
+        youngest = max(blocked.values(), key=lambda parent: parent.number, default=None)
+        for task in () if youngest is None else awaited[youngest.id]:
+            why = (
+                f"deadlock: every {task.type} agent that could run this task is held by a task that is waiting for a"
+                " subtask"
+            )
+            self._tasks.terminate(task, TaskState.FAILED, Coded(Code.DEADLOCK, why), now, out)
+
+    def _is_stuck(self, task: Task, blocked: dict[str, Task]) -> bool:
+        group = self._tasks.queue.group_of(task)
+        if group is None:
+            return task.id in blocked
+        held = Counter((parent.lender, parent.type) for parent in blocked.values())
+        runs = {parent.run for parent in blocked.values()}
+        pools = [(peer, offer) for peer, offer in self._offers.matching(group.want) if offer.total]
+        for peer, offer in pools:
+            leases = self._tasks.borrowing.leases_of(peer)
+            at_limit = (
+                self._offers.denies(peer, task.type) and leases and all(borrowed.run in runs for borrowed in leases)
+            )
+            if held[peer, task.type] < offer.total and not at_limit:
+                return False
+        return bool(pools)

@@ -1,0 +1,206 @@
+"""Decides which agents a swarm may borrow from this node, for how long, and with which priority.
+
+The configuration determines which swarms may use a pool. The federation's policy limits the number of agents per
+swarm, and the queens can vote to allocate more. Waiting borrowers are ordered by the priority that the queens have
+assigned to them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import NamedTuple
+
+from consensus.governance.actions import AllocateAgents, read_directive
+from lending.protocol.agent_io import Pool
+from lending.protocol.check_io import CHECKER
+from lending.protocol.commands import PRIORITIES
+from lending.protocol.lender.blocks import Blocks
+from lending.protocol.lender.roster import LentLease, Roster
+from lending.protocol.messages import LeaseRequest
+from lending.protocol.priorities import lease_priority
+from mesh.protocol.config import DEFAULT_AGENTS as DEFAULT_AGENTS
+from mesh.protocol.config import DEFAULT_DURATION_S as DEFAULT_DURATION_S
+from mesh.protocol.core.context import Context
+from mesh.protocol.core.names import ambiguity, near_miss, swarm_named, unique_name
+from wire.ids import PeerId, SwarmId
+from wire.time import Instant
+from zenmesh.codes import Code, Coded
+from zenmesh.common.old_sentences import frozen
+
+
+class Allocation(NamedTuple):
+    """The unused part of an agent allocation. Allocations are approved by a vote of the queens."""
+
+    agents: int
+    left_s: int
+
+
+class Entitlement:
+    """Authorizes borrowers' requests."""
+
+    def __init__(self, context: Context, roster: Roster) -> None:
+        self._context = context
+        self._roster = roster
+        self.blocks = Blocks(context, roster)
+
+    def may_borrow(self, peer: PeerId, pool: Pool) -> bool:
+        """Return True if the pool is lent to the swarm of `peer`."""
+        if peer == self._context.me.peer:
+            return True
+        swarm = self._context.swarm_behind(peer)
+        if swarm is None or self._context.is_out() or pool.type == CHECKER or self.is_blocked(swarm):
+            return False
+        types = self._context.chain.standing.policy_of(swarm).allowed_types
+        if types is not None and pool.type not in types:
+            return False
+        is_for_all = "*" in pool.lend_to and not pool.runs_code
+        return (is_for_all and not self.blocks.why_distrusted(swarm)) or self.is_named(swarm, pool.lend_to)
+
+    def is_blocked(self, swarm: SwarmId | None) -> bool:
+        return self.blocks.is_blocked(swarm)
+
+    def would_expose(self, peer: PeerId, type_: str) -> bool:
+        """Return True if running work for `peer` on a local agent of this type would expose the owner's files.
+
+        This is the case if the pool is not confined to the closed sandbox and is not lent to `peer`.
+        """
+        pool = self._roster.pools.get(type_)
+        return pool is not None and not pool.confined and not self.may_borrow(peer, pool)
+
+    def may_keep(self, lent: LentLease) -> bool:
+        """Return True if the borrower may still start new tasks on this lease.
+
+        Return False if the agent is booked for another swarm, or if the configuration no longer allows the lease.
+        """
+        if lent.agent.booked is not None and lent.agent.booked[1] != self.swarm_of(lent.borrower):
+            return False
+        return not lent.agent.retired and self.may_borrow(lent.borrower, lent.agent.pool)
+
+    def swarm_of(self, peer: PeerId) -> SwarmId | None:
+        """Return a borrower's swarm. This node can borrow from itself even when it is not a member."""
+        return self._context.me.swarm if peer == self._context.me.peer else self._context.swarm_behind(peer)
+
+    def is_named(self, swarm: SwarmId, names: Sequence[str]) -> bool:
+        """Return True if `names` contains the swarm's ID, or a name that only this swarm has ever had."""
+        return any(swarm_named(self._context.chain, name) == swarm for name in names)
+
+    def warnings(self) -> Iterator[str]:
+        """Yield warnings about who can access this node's pools.
+
+        A warning is issued for each name in `lend_to` or `move_to` that matches no member, and for each swarm that
+        cannot use a public pool because it joined through a blocked swarm.
+        """
+        chain = self._context.chain
+        for pool in self._roster.pools.values():
+            for name in dict.fromkeys((*pool.lend_to, *(pool.move_to or ()))):
+                if name not in ("*", self._context.me.name) and chain.member(swarm_named(chain, name)) is None:
+                    whom = f"{name}, but {self._why_nobody(name, pool)}"
+                    yield frozen("warning", Code.POOL_NAMES_NOBODY, pool.type, whom)  # `lend` parses the type from it
+            if "*" not in pool.lend_to:
+                continue
+            for swarm in self._context.others():
+                if (why := self.blocks.why_distrusted(swarm)) and not (
+                    self.is_blocked(swarm) or self.is_named(swarm, pool.lend_to)
+                ):
+                    remedy = f"zenmesh lend {pool.type} --add {self._context.name_of(swarm)}"
+                    yield Coded(
+                        Code.GUEST_DISTRUSTED,
+                        f"{why}, so it cannot borrow {pool.type}. If you trust it, run `{remedy}`",
+                    )
+
+    def _why_nobody(self, name: str, pool: Pool) -> str:
+        chain = self._context.chain
+        if (member := chain.member_by_name(name)) is not None and ambiguity(chain, name):
+            return (
+                f"another swarm previously had that name: if you trust the current {name}, replace the name in"
+                f" config.toml with its ID {member.swarm.hex()}"
+            )
+        if swarm_named(chain, name) in chain.state.membership.everyone or ambiguity(chain, name):
+            remedy = f": run `zenmesh lend {pool.type} --remove {name}`" if name in pool.lend_to else ""
+            return f"that swarm is no longer a member{remedy}"
+        others = [one for one in map(self._context.name_of, self._context.others()) if one not in pool.lend_to]
+        return f"no swarm named {name} has joined the federation yet{near_miss(name, others)}"
+
+    def cost_milli(self, peer: PeerId, pool: Pool) -> int:
+        """Return the hourly cost of an agent for `peer`."""
+        return 0 if peer == self._context.me.peer else pool.cost_milli
+
+    def priority(self, peer: PeerId) -> int:
+        """Return the priority that the queens decided for a swarm."""
+        swarm = self._context.swarm_behind(peer)
+        names = ("", "") if swarm is None else (unique_name(self._context.chain, swarm), swarm.hex())
+        priorities = self._context.chain.standing.priorities
+        found = [priorities[key] for name in names if (key := ("swarm", name)) in priorities]
+        return PRIORITIES.index(found[0] if found else "normal")
+
+    def lease_priority(self, lent: LentLease) -> int:
+        """Return the priority that the queens decided for a lease, falling back to its swarm's."""
+        named = lease_priority(self._context.chain, lent.lease.id)
+        return self.priority(lent.borrower) if named is None else PRIORITIES.index(named)
+
+    def refusal(self, peer: PeerId, type_: str, budget_milli: int | None) -> str:
+        """Return why `peer` may not lease an agent of this type within its budget, or an empty string if it may.
+
+        Whether an agent is currently free is not considered.
+        """
+        pool, name = self._roster.pools.get(type_), self._context.name_of_peer(peer)
+        if pool is None or not self.may_borrow(peer, pool):
+            return f"{self._context.me.name} does not lend agents of type {type_} to {name}"
+        if budget_milli is not None and self.cost_milli(peer, pool) > budget_milli:
+            return f"an agent of type {type_} costs {pool.cost_milli / 1000:g} an hour on this lender"
+        return ""
+
+    def room(self, peer: PeerId, *, booked: bool = False) -> int:
+        """Return how many more agents `peer` may lease.
+
+        By default, agents that are set aside for the peer's bookings count against its limit as if they were leased.
+        Pass `booked=True` when granting leases on those agents, so that they are not counted twice.
+        """
+        swarm = self._context.swarm_behind(peer)
+        if swarm is None or peer == self._context.me.peer:
+            return self.most(peer)
+        leases = self._roster.leases.values()
+        in_use = {lent.agent for lent in leases if self._context.swarm_behind(lent.borrower) == swarm}
+        aside = (
+            () if booked else (one for one in self._roster.agents.values() if one.booked and one.booked[1] == swarm)
+        )
+        return self._most_agents(swarm) - len(in_use.union(aside))
+
+    def most(self, peer: PeerId) -> int:
+        """Return the maximum number of agents that `peer` may lease concurrently."""
+        if peer == self._context.me.peer:
+            return len(self._roster.agents)
+        swarm = self._context.swarm_behind(peer)
+        return 0 if swarm is None else self._most_agents(swarm)
+
+    def _most_agents(self, swarm: SwarmId) -> int:
+        most = self._context.chain.standing.policy_of(swarm).max_agents
+        return DEFAULT_AGENTS if most is None else most
+
+    def longest_s(self, peer: PeerId, wanted_s: int) -> int:
+        """Return the lease duration to grant `peer`: `wanted_s`, capped at the maximum that the policy allows."""
+        swarm = self._context.swarm_behind(peer)
+        if swarm is None or peer == self._context.me.peer:
+            return wanted_s
+        decided_ms = self._context.chain.standing.policy_of(swarm).max_duration_ms
+        return min(wanted_s, DEFAULT_DURATION_S if decided_ms is None else max(1, decided_ms // 1000))
+
+    def decided(self, peer: PeerId, request: LeaseRequest, now: Instant) -> Allocation | None:
+        """Return the unused part of the queens' allocation to `peer`. None if the pool is not lent to `peer`."""
+        directive = self._context.chain.standing.directives.get(request.decision or b"")
+        if directive is None or self.refusal(peer, request.type, None):
+            return None
+        in_use = sum(lent.decision == request.decision for lent in self._roster.leases.values())
+        details = read_directive(directive)
+        if not isinstance(details, AllocateAgents) or details.agent_type != request.type:
+            return None
+        parties = self._context.me.swarm.hex(), (self._context.swarm_behind(peer) or b"").hex()
+        left_ms = directive.time_ms + details.duration_ms - self._context.chain_ms(now)
+        if (details.lender, details.borrower) != parties or left_ms < 1000 or in_use >= details.count:
+            return None
+        agents = details.count - in_use
+        if details.count <= self._most_agents(SwarmId(bytes.fromhex(details.borrower))):
+            # Allocations within the policy's limit are approved automatically, so several of them must not add up to
+            # more than that limit.
+            agents = min(agents, self.room(peer))
+        return Allocation(agents, left_ms // 1000) if agents > 0 else None

@@ -1,0 +1,975 @@
+"""Runs: borrowers' tasks on this node's agents, from TASK to TASK_RESULT.
+
+    TASK ──its directories are here, its agent is ready──► RunTask ──RunEnded──► TASK_RESULT, kept until TASK_ACK
+
+During a run, this service relays progress, live output, token usage, effects, calls and steering messages between
+agent and borrower. A coding agent first receives ExpectRun, and starts its processes while the directories are
+transferred.
+"""
+
+from __future__ import annotations
+
+import math
+import re
+from collections import deque
+from collections.abc import Callable, Iterable, Mapping
+from functools import partial
+from typing import Any
+
+import msgspec
+from msgspec.structs import replace
+
+from lending.protocol.agent_io import (
+    AgentGone,
+    AgentReady,
+    Chat,
+    EffectAsked,
+    EffectDone,
+    EffectReleased,
+    ExpectRun,
+    Mode,
+    Pool,
+    Project,
+    RunCall,
+    RunEnded,
+    RunOutput,
+    RunProgress,
+    RunSaved,
+    RunTask,
+    RunUsage,
+    StopRun,
+    changes_of,
+    owner_of,
+)
+from lending.protocol.lender.audit.history import LentStop
+from lending.protocol.lender.backlog import Backlogs, unstarted
+from lending.protocol.lender.conversations import ANOTHER_TURN
+from lending.protocol.lender.notices import FilesCame
+from lending.protocol.lender.offers import unmet_by
+from lending.protocol.lender.output import LiveOutput
+from lending.protocol.lender.project.drafts import Draft
+from lending.protocol.lender.questions import Questions
+from lending.protocol.lender.roster import Covers, LentLease, Run, run_name, task_in
+from lending.protocol.lender.state import LenderState
+from lending.protocol.lender.steering import Steering
+from lending.protocol.lender.unfinished import RESTARTED, Turn, Unfinished
+from lending.protocol.messages import (
+    CONVERSATION_S,
+    MAX_ATTACHMENT,
+    MAX_REMARKS,
+    MAX_VALUE,
+    CallAnswer,
+    Checkpoint,
+    Choices,
+    EffectAnswer,
+    OutputAck,
+    TaskAck,
+    TaskCancel,
+    TaskOrder,
+    TaskProgress,
+    TaskResult,
+    TaskSteer,
+)
+from lending.protocol.saved_progress import LINES_AGENT, PROGRAM, is_progress, lines_agent
+from lending.protocol.senders import Sender, guarded
+from mesh.protocol.commands import Failure, FailureKind, Outcome, Success
+from mesh.protocol.core.context import Context
+from mesh.protocol.core.direct import Direct, Heard, ToBorrowers
+from mesh.protocol.core.names import ambiguity, swarm_named
+from mesh.protocol.core.sendable import Unsendable, sendable
+from mesh.protocol.core.service import Inbound, OnCommand, OnNotice, Service, reply_immediately
+from mesh.protocol.effects import Instruct, RecordKind
+from mesh.protocol.features import Feature
+from mesh.protocol.outbox import Outbox
+from mesh.protocol.peers.links import Link
+from mesh.protocol.trace import TraceKind
+from wire.ids import PeerId, sha256
+from wire.time import SECOND, Instant
+from wire.types import MessageType
+from zenmesh import results
+from zenmesh.codes import Code, Coded, code_in
+from zenmesh.common.old_sentences import frozen, recognise
+
+UPSTREAM_PAUSE_S = 15  # unless the model server specifies a delay
+MAX_RETRY_AFTER_S = 24 * 3600
+RECENT = 200  # runs that `agents` lists
+MAX_STOPPED = 1000  # tasks that the lender stopped, and whose next attempts are refused
+OFFERED_CHECKPOINTS = 3  # per run: the borrower may still be fetching an older one
+LEASE_ENDED = "the lease for this task has ended"
+NOT_ALLOWED = (
+    "the task has spent the budget granted so far, and the lender could not reach your node to request more budget"
+)
+
+_TASK_ID = re.compile(r"\w[\w.-]*", re.ASCII)  # the lender must be able to type it, to stop the task
+_REMARK_ID = re.compile(r"[\w.:-]{1,64}", re.ASCII)
+
+
+class Runs(Service):
+    """Manages the runs on this node's agents."""
+
+    name = "runs"
+
+    def __init__(self, context: Context, direct: Direct, parts: LenderState) -> None:
+        self._context = context
+        self._direct = direct = ToBorrowers(context, direct)
+        self._lender = parts
+        self._roster = parts.roster
+        self._results = parts.results
+        self._requests = parts.reviews.requests
+        self._backlogs = Backlogs(context, parts.roster, self._results)
+        self._unfinished = Unfinished(parts.roster)
+        self._output = LiveOutput(context, direct)
+        self._questions = Questions(context, direct)
+        self._grants = self._questions.grants
+        self._steering = Steering(context, parts.files)
+        self._fetching: list[Run] = []  # one entry per directory being fetched, even after the run has ended
+        self._recent: deque[results.RecentRun] = deque(maxlen=RECENT)
+        self._stopped: dict[tuple[bytes | None, str], str] = {}  # the error, by swarm and task
+        self.over_quota: Callable[[PeerId, TaskOrder, Pool], TaskResult | None] = lambda peer, order, pool: None
+        parts.files.keep_found(self.name, self._needed)
+
+    def messages(self) -> Mapping[MessageType, Inbound]:
+        heard = {
+            MessageType.TASK: Heard(TaskOrder, self._on_task),
+            MessageType.TASK_ACK: Heard(TaskAck, self._results.on_ack),
+            MessageType.TASK_CANCEL: Heard(TaskCancel, self._on_cancel),
+            MessageType.TASK_STEER: Heard(TaskSteer, self._on_steer),
+            MessageType.EFFECT_ANSWER: Heard(EffectAnswer, self._questions.on_effect_answer),
+            MessageType.CALL_ANSWER: Heard(CallAnswer, self._questions.on_call_answer),
+            MessageType.OUTPUT_ACK: Heard(OutputAck, self._output.on_ack),
+        }
+        parties = {Sender.LEASE_BORROWER: self._has_lease, Sender.RUN_BORROWER: self._has_run}
+        return self._direct.table(guarded(self._context, heard, parties, {MessageType.TASK: self._turn_away}))
+
+    def commands(self) -> Mapping[type, OnCommand]:
+        return {LentStop: reply_immediately(self._stop)}
+
+    def notices(self) -> Mapping[type[msgspec.Struct], OnNotice]:
+        return {
+            RunProgress: self._of_run(self._run_progress),
+            RunOutput: self._of_run(self._run_output),
+            RunCall: self._of_run(self._questions.call),
+            EffectAsked: self._of_run(self._effect_asked),
+            EffectDone: self._effect_done,
+            EffectReleased: lambda notice, now, out: self._grants.release(notice.run, notice.key, now, out),
+            RunSaved: self._of_run(self._run_saved),
+            RunUsage: self._run_usage,
+            RunEnded: self._run_ended,
+            AgentReady: self._agent_is_idle,
+            AgentGone: self._agent_is_idle,
+        }
+
+    def restore(self, kind: RecordKind, body: bytes) -> bool:
+        if kind is RecordKind.RUN_RESULT:
+            self._results.restore(body)
+        elif kind is RecordKind.TURN:
+            self._unfinished.restore(body)
+        return kind in (RecordKind.RUN_RESULT, RecordKind.TURN)
+
+    def records(self) -> Iterable[tuple[RecordKind, bytes]]:
+        return [*self._results.records(), *self._unfinished.records()]
+
+    def begin(self, now: Instant, out: Outbox) -> None:
+        self._stopped = {(one.swarm, one.task): one.error for one in self._lender.history.stopped()[-MAX_STOPPED:]}
+        self._results.begin(now, out)
+        for turn in self._unfinished.stopping():
+            if self._results.has(turn.name):  # the node was killed between two records
+                self._unfinished.close(turn.name, out)
+            elif turn.conversation.agent not in self._roster.agents:
+                self._conclude_turn(turn, RunEnded(run=turn.name, lost=True), now, out)
+
+    def stop(self, now: Instant, out: Outbox) -> None:
+        """On shutdown, persist each run's final usage, so that its borrower can reclaim the unspent budget.
+
+        The usage is saved in the run's turn record if it has one, and otherwise in a result that reports the run as
+        lost. A run that migrated to this node is not reported as lost, because it may resume after the restart.
+        """
+        runs = {run.name: run for run in self._lender.metering.runs()} | self._roster.runs
+        for name, run in runs.items():
+            self._unfinished.keep_lines(name, self._output.unacknowledged(name), out)
+            if self._unfinished.get(name) is not None:
+                self._unfinished.settle(name, run.usage, out)
+            elif run.order.allowance is not None and run.moved is None and not self._results.has(name):
+                result = TaskResult(run.order.run, None, RESTARTED, lost=True, others_wait=True, usage=run.usage)
+                self._results.keep(run.borrower, result, now, out, type_=run.pool.type)
+        self._results.write_all(out)
+
+    def linked(self, link: Link, now: Instant, out: Outbox) -> None:
+        for peer in self._context.speaks_for(link.peer):
+            self._resend(peer, now, out)
+
+    def _resend(self, peer: PeerId, now: Instant, out: Outbox) -> None:
+        """Resend the messages that a reconnected borrower may have missed.
+
+        TASK_MOVED is sent first, because the borrower ignores reports about a migrated run until it knows the new
+        lender.
+        """
+        results = self._results.of(peer)
+        runs = [run for run in self._roster.runs.values() if run.borrower == peer]
+        for moved in [*(run.moved for run in runs), *(kept.moved for kept in results.values())]:
+            if moved is not None:
+                self._direct.send(peer, MessageType.TASK_MOVED, moved, now, out)
+        self._output.linked(peer, now, out)
+        for lines in filter(None, (kept.lines for kept in results.values())):
+            self._output.take_up(peer, lines, now, out)
+        for name in (*(run.name for run in runs), *results):
+            self._grants.repeat_done(name, now, out)
+        self._questions.linked(peer, now, out)
+        for run in runs:
+            self._tell_progress(run, now, out)
+        for name in results:
+            self._results.repeat(name, now, out)
+
+    # for leases and moves
+
+    def recent(self) -> list[results.RecentRun]:
+        """Return the recent runs as rows for display."""
+        return [row.copy() for row in self._recent]
+
+    def knows(self, name: str) -> bool:
+        """Return True if the run is waiting, running or stopping here, or has an unacknowledged result."""
+        return self._under_way(name) or self._results.has(name) or self._lender.metering.has(name)
+
+    def owner(self, peer: PeerId, run: str) -> PeerId:
+        """Return the peer ID under which a borrower's run is recorded.
+
+        This is normally `peer`. After a failover, it may be the previous queen of the same swarm, which started the
+        run.
+        """
+        nodes = self._context.speaks_for(self._context.successor_of(peer))
+        return next((node for node in nodes if self.knows(run_name(node, run))), peer)
+
+    def _under_way(self, name: str) -> bool:
+        roster = self._roster
+        return name in roster.runs or name in roster.stopping or self._backlogs.has(name) or self._grants.has(name)
+
+    def unfetched(self) -> int:
+        """Return the number of results that borrowers have not fetched yet."""
+        return len(self._results)
+
+    def has_result(self, peer: PeerId, run: str) -> bool:
+        """Return True if the run has an unacknowledged result, or is stopping and will have one soon."""
+        return self._results.has(name := run_name(peer, run)) or name in self._roster.stopping
+
+    def report(self, peer: PeerId, run: str, why_unknown: str, now: Instant, out: Outbox) -> None:
+        """Resend a run's result, or report an unknown run as lost. Send nothing while the run is in progress."""
+        name = run_name(peer, run)
+        if name not in self._roster.runs:
+            self._grants.repeat_done(name, now, out)
+        if not self._results.repeat(name, now, out) and not self._under_way(name):
+            unknown = TaskResult(run, None, why_unknown, lost=True, uncounted=True)
+            self._direct.send(peer, MessageType.TASK_RESULT, unknown, now, out)
+
+    def admit(self, run: Run, now: Instant, out: Outbox) -> None:
+        """Assign a run to its lease, and start it as soon as possible."""
+        self._roster.occupy(run, out)
+        run.admitted = now
+        self._steering.open(run, now)
+        run.row = {
+            "agent": run.lent.agent.name,
+            "type": run.pool.type,
+            "borrower": self._context.name_of_peer(run.borrower),
+            "task": run.order.task,
+            "started_ms": self._context.wall_ms(now),
+            "ended_ms": None,
+            "outcome": None,
+        }
+        self._recent.append(run.row)
+        self._lender.history.began(run, now, out)
+        if run.moved is not None:
+            self._direct.send(run.borrower, MessageType.TASK_MOVED, run.moved, now, out)
+            if run.order.allowance is not None:  # the last allowance increase may have been sent to the source
+                self._tell_progress(run, now, out)
+        self.start(run, now, out)
+        self._expect(run, out, comes=True)
+
+    def start(self, run: Run, now: Instant, out: Outbox) -> None:
+        """Start the run once its directories have arrived and its agent has cleaned up after the last task."""
+        order, lent, agent = run.order, run.lent, run.lent.agent
+        if run.started or run.awaited or not agent.ready:
+            return
+        run.started = True
+        agent.ready = False
+        agent.worked = True
+        run.release = agent.release
+        if run.release:  # a short task needs no extra message, because its result names the release
+            self._context.timers.set(("release", run.name), now + SECOND, partial(self._tell_progress, run))
+        run.confined |= bool(run.pool.knows or agent.pool.knows or order.works_on)
+        run.saves_progress = self._saves_progress(run)
+        progress = _progress_for(run)
+        state = progress.state if order.repo and progress.state else self._state_for(run)
+        turn = self._open_turn(run, now, out)
+        choices = order.choices or Choices()
+        duration_s = min(order.duration_s, run.pool.max_duration_s, lent.left_s(now))
+        words, attended = self._steering.start(run, duration_s, now)
+        draft = self._lender.drafts.of_run(run)
+        swarm = self._context.swarm_behind(run.borrower) or b""
+        task = RunTask(
+            agent=agent.name,
+            run=run.name,
+            task=order.task,
+            key=run.key,
+            input=order.input,
+            files=order.files,
+            want_files=order.want_files,
+            epoch=lent.lease.epoch,
+            checkpoint=run.checkpoint,
+            duration_s=duration_s,
+            borrower=swarm.hex(),
+            raw=order.raw,
+            input_files=order.input_files,
+            repo=order.repo,
+            conversation=order.conversation,
+            state=state,
+            max_tokens=run.limits.tokens,
+            max_micro_usd=run.limits.micro_usd,
+            allowed=run.allowed,
+            quota=self._lender.metering.open(run, now, out),
+            exact_output=bool(order.permit) or self._direct.knows(run.borrower, Feature.BYTES),
+            calls=order.calls,
+            saves=turn is not None,
+            saves_meanwhile=run.saves_progress or (turn is not None and not turn.private),
+            progress=progress.state,
+            was_here=progress.number > 0,
+            changes=progress.changes or _changes_for(order),
+            after=order.after,
+            project=_project_for(run, draft),
+            model=choices.model,
+            effort=choices.effort or next(iter(run.pool.efforts), ""),
+            plan=choices.plan,
+            attachments=choices.attachments,
+            attended=attended,
+            words=words,
+            works_on=order.works_on,
+            builds_on=draft.start.builds_on if draft else (),
+            personal=order.personal,
+            options=order.options,
+            chat=_chat_for(run),
+            read_only=order.read_only,
+            idempotency_key=sha256(swarm + order.key.encode()).hex()[:32],  # `run.key` differs between lenders
+        )
+        out.add(Instruct(order=task))
+        if progress.state or state:
+            out.trace(TraceKind.CHECKPOINT, run=order.run, step="restored")
+
+    def _state_for(self, run: Run) -> bytes | None:
+        """Return the root hash of the agent history that a run starts with, or None.
+
+        The result is None for a run that migrated to this node, because the migrated state already includes the
+        history.
+        """
+        order = run.order
+        if run.checkpoint is not None:
+            return None
+        if (start := _coding_checkpoint(order)) and start.state:
+            return start.state
+        if order.state is not None and not run.pool.coding_agent:
+            return order.state
+        if order.resumes and (before := self._lender.conversations.held(run.borrower, order.conversation)):
+            return before.state
+        return None
+
+    def _saves_progress(self, run: Run) -> bool:
+        """Return True if this run's saved progress is sent to the borrower, so that another lender can resume from
+        it.
+
+        Only agents in `lines` mode save progress in this way.
+        """
+        may_leave = run.pool.mode is Mode.LINES and not (run.pool.coding_agent or _is_private(run))
+        return may_leave and run.order.takes_checkpoints and self._direct.knows(run.borrower, Feature.SAVED_PROGRESS)
+
+    def _saved_state(self, run: Run) -> Checkpoint | None:
+        """Return the state that a program's next turn starts from, if the borrower may have a copy of it."""
+        if run.pool.coding_agent or _is_private(run) or not self._direct.knows(run.borrower, Feature.SAVED_STATE):
+            return None
+        conversation = self._lender.conversations.held(run.borrower, run.order.conversation)
+        return None if conversation is None else Checkpoint(PROGRAM, state=conversation.state)
+
+    def _open_turn(self, run: Run, now: Instant, out: Outbox) -> Turn | None:
+        """Persist a record of a coding agent's run, so that its checkpoint can be delivered even after a crash.
+
+        Does nothing and returns None for other agents, or if the borrower does not accept checkpoints.
+        """
+        pool = run.pool
+        if not (run.order.takes_checkpoints and pool.coding_agent):
+            return None
+        turn = Turn(
+            conversation=self._lender.conversations.after(run, None, now),
+            lease=run.order.lease,
+            coding_agent=pool.coding_agent,
+            private=_is_private(run),
+            moved=run.moved,
+        )
+        self._unfinished.open(turn, out)
+        return turn
+
+    def lose(self, run: Run, why: str, now: Instant, out: Outbox) -> None:
+        """End a run that could not start."""
+        self._finish(run, RunEnded(run=run.name, error=why, lost=True), now, out)
+
+    def abandon(self, run: Run, now: Instant, out: Outbox, why: str = "") -> None:
+        """Stop a run whose lease has ended. A coding agent still saves its work, and its result is sent later."""
+        if run.started:
+            out.add(Instruct(order=StopRun(run=run.name)))
+        if self._unfinished.get(run.name) is not None:
+            self._unfinished.stop(run.name, why or LEASE_ENDED, expired=now >= run.lent.ends)
+        self._lender.conversations.turn_ended(run, None, now, out)
+        self._backlogs.give_back(run.lent, now, out)
+        self._over(run, "stopped", now, out)
+
+    def moved(self, run: Run, to: PeerId, now: Instant, out: Outbox) -> None:
+        """Forget a run that has moved to another node."""
+        if (arrived := self._roster.arriving.get(run.order.lease)) is not None:
+            arrived.left()
+        self._lender.metering.close(run.name, now, out)
+        self._unfinished.close(run.name, out)
+        self._grants.release_run(run.name, now, out)
+        self._lender.conversations.turn_moved(run, to, now, out)
+        self._backlogs.give_back(run.lent, now, out)
+        self._over(run, "moved", now, out)
+
+    def cancel(self, covers: Covers, now: Instant, out: Outbox) -> bool:
+        """Stop the runs that match the predicate `covers`.
+
+        Return True once all of those runs have fully stopped and their files are no longer being fetched.
+        """
+        runs = (*self._roster.runs.values(), *self._fetching)
+        found = [run for run in runs if covers(run.borrower, run.order.task, run.order.conversation)]
+        for run in found:
+            self._on_cancel(run.borrower, TaskCancel(run.order.run), now, out)
+        stopping = self._roster.stopping.items()
+        return not (found or any(covers(peer, task_in(name), id_) for name, (peer, id_) in stopping))
+
+    # lender commands
+
+    def _stop(self, asked: LentStop, now: Instant, out: Outbox) -> Outcome:
+        runs = [run for run in self._roster.runs.values() if run.order.task.startswith(asked.task)]
+        if asked.swarm is not None:
+            if (unclear := ambiguity(self._context.chain, asked.swarm)) is not None:
+                return unclear
+            swarm = swarm_named(self._context.chain, asked.swarm)
+            runs = [run for run in runs if self._context.swarm_behind(run.borrower) == swarm]
+        runs = [run for run in runs if run.order.task == asked.task] or runs
+        if not runs:
+            return Failure(
+                kind=FailureKind.USAGE,
+                message=f"task {asked.task} is not running on this node: see `zenmesh lent list`",
+            )
+        if len({(run.borrower, run.order.task) for run in runs}) > 1:
+            why = f"task ID {asked.task} is ambiguous: specify more characters, or select the borrower with --swarm"
+            return Failure(kind=FailureKind.USAGE, message=why)
+        shown = self._lender.history.shown(runs[0], now)
+        error = "the lender stopped the task" + (f": {asked.reason}" if asked.reason else "")
+        self._stopped[self._lender.entitlement.swarm_of(runs[0].borrower), runs[0].order.task] = error
+        if len(self._stopped) > MAX_STOPPED:
+            del self._stopped[next(iter(self._stopped))]
+        for run in runs:
+            self._on_cancel(run.borrower, TaskCancel(run.order.run), now, out)
+        return Success(result=shown)
+
+    def _why_stopped(self, peer: PeerId, task: str) -> str:
+        return self._stopped.get((self._lender.entitlement.swarm_of(peer), task), "")
+
+    # messages from borrowers
+
+    def _has_lease(self, peer: PeerId, order: Any) -> bool:
+        return self._roster.is_borrower(peer, order.lease)
+
+    def _has_run(self, peer: PeerId, body: Any) -> bool:
+        name = run_name(peer, body.run)
+        return self.knows(name) or self._output.has(name)
+
+    def _turn_away(self, peer: PeerId, order: TaskOrder, now: Instant, out: Outbox) -> None:
+        if order.ahead and not self.knows(run_name(peer, order.run)):
+            self._direct.send(peer, MessageType.TASK_RESULT, unstarted(order), now, out)
+        else:
+            self.report(peer, order.run, LEASE_ENDED, now, out)
+
+    def _on_task(self, peer: PeerId, order: TaskOrder, now: Instant, out: Outbox) -> None:
+        lent = self._roster.leases[order.lease]
+        if self.knows(run_name(peer, order.run)) or now >= lent.ends:
+            self._turn_away(peer, order, now, out)
+        elif lent.run is None:
+            self._begin(lent, order, now, out)
+        elif not (order.ahead and self._backlogs.add(lent, order, now, out)):
+            self._turn_away(peer, order, now, out)
+
+    def _begin(self, lent: LentLease, order: TaskOrder, now: Instant, out: Outbox) -> None:
+        peer = lent.borrower = self._context.successor_of(lent.borrower)
+        if (refusal := self._refusal(lent, order, now)) is not None:
+            self._direct.send(peer, MessageType.TASK_RESULT, refusal, now, out)
+            return
+        self._open_run(lent, order, now, out)
+
+    def revision_refusal(self, peer: PeerId, order: TaskOrder, pool: Pool, now: Instant) -> TaskResult | None:
+        """Return a result that explains why a revision cannot start now, or None if it can start.
+
+        If the result's `lost` flag is set, the refusal is temporary.
+        """
+        if refusal := self._turn_refusal(peer, order, pool) or _unfit_refusal(order, pool):
+            return refusal
+        pause = self._lender.availability.pause(peer, pool, now)
+        return pause and _for_later(order, pause.reason)
+
+    def revise(self, lent: LentLease, order: TaskOrder, now: Instant, out: Outbox) -> None:
+        """Start a run that revises a change.
+
+        The borrower does not track this run, so no progress, output or result is sent to it.
+        """
+        self._stopped.pop((self._lender.entitlement.swarm_of(lent.borrower), order.task), None)
+        self._open_run(lent, order, now, out)
+
+    def _is_revision(self, run: Run) -> bool:
+        return self._requests.is_revision(run.borrower, run.order.conversation, run.order.run)
+
+    def _open_run(self, lent: LentLease, order: TaskOrder, now: Instant, out: Outbox) -> None:
+        peer, pool, roots = lent.borrower, lent.agent.pool, _directories(order)
+        input_size = len(order.input)
+        if order.works_on:
+            if not self._requests.is_revision(peer, order.conversation, order.run):
+                self._lender.reviews.ordered(lent, order, now, out)
+            needed = self._lender.reviews.needed_by(peer, order, pool)
+            order = self._lender.drafts.prepare(peer, order, pool, now, out, needed)
+        run = Run(order, lent, pool, self._lender.keys.for_agent(peer, pool.type, order.key, now), awaited=len(roots))
+        run.preface = len(order.input) - input_size
+        # Inherit `confined` now: a run can end or move before it starts, and that rewrites its conversation.
+        before = self._lender.conversations.held(peer, order.conversation) if order.resumes else None
+        run.confined = before is not None and before.confined
+        self._context.counters["runs_started"] += 1
+        self.admit(run, now, out)
+        for root in roots:
+            self._fetching.append(run)
+            is_small = root in (*order.attachments, order.personal)
+            limit = MAX_ATTACHMENT if is_small else self._roster.disk_limit(pool.type)
+            self._lender.files.fetch(root, peer, partial(self._fetched, run, root), now, out, limit)
+        if roots:  # report the transfer only if it takes more than a second
+            self._context.timers.set(("on its way", run.name), now + SECOND, partial(self._tell_fetching, run))
+
+    def _tell_fetching(self, run: Run, now: Instant, out: Outbox) -> None:
+        """Report the progress of fetching a run's input files to the borrower, checking once a second.
+
+        The report gives the percentage for the least complete directory, and is sent only when it changes. The
+        percentage goes in the text of the progress note, because the numeric progress field is reserved for the
+        agent's work.
+        """
+        percent = min(map(self._lender.files.permille, _directories(run.order)), default=0) // 10
+        note = str(frozen("note", Code.FETCHING_FILES, f": {percent}%" if percent else ""))  # older chats read it too
+        if run.note != note:
+            self._run_progress(run, RunProgress(run=run.name, permille=0, note=note), now, out)
+        self._context.timers.set(("on its way", run.name), now + SECOND, partial(self._tell_fetching, run))
+
+    def _refusal(self, lent: LentLease, order: TaskOrder, now: Instant) -> TaskResult | None:
+        """Return a result that refuses the order, or None if the order may run.
+
+        The checks made when the lease was granted are repeated, because that may have been hours ago.
+        """
+        peer, pool = lent.borrower, lent.agent.pool
+        if not _TASK_ID.fullmatch(order.task):
+            return TaskResult(order.run, None, "a task ID may contain only letters, digits, '_', '.' and '-'")
+        if stopped := self._why_stopped(peer, order.task):
+            return TaskResult(order.run, None, stopped)
+        if not self._lender.entitlement.may_keep(lent):
+            return _for_later(order, "the lender no longer offers this agent to your swarm")
+        if (instead := self._lender.reviews.refusal_or_stored_result(peer, order, pool)) is not None:
+            return _fitting(instead)
+        if refusal := self._turn_refusal(peer, order, pool) or _unfit_refusal(order, pool):
+            return refusal
+        if (full := self.over_quota(peer, order, pool)) is not None:
+            return full
+        if (pause := self._lender.availability.pause(peer, pool, now)) is not None:
+            return _for_later(order, pause.reason, UPSTREAM_PAUSE_S)
+        return None
+
+    def _turn_refusal(self, peer: PeerId, order: TaskOrder, pool: Pool) -> TaskResult | None:
+        """Return a refusal if the order's conversation cannot continue here now."""
+        one_at_a_time = pool.coding_agent or pool.works_on
+        if one_at_a_time and order.conversation and self._roster.has_turn(peer, order.conversation):
+            # Otherwise the running turn could end last and overwrite the newer history.
+            return _for_later(order, ANOTHER_TURN)
+        start = _coding_checkpoint(order)
+        brings_state = start is not None and start.state is not None
+        if brings_state or not order.resumes:
+            return None
+        if (absent := self._lender.conversations.absent(peer, order.conversation, pool.type)) is None:
+            return None
+        if absent.gone:
+            return TaskResult(order.run, None, absent.reason)
+        return _for_later(order, absent.reason)
+
+    def _fetched(self, run: Run, root: bytes, error: str, now: Instant, out: Outbox) -> None:
+        self._fetching.remove(run)
+        out.notify(FilesCame(run, root, self._lender.files.size(root)))
+        if self._roster.runs.get(run.name) is not run:
+            return  # cancelled meanwhile
+        run.awaited -= 1
+        if error:
+            self.lose(run, f"failed to fetch the task's files: {error}", now, out)
+        elif not run.awaited:
+            self._context.timers.cancel(("on its way", run.name))
+            if run.note:
+                self._run_progress(run, RunProgress(run=run.name, permille=0), now, out)
+            self.start(run, now, out)
+
+    def _on_steer(self, peer: PeerId, steer: TaskSteer, now: Instant, out: Outbox) -> None:
+        if steer.allowance is not None and (run := self._roster.runs.get(run_name(peer, steer.run))) is not None:
+            self._lender.metering.allow(run, steer.allowance, out)
+        self._steering.on_steer(peer, steer, now, out)
+
+    def _on_cancel(self, peer: PeerId, cancel: TaskCancel, now: Instant, out: Outbox) -> None:
+        self._backlogs.cancel(name := run_name(peer, cancel.run))
+        run = self._roster.runs.get(name)
+        if run is not None and run.started:
+            out.add(Instruct(order=StopRun(run=run.name)))
+        elif run is not None:
+            self._finish(run, RunEnded(run=run.name, error="cancelled"), now, out)
+
+    # reports from agents
+
+    def _of_run(self, handle: Callable[[Run, Any, Instant, Outbox], None]) -> OnNotice:
+        """Wrap a handler so that it receives the notice's run. Notices about ended runs are dropped."""
+
+        def on_notice(notice: Any, now: Instant, out: Outbox) -> None:
+            if (run := self._roster.runs.get(notice.run)) is not None:
+                handle(run, notice, now, out)
+
+        return on_notice
+
+    def _run_progress(self, run: Run, notice: RunProgress, now: Instant, out: Outbox) -> None:
+        run.permille, run.note = max(0, min(1000, notice.permille)), notice.note
+        self._tell_progress(run, now, out)
+
+    def _tell_progress(self, run: Run, now: Instant, out: Outbox) -> None:
+        if self._is_revision(run):
+            return
+        progress = TaskProgress(run.order.run, run.permille, run.note, run.usage, release=run.release)
+        progress = replace(progress, checkpoint=run.saved[-1]) if run.saved else progress
+        self._direct.send(run.borrower, MessageType.TASK_PROGRESS, progress, now, out)
+
+    def _run_output(self, run: Run, notice: RunOutput, now: Instant, out: Outbox) -> None:
+        self._lender.history.record_events(run, notice.lines, out)
+        if not self._is_revision(run):
+            self._output.write(run, notice.lines, now, out)
+        self._steering.on_output(run, notice.lines, now, out)
+
+    def _run_saved(self, run: Run, notice: RunSaved, now: Instant, out: Outbox) -> None:
+        if not self._direct.reaches(run.borrower):
+            self._unfinished.keep_lines(run.name, self._output.unacknowledged(run.name), out)
+        turn = self._unfinished.get(run.name)
+        if not run.saves_progress and (turn is None or turn.private):
+            return
+        number = run.saved[-1].number + 1 if run.saved else 1
+        agent = run.pool.coding_agent or lines_agent(run.lent.agent.version)
+        run.saved.append(Checkpoint(agent, notice.files, notice.state, number))
+        out.trace(TraceKind.CHECKPOINT, run=run.order.run, step="saved", number=number)
+        for root in run.saved[-1].roots:
+            self._lender.files.offer(root, run.borrower)
+        self._withdraw_saved(run, OFFERED_CHECKPOINTS)
+        self._tell_progress(run, now, out)
+
+    def _withdraw_saved(self, run: Run, kept: int) -> None:
+        while len(run.saved) > kept:
+            for root in run.saved.pop(0).roots:
+                self._lender.files.withdraw(root, run.borrower)
+
+    def _run_usage(self, notice: RunUsage, now: Instant, out: Outbox) -> None:
+        if (counted := self._lender.metering.record_usage(notice, now, out)) is not None:
+            self._lender.history.used(counted, notice, now, out)
+            self._unfinished.count(counted.name, counted.usage)
+            self._requests.count(counted, now, out)
+        if (run := self._roster.runs.get(notice.run)) is not None:
+            self._tell_progress(run, now, out)
+
+    def _effect_asked(self, run: Run, notice: EffectAsked, now: Instant, out: Outbox) -> None:
+        try:
+            self._questions.ask_effect(run, notice.key, now, out, polls=notice.polls, timeout_ms=notice.timeout_ms)
+        except Unsendable as error:
+            why = f"cannot send the effect key: {error}"
+            out.add(Instruct(order=StopRun(run=run.name, kill_reason=why)))  # it may hold another grant
+            self._finish(run, RunEnded(run=run.name, error=why), now, out)
+
+    def _effect_done(self, notice: EffectDone, now: Instant, out: Outbox) -> None:
+        if self._under_way(notice.run):
+            self._grants.finish(notice.run, notice.key, now, out)
+
+    def _run_ended(self, notice: RunEnded, now: Instant, out: Outbox) -> None:
+        self._grants.release_run(notice.run, now, out)
+        if notice.changed and (metered := self._lender.metering.run(notice.run)) is not None:
+            self._lender.history.changed(metered, notice, out)
+        if (run := self._roster.runs.get(notice.run)) is not None:
+            self._finish(run, notice, now, out)
+        elif (turn := self._unfinished.get(notice.run)) is not None:
+            self._conclude_turn(turn, notice, now, out)
+        self._lender.metering.close(notice.run, now, out)
+
+    def _agent_is_idle(self, notice: AgentReady | AgentGone, now: Instant, out: Outbox) -> None:
+        """Handle a notice that an agent is idle or has exited.
+
+        If any of the agent's runs are still stopping, report them as lost. The runtime always reports saved work
+        before it sends this notice, so there is nothing more to wait for.
+        """
+        self._grants.release_agent(notice.agent, now, out)
+        for turn in self._unfinished.stopping():
+            if turn.conversation.agent == notice.agent:
+                self._conclude_turn(turn, RunEnded(run=turn.name, lost=True), now, out)
+
+    # the end of a run
+
+    def _conclude_turn(self, turn: Turn, ended: RunEnded, now: Instant, out: Outbox) -> None:
+        """Send the result and checkpoint of a run whose lease has ended. Include the agent's answer, if any."""
+        borrower, run = turn.conversation.borrower, turn.conversation.run
+        result = TaskResult(run, None, turn.why, lost=True, log=ended.log, others_wait=True, usage=turn.usage)
+        counted = turn.counted or self._lender.metering.has(turn.name)
+        is_booked = (turn.why_code or recognise("cause", turn.why)) == Code.AGENT_BOOKED
+        result = replace(result, uncounted=not counted, trouble=is_booked)
+        result = replace(result, ended_ms=self._context.wall_ms(now))
+        if ended.value is not None or (turn.expired and ended.error and not ended.lost):
+            result = replace(result, value=ended.value, error=ended.error, lost=False, trouble=False)
+            result = replace(result, check=ended.check)
+            result = replace(result, files=ended.files, output_files=ended.output_files, heard=_heard(ended))
+        if self._lender.conversations.keep_state(turn.conversation, ended.state, ended.state_size, now, out):
+            result = replace(result, conversation_s=CONVERSATION_S)
+        if turn.moved is not None:
+            self._direct.send(borrower, MessageType.TASK_MOVED, turn.moved, now, out)
+        draft = self._lender.drafts.of_turn(turn.conversation)
+        result = self._reviewed(draft, ended, _fitting(_with_checkpoint(result, turn, ended)), now, out)
+        if turn.lines is not None:
+            self._output.take_up(borrower, turn.lines, now, out)
+        lines = self._output.unacknowledged(turn.name)
+        if not self._requests.is_revision(borrower, turn.conversation.id, run):
+            self._results.keep(
+                borrower, result, now, out, turn.moved, turn.conversation.type, ended.files_size, lines
+            )
+        self._unfinished.close(turn.name, out)
+        if (arrived := self._roster.arriving.get(turn.lease)) is not None:  # so it never resumes from the stale copy
+            arrived.ended(now, out)
+        self._results.flush(now, out)
+
+    def _finish(self, run: Run, ended: RunEnded, now: Instant, out: Outbox) -> None:
+        """End a run: store its result until the borrower acknowledges it, and start the next task in the backlog."""
+        if stopped := self._why_stopped(run.borrower, run.order.task):
+            ended = replace(ended, value=None, error=stopped, lost=False, trouble=False, out_of_tokens=False)
+        lent, result = run.lent, _fitting(replace(self._result(run, ended, now), release=run.release))
+        outcome = "stopped" if stopped else "lost" if result.lost else "failed" if result.error else "done"
+        self._roster.vacate(run, outcome, out)
+        if (turn := self._unfinished.get(run.name)) is not None:
+            result = _with_checkpoint(result, turn, ended)
+        state = None if result.lost and turn is None else ended.state
+        kept = self._lender.conversations.turn_ended(run, state, now, out, ended.state_size)
+        if kept and (turn is None or state is not None):  # otherwise the borrower may have a newer history
+            result = replace(result, conversation_s=CONVERSATION_S)
+        if kept and not result.lost and (saved := self._saved_state(run)):
+            result = replace(result, checkpoint=saved)
+        self._context.counters["runs_ended"] += 1
+        self._over(run, outcome, now, out, result.error)
+        result = self._reviewed(self._lender.drafts.of_run(run), ended, result, now, out)
+        lent.room = result.room
+        if result.lost or result.others_wait:
+            self._backlogs.give_back(lent, now, out)
+        lines = self._output.unacknowledged(run.name)
+        if not self._is_revision(run):
+            self._results.keep(run.borrower, result, now, out, run.moved, run.pool.type, ended.files_size, lines)
+        self._unfinished.close(run.name, out)
+        while lent.backlog and lent.run is None:
+            self._on_task(run.borrower, self._backlogs.take(lent), now, out)
+        if lent.backlog:
+            self._results.flush_soon(now)
+        else:
+            self._results.flush(now, out)
+
+    def _reviewed(
+        self, draft: Draft | None, ended: RunEnded, result: TaskResult, now: Instant, out: Outbox
+    ) -> TaskResult:
+        """If the run worked on this node's project, open a review of its change. Return the result to send."""
+        if draft is not None:
+            result = self._lender.reviews.turn_ended(draft, ended, result, now, out)
+        return result if result.proposal is None else _fitting(result)
+
+    def _result(self, run: Run, ended: RunEnded, now: Instant) -> TaskResult:
+        availability = self._lender.availability
+        wait_s = math.ceil(min(ended.retry_after_s, MAX_RETRY_AFTER_S)) if ended.retry_after_s > 0 else 0
+        error, pause = ended.error, None
+        if ended.out_of_tokens and run.allowed.reached_by(run.spent) and not run.limits.reached_by(run.spent):
+            return TaskResult(
+                run.order.run, None, NOT_ALLOWED, lost=True, trouble=True, log=ended.log, usage=run.usage
+            )
+        if ended.out_of_tokens:
+            error, pause = _own_limit(run), self._lender.metering.ran_out(run, now)
+        elif ended.never_passes:
+            pause = availability.pause_until_fixed(run.borrower, run.pool, error)
+        elif ended.trouble:
+            pause = availability.pause_after_error(run.borrower, run.pool, error, wait_s or UPSTREAM_PAUSE_S, now)
+        result = TaskResult(run.order.run, None, log=ended.log, usage=run.usage, retry_after_s=wait_s)
+        if pause is not None:
+            return replace(result, error=pause.reason, lost=True, trouble=True)
+        return replace(
+            result,
+            value=ended.value,
+            error=str(error),
+            error_code=code_in(error),
+            lost=ended.lost and not ended.out_of_tokens,
+            files=ended.files,
+            others_wait=self._wanted_back(run.lent, now),
+            exit_status=ended.exit_status,
+            warning=ended.warning[:512],
+            output=ended.output,
+            output_files=ended.output_files,
+            check=ended.check,
+            unfit=ended.lack is not None,
+            ended_ms=self._context.wall_ms(now),
+            heard=_heard(ended),
+            room=self._backlogs.room_after(run, now),
+            commit=ended.commit or self._roster.commit_of(run.pool),
+        )
+
+    def _wanted_back(self, lent: LentLease, now: Instant) -> bool:
+        """Return True if this node needs the agent back, so the borrower should not send another task on this
+        lease.
+        """
+        lender, pool = self._lender, lent.agent.pool
+        return (
+            lender.offers.others_wait(lent.borrower, pool.type)
+            or lender.availability.draining
+            or lender.availability.pause(lent.borrower, pool, now) is not None
+            or not lender.entitlement.may_keep(lent)
+        )
+
+    def _over(self, run: Run, outcome: str, now: Instant, out: Outbox, error: str = "") -> None:
+        """Release a run's resources, regardless of how it ended on this node."""
+        if run.row is not None:
+            run.row.update({"ended_ms": self._context.wall_ms(now), "outcome": outcome})
+        self._lender.history.ended(run, outcome, error, now, out)
+        self._expect(run, out, comes=False)
+        self._context.timers.cancel(("on its way", run.name))
+        self._context.timers.cancel(("release", run.name))
+        self._output.close(run, now, out)
+        self._withdraw_saved(run, 0)
+        self._questions.close(run)
+        self._lender.drafts.told(run, self._steering.close(run, now), out)
+        if (arrived := self._roster.arriving.get(run.order.lease)) is not None:
+            arrived.ended(now, out)
+
+    def _needed(self, now: Instant) -> list[bytes]:
+        return [root for run in self._roster.runs.values() for root in _directories(run.order)]
+
+    def _expect(self, run: Run, out: Outbox, *, comes: bool) -> None:
+        """Notify a coding agent of an upcoming run, so that it can prepare while the files are transferred."""
+        if run.pool.coding_agent and not run.started:
+            order, borrower = run.order, (self._context.swarm_behind(run.borrower) or b"").hex()
+            expected = ExpectRun(
+                agent=run.lent.agent.name,
+                run=run.name,
+                on_image=bool(order.image),
+                comes=comes,
+                repository=order.files if order.repo else None,
+                borrower=borrower,
+                owner=owner_of(borrower, order.conversation, order.task),
+            )
+            out.add(Instruct(order=expected))
+
+
+def _changes_for(order: TaskOrder) -> bytes | None:
+    """Return the root hash of the changes that a run starts with.
+
+    These come from an earlier attempt's checkpoint if there is one, and otherwise from the task's dependencies.
+    """
+    if (start := _coding_checkpoint(order)) and start.changes:
+        return start.changes
+    return changes_of(order.after)
+
+
+def _project_for(run: Run, draft: Draft | None) -> Project | None:
+    if draft is not None and draft.start.image:
+        return Project(image=draft.start.image)
+    if run.pool.runs_commands and run.order.repo:  # otherwise omit even its environment variables, which can run code
+        return run.order.project
+    return None
+
+
+def _chat_for(run: Run) -> Chat:
+    order = run.order
+    if order.chat is None or order.works_on:  # a borrower must not be able to skip an owner's check
+        return Chat()
+    if run.checkpoint is not None:  # it has moved here, and its permit does not cover the other fields
+        return Chat(order.chat.checks)
+    return order.chat
+
+
+def _for_later(order: TaskOrder, why: str, retry_after_s: int = 0) -> TaskResult:
+    """Return a result that refuses the order temporarily, without counting as a failure of the task."""
+    return TaskResult(order.run, None, why, lost=True, trouble=True, retry_after_s=retry_after_s)
+
+
+def _unfit_refusal(order: TaskOrder, pool: Pool) -> TaskResult | None:
+    """Return a result that refuses the task order if the pool cannot meet its requirements, otherwise None."""
+    if (start := _coding_checkpoint(order)) and start.coding_agent != (pool.coding_agent or None):
+        return _for_later(order, "the task was started with a different coding agent")
+    if order.project and order.project.has_commands and not (pool.runs_commands and order.repo):
+        why = f"agents of type {pool.type} cannot run project commands: pass --setup '' and --check ''"
+        return TaskResult(order.run, None, why)
+    if lack := unmet_by(pool, order):  # another lender may allow its image
+        return TaskResult(order.run, None, lack, lost=bool(order.image))
+    return None
+
+
+def _own_limit(run: Run) -> str:
+    if run.limits.micro_usd is not None and run.spent.micro_usd >= run.limits.micro_usd:
+        return frozen("error", Code.OUT_OF_DOLLARS)  # an older borrower looks for it
+    return Coded(Code.OUT_OF_TOKENS, "the task reached its limit of tokens (--max-tokens)")
+
+
+def _directories(order: TaskOrder) -> list[bytes]:
+    saved = [] if order.checkpoint is None else order.checkpoint.roots
+    own = order.files, order.input_files, changes_of(order.after), order.personal, order.state
+    return [root for root in (*own, *saved, *order.attachments) if root is not None]
+
+
+def _is_private(run: Run) -> bool:
+    """Return True if the run's state is private, meaning that only the swarms listed in `move_to` may receive it."""
+    return run.confined or (run.pool.move_to is not None and "*" not in run.pool.move_to)
+
+
+def _progress_for(run: Run) -> Checkpoint:
+    """Return the checkpoint with the saved progress that a run starts from.
+
+    Return an empty checkpoint if the run does not use saved progress, or if the progress is incomplete or was saved
+    by another version of the agent.
+    """
+    given = run.order.checkpoint
+    if not run.saves_progress or given is None or given.coding_agent != lines_agent(run.lent.agent.version):
+        return Checkpoint(LINES_AGENT)
+    is_whole = given.state is not None and run.order.repo == (given.changes is not None)
+    return given if is_whole else Checkpoint(LINES_AGENT)
+
+
+def _coding_checkpoint(order: TaskOrder) -> Checkpoint | None:
+    return None if order.checkpoint is None or is_progress(order.checkpoint) else order.checkpoint
+
+
+def _heard(ended: RunEnded) -> tuple[str, ...]:
+    """Return the steering message IDs that an agent reported as delivered.
+
+    Invalid IDs are dropped, because they would make the result impossible to send.
+    """
+    return tuple(id_ for id_ in ended.heard if _REMARK_ID.fullmatch(id_))[-MAX_REMARKS:]
+
+
+def _with_checkpoint(result: TaskResult, turn: Turn, ended: RunEnded) -> TaskResult:
+    """Return the result. If the run saved any work, add a checkpoint of that work to the result."""
+    if ended.files is None and ended.state is None:
+        return result
+    return replace(
+        result, checkpoint=Checkpoint(turn.coding_agent, ended.files, None if turn.private else ended.state)
+    )
+
+
+def _fitting(result: TaskResult) -> TaskResult:
+    """Return the result if it can be sent, or otherwise a failed result that explains the problem."""
+    size = len(result.value or b"") + len(result.output or b"")
+    why = f"it is {size:,} bytes as JSON, which exceeds the limit of {MAX_VALUE:,}; send large results as files"
+    if size <= MAX_VALUE:
+        try:
+            return sendable(MessageType.TASK_RESULT, result)[0]
+        except Unsendable as error:
+            why = str(error)
+    failed = replace(result, value=None, output=None, exit_status=None, error=f"the result cannot be sent: {why}")
+    return sendable(MessageType.TASK_RESULT, failed)[0]

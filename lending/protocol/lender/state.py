@@ -1,0 +1,42 @@
+"""The state shared by the lender's services for leases, runs, moves and draining."""
+
+from __future__ import annotations
+
+from lending.protocol.files import Files
+from lending.protocol.lender.audit.history import History
+from lending.protocol.lender.availability import Availability
+from lending.protocol.lender.conversations import Conversations
+from lending.protocol.lender.destinations import Destinations
+from lending.protocol.lender.entitlement import Entitlement
+from lending.protocol.lender.keys import Keys
+from lending.protocol.lender.metering import Metering
+from lending.protocol.lender.negotiation.calendar import Calendar
+from lending.protocol.lender.offers import OwnOffers
+from lending.protocol.lender.project.drafts import Drafts
+from lending.protocol.lender.project.reviews import Reviews
+from lending.protocol.lender.results import Results
+from lending.protocol.lender.roster import Roster
+from lending.protocol.usage import Ledger
+from mesh.protocol.core.context import Context
+from mesh.protocol.core.direct import Direct, ToBorrowers
+
+
+class LenderState:
+    """Builds the components that a lender's services share. Each depends only on components built before it."""
+
+    def __init__(self, context: Context, direct: Direct, files: Files, ledger: Ledger) -> None:
+        to_borrowers = ToBorrowers(context, direct)
+        self.files = files
+        self.roster = Roster(context)
+        self.entitlement = Entitlement(context, self.roster)
+        self.availability = Availability(context, ledger)
+        self.calendar = Calendar(context, self.roster, self.entitlement, self.availability)
+        self.offers = OwnOffers(context, direct, self.roster, self.entitlement, self.availability)
+        self.history = History(context, self.roster)
+        self.metering = Metering(context, ledger, self.availability)
+        self.keys = Keys(context)
+        self.results = Results(context, to_borrowers, files)
+        self.conversations = Conversations(context, to_borrowers, self.roster, files)
+        self.drafts = Drafts(context, self.roster, self.conversations, files)
+        self.reviews = Reviews(context, to_borrowers, self.roster, self.drafts, files)
+        self.destinations = Destinations(context, direct, self.roster, self.entitlement)

@@ -1,0 +1,1 @@
+"""Reports on each member's agents and tasks, for `status --all` and `agents --all`."""

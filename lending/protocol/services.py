@@ -1,0 +1,220 @@
+"""Builds the services for lending, borrowing and moving agents, in startup order."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping
+from typing import TypeVar
+
+from lending.protocol.archive_io import TaskArchive
+from lending.protocol.backups.borrowed import BorrowedWork
+from lending.protocol.backups.copier import Copier, MayBeReplaced
+from lending.protocol.backups.copy import Copy
+from lending.protocol.backups.extras import Extras
+from lending.protocol.backups.handover import TaskTransfer
+from lending.protocol.backups.holding import ToLenders
+from lending.protocol.backups.receiver import Receiver
+from lending.protocol.backups.takeovers import Takeovers
+from lending.protocol.borrower.answers import Answers
+from lending.protocol.borrower.borrowing import Borrowing
+from lending.protocol.borrower.coding.consents import Consents
+from lending.protocol.borrower.coding.request_reports import RequestReports
+from lending.protocol.borrower.coding.reviews import AskedReviews
+from lending.protocol.borrower.coding.sent_requests import SentRequests
+from lending.protocol.borrower.coding.standby import StandbyRequests
+from lending.protocol.borrower.coding.steering import Steering
+from lending.protocol.borrower.conversations.listing import ConversationList
+from lending.protocol.borrower.conversations.rewinding import Rewinding
+from lending.protocol.borrower.negotiation.orders import BookingOrders
+from lending.protocol.borrower.negotiation.waiting import WaitingTasks
+from lending.protocol.borrower.notifications import Notifications
+from lending.protocol.borrower.offers import ReceivedOffers
+from lending.protocol.borrower.operations import TaskOperations
+from lending.protocol.borrower.reports import Reports
+from lending.protocol.borrower.requests import (
+    LeaseRequests,
+)
+from lending.protocol.borrower.reservations import Reservations
+from lending.protocol.borrower.store import TaskStore
+from lending.protocol.borrower.submission import Submission
+from lending.protocol.borrower.task_socket.calls import Calls, OnCall
+from lending.protocol.borrower.task_socket.deadlocks import Deadlocks
+from lending.protocol.borrower.tasks import Tasks
+from lending.protocol.copies.deletions import Deletions
+from lending.protocol.copies.quota import DiskQuota
+from lending.protocol.copies.removals import Removals
+from lending.protocol.copies.requests import DeletionRequests
+from lending.protocol.directory.coding.asking import Asking, AskProject, CancelQuestion, ListAskable, WaitForAnswer
+from lending.protocol.directory.coding.requesting import RequestChange, Requesting
+from lending.protocol.directory.known_pools import KnownPools
+from lending.protocol.directory.own_agents import OwnAgents
+from lending.protocol.directory.projects import Projects
+from lending.protocol.files import Files
+from lending.protocol.lender.coding.reporting import RequestReporting
+from lending.protocol.lender.coding.revisions import Revisions
+from lending.protocol.lender.coding.standby import Standby
+from lending.protocol.lender.lending import Lending
+from lending.protocol.lender.runs import Runs
+from lending.protocol.lender.state import LenderState
+from lending.protocol.migration.departures import Departures
+from lending.protocol.migration.draining import Draining
+from lending.protocol.migration.retries import MoveRetries
+from lending.protocol.migration.source import Moves
+from lending.protocol.migration.target import Arrivals
+from lending.protocol.plans.best_of import BestOf
+from lending.protocol.plans.checks import Checks
+from lending.protocol.plans.dependencies import Dependencies
+from lending.protocol.plans.plans import Plans
+from lending.protocol.status import WorkStatus
+from lending.protocol.transfers import Transfers
+from lending.protocol.usage import Ledger
+from mesh.protocol.core.context import Context
+from mesh.protocol.core.direct import Direct
+from mesh.protocol.core.service import OnCommand, Service
+from wire.time import Instant
+
+Found = TypeVar("Found", bound=Service)
+
+
+def work_services(
+    context: Context,
+    memory: Mapping[type, OnCommand],
+    archive: TaskArchive | None,
+    may_be_replaced: MayBeReplaced = lambda since, now: False,
+    paused: Callable[[Instant], bool] = lambda now: False,
+) -> list[Service]:
+    """Build all services for tasks and lending.
+
+    `memory` holds the handlers for the shared memory operations that tasks may call. Their writes are postponed
+    while `paused` returns True.
+    """
+    direct, files = Direct(context), Transfers(context)
+    ledger = Ledger(context)
+    parts = LenderState(context, direct, files, ledger)
+    runs = Runs(context, direct, parts)
+    quota = DiskQuota(context, parts)
+    runs.over_quota = quota.refusal
+    deletions = Deletions(context, direct, parts, runs, quota)
+    lending = Lending(context, direct, parts, runs)
+    to_lenders = ToLenders(context, direct)
+    borrowing, *borrower = borrower_services(context, to_lenders, lending, files, ledger, memory, archive, paused)
+    moves = Moves(context, direct, parts, lending, borrowing)
+    retries = MoveRetries(context, moves, Departures(context, direct, parts))
+    arrivals = Arrivals(context, direct, parts, lending, moves)
+    draining = Draining(context, parts, runs, lending, moves)
+    lender = (
+        parts.entitlement.blocks,
+        parts.history,
+        parts.keys,
+        parts.conversations,
+        parts.destinations,
+        quota,
+        runs,
+        lending,
+        lending.bookings,
+        Standby(context, direct, parts),
+        OwnAgents(context, parts),
+    )
+    revisions = Revisions(context, parts, lending, runs)
+    reporting = RequestReporting(context, direct, parts, runs, revisions)
+    reviews = parts.drafts, parts.reviews.requests, parts.reviews, revisions, reporting
+    known = find_service(KnownPools, borrower)  # each node tracks the others' pools itself, so this is not replicated
+    copied = [one for one in (parts.entitlement.blocks, borrowing, *borrower) if one is not known]
+    work = BorrowedWork(copied, find_service(TaskStore, borrower))
+    copy = Copy(work.store, files)
+    takeovers = Takeovers(context, direct, (*lender, *reviews), work, find_service(Tasks, borrower), copy)
+    extras, handover = (
+        Extras(context, work.store, find_service(Tasks, borrower)),
+        TaskTransfer(context, work.store, files),
+    )
+    receiver = Receiver(context, copy, work.store, files, find_service(Removals, borrower), extras, handover)
+    deletions.has_erased = receiver.has_erased
+    deletions.remove_too = find_service(Removals, borrower).remove_too
+    backups = copy, receiver, handover, Copier(context, work, files, to_lenders, may_be_replaced, handover)
+    moving = retries, moves, arrivals, draining
+    return [takeovers, files, ledger, *lender, *reviews, borrowing, *borrower, *moving, deletions, *backups]
+
+
+def find_service(kind: type[Found], services: Iterable[Service]) -> Found:
+    return next(service for service in services if isinstance(service, kind))
+
+
+def borrower_services(
+    context: Context,
+    direct: Direct,
+    lending: Lending,
+    files: Files,
+    ledger: Ledger,
+    memory: Mapping[type, OnCommand],
+    archive: TaskArchive | None,
+    paused: Callable[[Instant], bool] = lambda now: False,
+) -> tuple[Borrowing, *tuple[Service, ...]]:
+    """Build the borrower's services, and the status service that lists both borrowed and lent leases.
+
+    The records of these services are copied to a queen's backups.
+    """
+    store = TaskStore(context, archive)
+    offers = ReceivedOffers(context, direct, lending.entitlement.blocks.why_distrusted, lending.lent_to_others)
+    known = KnownPools(context, offers)
+    projects = Projects(context, offers, known)
+    requests = LeaseRequests(context, direct, offers)
+    borrowing = Borrowing(context, direct, lending.problem, offers, requests)
+    reservations = Reservations(context, offers, borrowing)
+    tasks = Tasks(context, direct, borrowing, files, store, offers)
+    answers = Answers(store, tasks)
+    submission = Submission(context, store, offers, tasks, answers, lending.entitlement.would_expose)
+    sent = SentRequests(context, direct, store, tasks, answers)
+    submission.followed_by, submission.assign_request = sent.followed_by, sent.assign
+    consents = Consents(context, store, tasks)
+    steering = Steering(context, direct, files, store, offers, tasks, answers, submission, consents)
+    operations = TaskOperations(context, store, tasks, answers, sent.cancel)
+    reports = Reports(context, direct, files, ledger, store, tasks)
+    deadlocks = Deadlocks(context, offers, tasks)
+    asking = Asking(context, store, offers, tasks, answers, submission, projects, deadlocks, consents)
+    requesting = Requesting(store, offers, tasks, answers, submission, projects, consents)
+    of_projects: dict[type, OnCall] = {
+        ListAskable: asking.list_projects,
+        AskProject: asking.ask,
+        WaitForAnswer: asking.wait,
+        CancelQuestion: asking.cancel,
+        RequestChange: requesting.request,
+    }
+    calls = Calls(
+        context, direct, store, submission, operations, deadlocks, memory, offers.why_blocked, of_projects, paused
+    )
+    status = WorkStatus(context, lending, offers, reservations, projects), known
+    talks = ConversationList(store, answers, sent.is_unread), Rewinding(context, store, tasks, answers)
+    checks = Checks(context, store, tasks)
+    best_of = BestOf(context, store, offers, tasks, answers, checks)
+    dependencies = Dependencies(context, store, tasks, checks)
+    plans = Plans(context, store, tasks, answers, submission, dependencies)
+    reviews = AskedReviews(
+        context,
+        direct,
+        store,
+        tasks,
+        answers,
+        steering,
+        lambda task: plans.has_dropped(task) or sent.is_withdrawn(task),
+    )
+    deletions = DeletionRequests(context, direct)
+    removals = Removals(context, store, answers, files, deletions)
+    notifications = Notifications(context, store, answers)
+    orders = BookingOrders(context, direct, offers, borrowing)
+    of_agents = requests, reservations, borrowing.bookings, orders, WaitingTasks(context, store, tasks)
+    of_tasks = store, tasks, reports, submission, steering, operations, checks, best_of, dependencies, plans, reviews
+    return (
+        borrowing,
+        *of_agents,
+        *of_tasks,
+        StandbyRequests(context, direct, offers, borrowing, answers),
+        calls,
+        asking,
+        requesting,
+        sent,
+        RequestReports(context, direct, ledger, store, tasks, reports, reviews, sent),
+        *status,
+        *talks,
+        deletions,
+        removals,
+        notifications,
+    )

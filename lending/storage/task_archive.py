@@ -1,0 +1,376 @@
+"""The SQLite archive of finished tasks. Its interface is `lending.protocol.archive_io`.
+
+One connection reads for the node, and another writes from a thread. With a write-ahead log, neither blocks the other.
+Triggers maintain the totals, so rows never need to be counted. SQLite does not detect a flipped bit in a value, so
+each value has a checksum.
+"""
+
+from __future__ import annotations
+
+import os
+import sqlite3
+import zlib
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from contextlib import closing, contextmanager, suppress
+from functools import cached_property
+from pathlib import Path
+from typing import Any
+
+from lending.protocol.archive_io import ArchivedTask, ArchiveWritten, Retention, Search, Totals, WriteArchive
+from mesh.storage.files import FILE_MODE, POSIX, disk_errors
+from wire.errors import CorruptLog, StoreError
+
+VERSION = 1
+ROW_BYTES = 400  # approximate size of one task's columns and indexes
+ROOT_BYTES = 32
+REWRITE_BYTES = 256 << 20  # a larger file is not rewritten to erase tasks
+
+_SCHEMA = f"""
+BEGIN;
+CREATE TABLE tasks (
+    row INTEGER PRIMARY KEY, id TEXT NOT NULL UNIQUE, number INTEGER NOT NULL, key TEXT NOT NULL, type TEXT NOT NULL,
+    state TEXT NOT NULL, swarm TEXT NOT NULL, parent TEXT, conversation TEXT, ended_ms INTEGER NOT NULL,
+    retention INTEGER NOT NULL, roots BLOB, size INTEGER NOT NULL, head BLOB NOT NULL
+);
+CREATE INDEX by_number ON tasks (number);
+CREATE INDEX by_key ON tasks (key, number);
+CREATE INDEX by_state ON tasks (state, number);
+CREATE INDEX by_parent ON tasks (parent, number) WHERE parent IS NOT NULL;
+CREATE INDEX by_conversation ON tasks (conversation, number) WHERE conversation IS NOT NULL;
+CREATE INDEX by_retention ON tasks (retention, ended_ms);
+CREATE INDEX with_roots ON tasks (ended_ms, roots) WHERE roots IS NOT NULL;
+CREATE TABLE bodies (row INTEGER PRIMARY KEY, body BLOB NOT NULL);
+CREATE TABLE effects (
+    task_key TEXT, key TEXT, at_ms INTEGER NOT NULL, record BLOB NOT NULL, PRIMARY KEY (task_key, key)
+);
+CREATE INDEX effects_by_age ON effects (at_ms);
+CREATE TABLE totals (state TEXT, retention INTEGER, tasks INTEGER, size INTEGER, PRIMARY KEY (state, retention));
+CREATE TRIGGER added AFTER INSERT ON tasks BEGIN
+    INSERT INTO totals VALUES (new.state, new.retention, 1, new.size)
+    ON CONFLICT (state, retention) DO UPDATE SET tasks = tasks + 1, size = size + new.size;
+END;
+CREATE TRIGGER changed AFTER UPDATE ON tasks BEGIN
+    UPDATE totals SET tasks = tasks - 1, size = size - old.size WHERE (state, retention) = (old.state, old.retention);
+    INSERT INTO totals VALUES (new.state, new.retention, 1, new.size)
+    ON CONFLICT (state, retention) DO UPDATE SET tasks = tasks + 1, size = size + new.size;
+END;
+CREATE TRIGGER removed AFTER DELETE ON tasks BEGIN
+    UPDATE totals SET tasks = tasks - 1, size = size - old.size WHERE (state, retention) = (old.state, old.retention);
+    DELETE FROM bodies WHERE row = old.row;
+END;
+PRAGMA user_version = {VERSION};
+COMMIT;
+"""
+
+# Earlier releases lack these tables and indexes, but can use a file that has them. So `VERSION` stays the same.
+_TURNS = """
+BEGIN;
+CREATE INDEX IF NOT EXISTS turns ON tasks (number, conversation) WHERE conversation IS NOT NULL;
+CREATE TABLE IF NOT EXISTS origins (number INTEGER PRIMARY KEY, origin TEXT NOT NULL);
+CREATE INDEX IF NOT EXISTS by_origin ON origins (origin);
+CREATE TRIGGER IF NOT EXISTS turn_removed AFTER DELETE ON tasks BEGIN
+    DELETE FROM origins WHERE number = old.number;
+END;
+COMMIT;
+"""
+
+_PUT_TASK = """
+INSERT INTO tasks VALUES (
+    NULL, :id, :number, :key, :type, :state, :swarm, :parent, :conversation, :ended_ms, :retention, :roots, :size,
+    :head
+) ON CONFLICT (id) DO UPDATE SET
+    state = :state, swarm = :swarm, conversation = :conversation, ended_ms = :ended_ms, roots = :roots, size = :size,
+    head = :head, number = :number
+"""
+
+_CONDITIONS = {
+    "prefix": "id >= :prefix AND id < :prefix || 'g'",  # IDs are hexadecimal
+    "key": "key = :key",
+    "type": "type = :type",
+    "state": "state = :state",
+    "swarm": "swarm = :swarm",
+    "parent": "parent = :parent",
+    "conversation": "conversation = :conversation",
+    "before": "number < :before",
+    "ended_by_ms": "ended_ms <= :ended_by_ms",
+    "retention": "retention = :retention",
+    "origin": "origin = :origin",
+    "last_turn": """conversation IS NOT NULL AND NOT EXISTS (
+        SELECT 1 FROM tasks AS later WHERE later.conversation = tasks.conversation AND later.number > tasks.number
+    )""",
+}
+
+
+class SqliteArchive:
+    """The task archive, stored in one SQLite file. One thread may read while another writes."""
+
+    def __init__(self, path: Path) -> None:
+        self._path = path
+        self.damage = ""  # a warning for the operator if `open` found damage
+
+    @classmethod
+    def open(cls, path: Path) -> SqliteArchive:
+        """Open or create the archive.
+
+        A damaged file is renamed so that the node can still start. Raises StoreError.
+        """
+        archive = cls(path)
+        try:
+            archive.totals()
+        except CorruptLog as error:
+            archive.close()
+            with disk_errors(path):
+                for part in (path.with_name(path.name + ending) for ending in ("-wal", "-shm", "")):
+                    if part.exists():
+                        part.replace(f"{part}.damaged")
+            archive.damage = f"earlier tasks are missing: {error}. The file was renamed to {path.name}.damaged"
+            archive.totals()
+        return archive
+
+    def close(self) -> None:
+        """Close the database connections. SQLite then checkpoints the write-ahead log into the database file."""
+        for name in ("_reader", "_writer"):
+            if name in vars(self):
+                getattr(self, name).close()
+                delattr(self, name)
+
+    @cached_property
+    def _reader(self) -> sqlite3.Connection:
+        return self._connect()
+
+    @cached_property
+    def _writer(self) -> sqlite3.Connection:
+        return self._connect()
+
+    def _connect(self) -> sqlite3.Connection:
+        with disk_errors(self._path):
+            if not self._path.exists():  # create it private, since SQLite would make it world-readable
+                os.close(os.open(self._path, os.O_CREAT | os.O_WRONLY, FILE_MODE))
+                POSIX.sync_directory(self._path.parent)
+        database = sqlite3.connect(self._path, check_same_thread=False)
+        (version,) = database.execute("PRAGMA user_version").fetchone()
+        if version > VERSION:
+            raise StoreError(
+                self._path, "this file was written by a newer version of zenmesh: upgrade to that version"
+            )
+        database.executescript(
+            "PRAGMA synchronous = FULL; PRAGMA fullfsync = ON; PRAGMA secure_delete = ON;"
+            "PRAGMA cache_size = -1024; PRAGMA journal_size_limit = 4194304;"
+        )
+        if not version:
+            database.executescript(f"PRAGMA auto_vacuum = FULL; PRAGMA journal_mode = WAL; {_SCHEMA}")
+        database.executescript(_TURNS)
+        return database
+
+    @contextmanager
+    def _errors(self) -> Iterator[None]:
+        try:
+            yield
+        except sqlite3.Error as error:
+            damaged = getattr(error, "sqlite_errorcode", 0) & 0xFF in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB)
+            raise (CorruptLog if damaged else StoreError)(self._path, str(error)) from error
+        except UnicodeDecodeError as error:  # SQLite's own message quotes the damaged bytes
+            raise CorruptLog(self._path, "its schema is damaged") from error
+
+    # reading
+
+    def heads(self, search: Search, limit: int) -> list[bytes]:
+        where, values = _where(search)
+        tables = "tasks" if search.origin is None else "origins CROSS JOIN tasks USING (number)"
+        query = f"SELECT id, head FROM {tables} WHERE {where} ORDER BY number DESC LIMIT :limit"
+        return self._checked(query, {**values, "limit": limit})
+
+    def body(self, id_: str) -> bytes | None:
+        found = self._checked("SELECT id, body FROM tasks JOIN bodies USING (row) WHERE id = ?", (id_,))
+        return found[0] if found else None
+
+    def effect(self, task_key: str, key: str) -> bytes | None:
+        found = self._checked("SELECT task_key, record FROM effects WHERE (task_key, key) = (?, ?)", (task_key, key))
+        return found[0] if found else None
+
+    def effects(self, task_key: str) -> list[bytes]:
+        return self._checked("SELECT task_key, record FROM effects WHERE task_key = ?", (task_key,))
+
+    def roots(self, since_ms: int, last_since_ms: int | None = None) -> list[bytes]:
+        query = """
+            SELECT roots FROM tasks WHERE roots IS NOT NULL AND ended_ms >= :all
+            UNION SELECT roots FROM tasks
+            WHERE roots IS NOT NULL AND ended_ms BETWEEN :last AND :all AND conversation IS NOT NULL AND NOT EXISTS (
+                SELECT 1 FROM tasks later INDEXED BY by_conversation
+                WHERE later.conversation = tasks.conversation AND later.number > tasks.number AND later.state = 'DONE'
+            )"""
+        since = {"all": since_ms, "last": last_since_ms}
+        with self._errors():
+            joined = b"".join(roots for (roots,) in self._reader.execute(query, since))
+        return [joined[at : at + ROOT_BYTES] for at in range(0, len(joined), ROOT_BYTES)]
+
+    def totals(self) -> Totals:
+        with self._errors():
+            return _totals(self._reader)
+
+    def _checked(self, query: str, values: Sequence[object] | dict[str, object]) -> list[bytes]:
+        """Run a query for (task, checksummed value) rows, and return the verified values. Raises CorruptLog."""
+        with self._errors():
+            rows = self._reader.execute(query, values).fetchall()
+        for task, value in rows:
+            if not isinstance(value, bytes) or _with_checksum(value[4:]) != value:
+                raise CorruptLog(self._path, f"task {task} is damaged: remove it with `zenmesh task rm`")
+        return [value[4:] for _, value in rows]
+
+    # writing
+
+    def write(self, order: WriteArchive) -> ArchiveWritten:
+        """Apply `order` in one durable transaction. This blocks. A disk error is returned, not raised."""
+        try:
+            with self._errors(), self._writer as database:
+                _add(database, order)
+                before = _totals(database)
+                for search in order.remove:
+                    _remove(database, search, order.busy_keys)
+                after = _totals(database)
+                _expire(database, order)
+                evicted = _evict(database, order)
+                written = ArchiveWritten(
+                    totals=_totals(database),
+                    removed=sum(before.tasks.values()) - sum(after.tasks.values()),
+                    removed_bytes=sum(before.sizes) - sum(after.sizes),
+                    evicted=evicted,
+                )
+            if order.erase:
+                self._erase()
+        except StoreError as error:
+            return ArchiveWritten(error=str(error))
+        if written.removed:
+            with suppress(sqlite3.Error):  # on failure, SQLite's next checkpoint frees the space
+                database.execute("PRAGMA wal_checkpoint(TRUNCATE)")
+        return written
+
+    def _erase(self) -> None:
+        """Purge deleted data from the database file and its write-ahead log.
+
+        `secure_delete` overwrites deleted rows, but not the stale copies that remain when rows move between pages.
+        """
+        database = self._writer
+        with self._errors():
+            (size,) = database.execute(
+                "SELECT page_count * page_size FROM pragma_page_count, pragma_page_size"
+            ).fetchone()
+            if size <= REWRITE_BYTES:
+                with suppress(sqlite3.DatabaseError):  # the disk has no room for the copy, or other tasks are damaged
+                    database.execute("VACUUM")
+            if database.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchone()[0]:
+                raise StoreError(
+                    self._path, "another program is reading it, so its write-ahead log cannot be truncated"
+                )
+
+
+class MemoryArchive(SqliteArchive):
+    """An in-memory `SqliteArchive` for simulations. It can be copied and pickled."""
+
+    def __init__(self, image: bytes = b"") -> None:
+        super().__init__(Path("archive"))
+        self._database = sqlite3.connect(":memory:", check_same_thread=False)
+        if image:
+            self._database.deserialize(image)
+        else:
+            self._database.executescript(f"PRAGMA page_size = 1024; {_SCHEMA} {_TURNS}")
+
+    def _connect(self) -> sqlite3.Connection:
+        return self._database
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return MemoryArchive, (self._database.serialize(),)
+
+    def __del__(self) -> None:
+        self._database.close()
+
+
+def _with_checksum(value: bytes) -> bytes:
+    return zlib.crc32(value).to_bytes(4, "big") + value
+
+
+def _where(search: Search) -> tuple[str, dict[str, object]]:
+    values = {name: value for name in _CONDITIONS if (value := getattr(search, name)) is not None}
+    return " AND ".join(_CONDITIONS[name] for name in values) or "TRUE", values
+
+
+def _totals(database: sqlite3.Connection) -> Totals:
+    tasks: Counter[str] = Counter()
+    sizes: Counter[int] = Counter()
+    for state, retention, count, size in database.execute("SELECT * FROM totals"):
+        tasks[state] += count
+        sizes[retention] += size
+    (last,) = database.execute("SELECT max(number) FROM tasks").fetchone()
+    return Totals(tasks=dict(tasks), sizes=tuple(sizes[retention] for retention in Retention), last_number=last or 0)
+
+
+def _columns(task: ArchivedTask) -> dict[str, object]:
+    return {**task._asdict(), "size": ROW_BYTES + len(task.head) + len(task.body), "head": _with_checksum(task.head)}
+
+
+def _add(database: sqlite3.Connection, order: WriteArchive) -> None:
+    database.executemany(_PUT_TASK, map(_columns, order.tasks))
+    database.executemany(
+        "REPLACE INTO bodies SELECT row, ? FROM tasks WHERE id = ?",
+        ((_with_checksum(task.body), task.id) for task in order.tasks),
+    )
+    database.executemany(
+        "REPLACE INTO origins VALUES (?, ?)", ((task.number, task.origin) for task in order.tasks if task.origin)
+    )
+    database.executemany(
+        "REPLACE INTO effects VALUES (?, ?, ?, ?)",
+        (effect._replace(record=_with_checksum(effect.record)) for effect in order.effects),
+    )
+    database.executemany(
+        f"UPDATE tasks SET retention = {Retention.FETCHED} WHERE id = ? AND retention != {Retention.FETCHED}",
+        zip(order.fetched),
+    )
+
+
+def _remove(database: sqlite3.Connection, search: Search, busy_keys: Sequence[str]) -> None:
+    where, values = _where(search)
+    query = f"SELECT key FROM tasks WHERE {where} AND EXISTS (SELECT 1 FROM effects WHERE task_key = tasks.key)"
+    keys = {key for (key,) in database.execute(query, values)}
+    database.execute(f"DELETE FROM tasks WHERE {where}", values)
+    _forget_effects(database, keys.difference(busy_keys))
+
+
+def _expire(database: sqlite3.Connection, order: WriteArchive) -> None:
+    for retention in Retention:
+        database.execute("DELETE FROM tasks WHERE retention = ? AND ended_ms < ?", (retention, order.oldest_ms))
+    query = """
+        SELECT task_key FROM effects AS old WHERE at_ms < :oldest
+        AND NOT EXISTS (SELECT 1 FROM effects WHERE task_key = old.task_key AND at_ms >= :oldest)
+    """
+    keys = {key for (key,) in database.execute(query, {"oldest": order.oldest_ms})}
+    _forget_effects(database, keys.difference(order.busy_keys))
+
+
+def _forget_effects(database: sqlite3.Connection, keys: set[str]) -> None:
+    """Delete the records of once-only side effects for the task keys in `keys`.
+
+    Several tasks can share a key. A key's records are kept as long as any task in the archive still has that key.
+    """
+    query = "DELETE FROM effects WHERE task_key = :key AND NOT EXISTS (SELECT 1 FROM tasks WHERE key = :key)"
+    database.executemany(query, ({"key": key} for key in sorted(keys)))
+
+
+def _evict(database: sqlite3.Connection, order: WriteArchive) -> int:
+    """Evict the oldest tasks until the archive fits its size limit.
+
+    Return the number of evicted tasks that no client had fetched.
+    """
+    excess = sum(_totals(database).sizes) - order.max_bytes
+    new = {task.id for task in order.tasks}  # spare these: no client could fetch them yet
+    victims: dict[str, int] = {}
+    query = f"SELECT id, retention, size FROM tasks WHERE retention < {Retention.BATCH} ORDER BY retention, ended_ms"
+    with closing(database.execute(query)) as rows:
+        for id_, retention, size in rows:
+            if excess <= 0:
+                break
+            if retention == Retention.FETCHED or id_ not in new:
+                victims[id_] = retention
+                excess -= size
+    database.executemany("DELETE FROM tasks WHERE id = ?", zip(victims))
+    return sum(retention == Retention.UNFETCHED for retention in victims.values())

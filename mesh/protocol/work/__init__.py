@@ -1,1 +1,0 @@
-"""Leases, tasks and the migration of agents."""
