@@ -15,9 +15,9 @@ from zenmesh.common.version import VERSION
 def assigned(commit: str, path: str) -> dict[str, str]:
     """Return the constants of a module or a package at a commit. One that did not exist has none."""
     text = subprocess.run(
-        ["git", "grep", "-h", "--no-color", "=", commit, "--", path], cwd=ROOT, capture_output=True, text=True
+        ["git", "grep", "-h", "--no-color", "", commit, "--", path], cwd=ROOT, capture_output=True, text=True
     ).stdout
-    return dict(re.findall(r'^ *([A-Z_]+) = "?([\w-]+)"?(?:[ ,]|$)', text, re.MULTILINE))
+    return dict(re.findall(r'^ *([A-Z_]+) = (?:\(\n *)?"?([\w-]+)"?(?:[ ,]|$)', text, re.MULTILINE))
 
 
 @pytest.mark.history
