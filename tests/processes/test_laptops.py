@@ -81,7 +81,9 @@ def test_team_recovers_after_losing_its_quorum(tmp_path: Path) -> None:
         server.cli("federation", "create", "--name", "anew", "--abandon")
         wait_for_members(1, server)
         root_key = (ann.directory / "keys/root.key").rename(tmp_path / "root.key")
-        ann.join("--abandon", "--root-key", str(root_key), server.invite())
+        joined = ann.join("--abandon", "--root-key", str(root_key), server.invite())
+        assert "it already has the shared entries" in joined.err
+        assert "not sent" not in joined.out
         wait_for_voters(2, server, ann)
         assert server.cli("usage").json == usage
         assert server.propose("--wait").json["status"] == "APPROVED"

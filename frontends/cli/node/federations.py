@@ -124,7 +124,7 @@ def create(
     else:
         root = root_for_switch(found, leaving, root_key)
         if not leaving.is_alone:
-            announce_switch(found, leaving, imports=abandon)
+            announce_switch(found, leaving, creates=True)
         params = Params(admission=admission, profile=found.config().profile.value, max_unvouched_per_inviter=invites)
         genesis = create_and_switch(found, leaving, name, params, version, root, (lambda _: None) if as_json else say)
     result = {

@@ -127,21 +127,24 @@ def offer_switch(home: Home, leaving: MembershipStatus, to: Ticket | str, tell: 
     return True
 
 
-def announce_switch(home: Home, leaving: MembershipStatus, *, imports: bool = False) -> None:
-    """Warn about the consequences of switching federations. `imports` is true if the shared entries are kept."""
+def announce_switch(home: Home, leaving: MembershipStatus, *, creates: bool = False) -> None:
+    """Warn about the consequences of switching federations. `creates` is true if this swarm creates the new one."""
     name = leaving.genesis.name
     if leaving.is_alone:
         warn(
             f"once admitted, this swarm will leave its own federation, {name}, and lose access to that federation's"
             " memory and decisions"
         )
-    elif imports:
+    elif creates and leaving.abandons:
         warn(f"members of the new federation can read the shared entries of {name}, and your swarm's own entries")
     else:
         warn(
-            f"the shared entries, decisions and policies of {name} are not carried over; members of the new"
-            " federation can read your swarm's own memory entries"
+            f"the shared entries, decisions and policies of {name} are not carried over"
+            if creates
+            else f"if the new federation was created from {name} with `federation create --abandon`, it already has"
+            " the shared entries. Otherwise, they are not carried over. Decisions and policies never are"
         )
+        warn("members of the new federation can read your swarm's own memory entries")
     if leaving.is_member and leaving.others:
         warn(f"the remaining members of {name} will see this swarm as offline")
     if leaving.has_backups:
@@ -233,8 +236,7 @@ def _carry_out(
     )
     tell(f"This swarm has left {leaving.genesis.name}. Your {kept} are kept.")
     if (file := memory_file(home, leaving.genesis)).exists():
-        is_imported = leaving.abandons and isinstance(to, Genesis)
-        unsent = "" if is_imported else "Your shared memory is not sent to the new federation. "
+        unsent = "" if leaving.abandons else "Your shared memory is not sent to the new federation. "
         tell(f"{unsent}All entries of {leaving.genesis.name} were saved in {file}.")
 
 
