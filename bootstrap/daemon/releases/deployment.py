@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, nullcontext
 from dataclasses import replace
@@ -14,6 +15,9 @@ from lending.protocol.agent_io import Engine, Mode, Pool
 from lending.sandbox.sandbox import Sandbox
 from mesh.runtime.reporting import LOGGER
 from wire.errors import UsageError, ZenmeshError
+
+# Exceptions that indicate a mistake in the code, and not a file that is missing from the sandbox.
+CODE_ERROR = re.compile(r"(Syntax|Indentation|Tab|Name|Attribute|Type|Key)Error\b")
 
 
 class Deployment:
@@ -110,7 +114,8 @@ class Deployment:
         if problem:
             function, _ = function_of(pool.command)
             what = f"failed to import {function}" if function else "the program failed to start"
-            hint = ". If it needs more files, add --read PATH" if pool.confined else ""
+            may_lack_files = pool.confined and not CODE_ERROR.match(problem)
+            hint = ". If it needs more files, add --read PATH" if may_lack_files else ""
             raise UsageError(f"{pool.type} was not deployed, and nothing was changed: {what}: {problem}{hint}")
 
 

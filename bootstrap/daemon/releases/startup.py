@@ -29,6 +29,8 @@ POLL_S = 0.1  # the interval between checks for cancellation
 MAX_OUTPUT = 64 * 1024  # bytes that are kept from the end of each stream
 MAX_REASON = 500  # characters
 READY = re.compile(r'"op"\s*:\s*"ready"')
+# A traceback entry for a module's top level. The entry for a syntax error has no "in" part.
+TOP_LEVEL = re.compile(r'  File "(?P<file>[^<].*)", line (?P<line>\d+)(, in <module>)?')
 
 
 @contextmanager
@@ -112,8 +114,15 @@ async def _watch(process: Process, is_cancelled: Callable[[], bool]) -> str:
 
 
 def _reason(errors: str) -> str:
-    """Return the exception at the end of a Python traceback, or else the last line of `errors`."""
+    """Return the exception at the end of a Python traceback and its location, or else the last line of `errors`.
+
+    The location is the statement that failed in the innermost module being imported, not a function that it called.
+    """
     _, traceback, rest = errors.rpartition("Traceback (most recent call last):\n")
     lines = rest.strip("\n").splitlines()
     message = dropwhile(lambda line: line.startswith(" "), lines) if traceback else lines[-1:]
-    return " ".join(" ".join(message).split())[:MAX_REASON]
+    reason = " ".join(" ".join(message).split())[:MAX_REASON]
+    entries = map(TOP_LEVEL.fullmatch, reversed(lines))
+    if (entry := next(filter(None, entries), None)) and not entry["file"].endswith("zenmesh/function_agent.py"):
+        return f"{reason} ({entry['file'][-MAX_REASON:]}, line {entry['line']})"
+    return reason

@@ -177,6 +177,24 @@ def test_a_release_is_replaced_only_by_one_that_starts(project: Path, store: Rel
 
 @pytest.mark.long
 @pytest.mark.sandbox
+@pytest.mark.parametrize(
+    ("source", "ending"),
+    [
+        ("\ndef (:", "SyntaxError: invalid syntax ({file}, line 2)"),
+        ("import os\n\nos.environ['KEY']", "KeyError: 'KEY' ({file}, line 3)"),
+        ("import absent", "'absent' ({file}, line 1). If it needs more files, add --read PATH"),
+        ("", "has no attribute 'work'"),
+    ],
+)
+def test_a_failed_import_names_the_line(project: Path, store: ReleaseStore, source: str, ending: str) -> None:
+    write(project, {"app/__init__.py": "import app.rates", "app/rates.py": source})
+    with pytest.raises(UsageError) as raised:
+        Deployment(store, found_sandbox()).deploy_one(pool_of(project, closed=True))
+    assert str(raised.value).endswith(ending.format(file=project / "app/rates.py"))
+
+
+@pytest.mark.long
+@pytest.mark.sandbox
 def test_a_closed_worker_reads_live_data_inside_its_package(project: Path, store: ReleaseStore) -> None:
     check = """
 import pathlib
