@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from itertools import islice
 from typing import Annotated
 
@@ -189,4 +190,4 @@ def _show_turns(row: Result) -> None:
         say(f"task {turn['id'][:8]}, {ago(turn['submitted_ms'])}: {turn['state'].lower()}")
         show_text("\n".join(f"> {line}" for line in turn["prompt"].splitlines()))
         answer = turn["error"] or turn["result"]
-        show_text("" if answer is None else str(answer))
+        show_text((answer or "") if isinstance(answer, str | None) else json.dumps(answer, ensure_ascii=False))

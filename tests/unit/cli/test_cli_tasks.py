@@ -43,6 +43,13 @@ def test_a_result_is_printed(machines: tuple[Machine, Machine, SimulatedAgents])
     assert agents.runs[-1].order.input == b'{"lang": "de"}'
 
 
+def test_a_conversation_shows_results_as_json(machines: tuple[Machine, Machine, SimulatedAgents]) -> None:
+    alpha, _, _ = machines
+    first = alpha.json("task", "submit", "--type", "indexer", "--wait")["id"]
+    alpha.json("task", "submit", "--continue", first, "--wait")
+    assert alpha("conversation", "show", first).out.endswith('{"by": "beta"}\n')
+
+
 def test_failed_task_exits_with_6(machines: tuple[Machine, Machine, SimulatedAgents]) -> None:
     alpha, _, _ = machines
     ran = alpha("task", "submit", "--type", "indexer", "--input", '"lost"', "--wait")
