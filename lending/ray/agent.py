@@ -222,7 +222,7 @@ class RayAgent:
                 context.report(RunCopied(run=run.order.run, error=RUN_ENDED, final=True))
             self.run, self._move = None, Move.NONE
         if self._failure or context.retired:
-            self._gone(self._failure or "it starts again with new settings")
+            self._gone(self._failure or Coded(Code.AGENT_RESTARTING, "it starts again with new settings"))
 
     def _gone(self, reason: str) -> None:
         self.context.report(AgentGone(agent=self.context.name, reason=str(reason), code=code_in(reason)))
@@ -250,11 +250,8 @@ class RayAgent:
         pool = self.context.pool
         match message:
             case Queued():
-                waits = Coded(
-                    Code.AGENT_STARTING,
-                    f"it waits for a Ray worker with room for cpus = {pool.cpus:g}, gpus = {pool.gpus:g}",
-                )
-                self._gone("; not ".join([waits, *self._cluster.avoided().values()][:2]))
+                waits = f"it waits for a Ray worker with room for cpus = {pool.cpus:g}, gpus = {pool.gpus:g}"
+                self._gone(Coded(Code.AGENT_STARTING, "; not ".join([waits, *self._cluster.avoided().values()][:2])))
             case Placed():
                 self._placed, self._nursery.cancel_scope.deadline = message, math.inf
                 self.context.log.note(f"starting on {message.host}, Ray node {message.node}")

@@ -35,7 +35,7 @@ from lending.protocol.agent_io import (
     ThawRun,
 )
 from lending.ray import agent, channel, cluster, worker
-from lending.ray.messages import READ_BYTES, Placed, decode, encode
+from lending.ray.messages import READ_BYTES, Placed, Queued, decode, encode
 from lending.ray.scratch import scratch_directory
 from lending.sandbox.sandbox import Sandbox
 from tests.support.agents import bubblewrap, eventually, shell, speaker, working
@@ -72,7 +72,7 @@ def on_workers(tmp_path, monkeypatch):
             with trio.CancelScope() as scope, scratch_directory() as directory:
                 if request := await stream.receive_some(READ_BYTES):
                     actors.append((decode(request)[0], scope))
-                    await stream.send_all(encode(Placed(f"node{len(actors)}", "far")))
+                    await stream.send_all(encode(Queued()) + encode(Placed(f"node{len(actors)}", "far")))
                     await worker.serve(stream, directory)
 
     @asynccontextmanager
@@ -184,6 +184,13 @@ async def test_reload_makes_a_worker_without_a_sandbox_check_again(on_workers, m
 
 @pytest.mark.long
 @pytest.mark.sandbox
+async def test_an_agent_that_waits_for_a_worker_is_not_failing(on_workers):
+    async with on_workers(shell()) as driver:
+        reports = [await driver.heard(AgentGone) for _ in range(3)]
+    assert mentions(reports[1].reason, "Ray worker with room")
+    assert {report.code for report in reports} == {"agent_starting"}
+
+
 async def test_a_reload_sends_the_program_only_if_it_changed(on_workers, tmp_path):
     (program := tmp_path / "agents" / "say.sh").parent.mkdir()
     program.write_text("echo one")
@@ -193,7 +200,7 @@ async def test_a_reload_sends_the_program_only_if_it_changed(on_workers, tmp_pat
         assert await driver.printed("") == "one"
         program.write_text("echo two")
         driver.agents.change(driver.agents.pools, driver.agents.sandbox)
-        await driver.heard(AgentGone)
+        assert (await driver.heard(AgentGone)).code == "agent_restarting"
         assert await driver.printed("") == "two"
         assert len(driver.actors) == 2
 
