@@ -102,6 +102,21 @@ def test_others_commits_keep_their_authors_after_work_is_built_on_them(repo):
 
 
 @pytest.mark.long
+@pytest.mark.parametrize("is_user_branch", [False, True])
+def test_commit_that_a_force_push_removed_is_a_concern(repo, is_user_branch):
+    def concerns(script):
+        made = sh(repo, f"{script}; git rev-list main..").split()
+        pull = Pull(destination(repo), Work(made[0], made, (), FACTS, is_user_branch=is_user_branch))
+        return [(kind, text.split()[-1]) for kind, text in pull.concerns]
+
+    publish([prepared(repo, "echo 1 >> a; git commit -qam wanted; echo 2 >> b")])
+    others_push(repo, "git reset -q --hard HEAD^")
+    assert concerns("echo 3 >> a; git commit -qam next") == [("removed", "work")]
+    assert concerns("git reset -q --hard HEAD^; git commit -q --amend -m copy") == [("removed", "copy")]
+    assert concerns("git reset -q --hard HEAD^; echo 3 >> a; git commit -qam next") == []
+
+
+@pytest.mark.long
 def test_concurrent_push_by_others_is_not_overwritten(repo):
     publish([prepared(repo, "echo 1 >> a")])
     pull = prepared(repo, "echo 2 >> a")

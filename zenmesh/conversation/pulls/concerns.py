@@ -84,6 +84,10 @@ def concerns_of(push: Push, base: str, work: Work) -> Iterator[Concern]:
         subjects = ((one, messages[one].partition("\n")[0]) for one in commits)
         return some([clean(f"{one[:8]} {shortened(subject, _SUBJECT)}") for one, subject in subjects])
 
+    if returning := push.returning():
+        yield Concern(
+            "removed", f"it restores commits that a force-push removed from the remote branch: {named(returning)}"
+        )
     if others := [one for one in messages if one not in made and one != push.merge]:
         text = f"it contains {counted(len(others), 'earlier commit')} missing from {base}: {named(others)}"
         head = push.repository.commit_of("HEAD")

@@ -58,6 +58,19 @@ class Push:
         """Return the commits that are reachable from `tip` but not from any of `others`."""
         return self.repository.run("rev-list", tip, "--not", *others, "--").decode().split()
 
+    def returning(self) -> list[str]:
+        """Return the new commits that were pushed before, and that somebody has since removed from the remote branch.
+
+        A rebased copy of such a commit also counts.
+        """
+        last = self._to.pushed.last
+        if not (self._to.remote_commit and last and self.repository.commit_of(last)):
+            return []
+        if not (dropped := self.between(last, *self._known)):
+            return []
+        marked = self.repository.run("rev-list", "--cherry-mark", f"{last}...{self.commit}", "--").decode().split()
+        return [one for one in self.new if one in dropped or f"={one}" in marked]
+
     def log(self, *options: str) -> list[str]:
         """Run `git log -z` with `options` on the commits to be pushed, and return the records that it prints."""
         rows = self.repository.run("log", "-z", "--no-show-signature", *options, self.commit, "--not", *self._known)
