@@ -2600,6 +2600,8 @@ class Status(Swarm):
     """Why this node cannot write; null if it can."""
     needs_recovery: NotRequired[str]
     """Why the federation cannot decide although its voters are running. Present only if it must be recovered."""
+    superseded_by: NotRequired[str]
+    """The name of the recovered federation that this node should join. Present only until the node has moved."""
     memory_usage: NotRequired[MemoryUsage]
     """The size of the shared memory. Only present on a member that runs a version later than 0.8."""
     federation: NotRequired[FederationStatus]

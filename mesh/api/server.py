@@ -292,6 +292,8 @@ class Api:
                     reason = readiness["reason"] if isinstance(readiness, dict) and applies else None
                     is_backup = result.get("role") == "backup"  # it is read-only by design
                     reason = result.get("needs_recovery") or (not is_backup and result.get("read_only")) or reason
+                    if "superseded_by" in result:
+                        reason = "this node has not moved to the recovered federation: see `zenmesh status`"
                     if reason is None:
                         return _encoded(200, {"ok": True, "lifecycle": state})
                 why = {"reason": reason, "waiting_for": result.get("waiting_for", [])}

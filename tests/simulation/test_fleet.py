@@ -341,3 +341,7 @@ def test_worker_moves_only_with_a_recovery_secret_and_without_a_quorum(
         fleet.up("s2", secret=secret)
     fleet.wait(120)
     assert set(orders) == ({("s3", new)} if moves else set())
+    fleet.wait(600)  # longer than a meeting is remembered
+    assert "superseded_by" not in fleet.status("s1")
+    if not moves:
+        assert ("superseded_by" in fleet.status("s3")) == has_recovery_secret

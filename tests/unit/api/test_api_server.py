@@ -166,6 +166,10 @@ async def test_failed_operation_does_not_stop_the_server(control: FakeControl, p
         ({"role": "observer", "read_only": "why"}, (503, "why")),
         ({"role": "backup", "read_only": "why"}, (200, None)),
         ({"role": "queen", "read_only": None, "needs_recovery": "why"}, (503, "why")),
+        (
+            {"role": "queen", "read_only": None, "superseded_by": "second"},
+            (503, "this node has not moved to the recovered federation: see `zenmesh status`"),
+        ),
     ],
 )
 async def test_read_only_node_is_unhealthy(control: FakeControl, path: Path, status: dict, expected: tuple) -> None:

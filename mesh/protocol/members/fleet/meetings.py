@@ -82,6 +82,16 @@ class FleetMeetings(Service):
         for link in self._context.links.members() if self._had_expired and not had_expired else ():
             self._tell(link.peer, out)
 
+    def status(self, now: Instant) -> Mapping[str, object]:
+        """Report the federation that has replaced this one.
+
+        Lost voters that return together still have a quorum. They stay, but clients must not be routed to them.
+        """
+        for met in self._met.values():
+            if now < met.at + REMEMBERED and self._is_successor(met):
+                return {"superseded_by": met.said.federation_name}
+        return {}
+
     def warnings(self, now: Instant) -> Iterator[str]:
         """Warn once about each other federation with the same secret.
 
