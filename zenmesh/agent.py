@@ -25,8 +25,10 @@ from __future__ import annotations
 
 import errno
 import inspect
+import io
 import json
 import os
+import select
 import signal
 import sys
 import threading
@@ -34,9 +36,9 @@ import traceback
 from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager, suppress
-from functools import partial
+from functools import cache, partial
 from pathlib import Path
-from typing import Any, Literal
+from typing import Any, BinaryIO, Literal
 
 __all__ = ["Agent", "Failed", "Interrupted", "Task", "UnknownOutcome", "agent"]
 
@@ -546,19 +548,50 @@ def _encode(op: str, members: dict[str, object]) -> bytes:
     return text.encode(errors="strict" if op == "result" else "replace")
 
 
-class _Node:
-    """The connection to the node, over standard input and output.
+class _CooperativeInput(io.FileIO):
+    """Waits for data in `select`. If gevent has turned threads into greenlets, a blocking read stops them all."""
 
-    The agent's own standard output is redirected to standard error, so that `print` cannot corrupt the protocol.
+    def readinto(self, buffer: Any) -> int | None:
+        with suppress(ValueError):  # the descriptor is too high for `select`
+            select.select([self.fileno()], [], [])
+        return super().readinto(buffer)
+
+
+@cache
+def _claim_standard_streams() -> tuple[BinaryIO, BinaryIO]:
+    """Reserve standard input and output for the connection to the node, and return them.
+
+    Other code and subprocesses then read from /dev/null and print to standard error, and cannot corrupt the protocol.
     """
+    if os.isatty(0):
+        sys.exit('this program is a zenmesh agent: add it to a pool with mode = "lines", and the node will start it')
+    sys.stdout.flush()
+    streams = io.BufferedReader(_CooperativeInput(os.dup(0))), os.fdopen(os.dup(1), "wb")
+    with open(os.devnull, "rb") as nothing:
+        os.dup2(nothing.fileno(), 0)
+    os.dup2(2, 1)
+    return streams
+
+
+def _has_child_process() -> bool:
+    """Return True if this process has a child that it has not waited for. The child's status is not consumed."""
+    if not hasattr(os, "waitid"):  # macOS, before Python 3.13
+        return False
+    try:
+        os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT)
+    except ChildProcessError:
+        return False
+    return True
+
+
+class _Node:
+    """The connection to the node, over standard input and output."""
 
     def __init__(self) -> None:
-        sys.stdout.flush()
-        self._input = os.fdopen(os.dup(0), "rb")
-        self._output = os.fdopen(os.dup(1), "wb")
-        with open(os.devnull, "rb") as nothing:
-            os.dup2(nothing.fileno(), 0)
-        os.dup2(2, 1)
+        self._input, self._output = _claim_standard_streams()
+        self._directory = ""
+        with suppress(OSError):  # it has been deleted
+            self._directory = os.getcwd()
         self._writing = threading.Lock()
         self.changes = _Changes()
         self.tasks: deque[Task | None] = deque()  # None: there will be no more
@@ -569,6 +602,25 @@ class _Node:
         with self._writing:
             self._output.write(line + b"\n")
             self._output.flush()
+
+    def take_task(self) -> Task | None:
+        """Remove the next task from the queue, and undo any `os.chdir` of the previous task."""
+        if (task := self.tasks.popleft()) is not None:
+            with suppress(OSError):
+                os.chdir(self._directory)
+        return task
+
+    def confirm_cancellation(self, task: Task) -> None:
+        """Report that a cancelled task has stopped, or make the agent exit if a subprocess may still be running.
+
+        When the agent exits, the node kills its descendants, ends the task, and starts a new process.
+        """
+        if not _has_child_process():
+            self.send("error", task=task.id, message="cancelled")
+            return
+        self.send("output", task=task.id, kind="text", text="[zenmesh] restarting the agent to stop its subprocesses")
+        with self.changes:
+            self.tasks.append(None)
 
     def listen(self) -> None:
         """Read and handle the node's messages, until the node sends `drain` or closes standard input."""
@@ -620,7 +672,7 @@ class Agent:
         node = self._connect()
         while True:
             node.changes.wait(lambda: node.tasks)
-            if (task := node.tasks.popleft()) is None:
+            if (task := node.take_task()) is None:
                 return
             with _reporting_errors(node, task):
                 try:
@@ -654,10 +706,6 @@ class Agent:
         await self._serve(self._connect(), None)
 
     def _connect(self) -> _Node:
-        if os.isatty(0):
-            sys.exit(
-                'this program is a zenmesh agent: add it to a pool with mode = "lines", and the node will start it'
-            )
         node = _Node()
         node.send("ready", **self._ready)
         threading.Thread(target=node.listen, daemon=True).start()
@@ -673,7 +721,7 @@ class Agent:
             await self._perform(node, started[0], lambda task: started[1])
         while True:
             await node.changes.wait_async(lambda: node.tasks)
-            if (task := node.tasks.popleft()) is None:
+            if (task := node.take_task()) is None:
                 return
             await self._perform(node, task, self.work)
 
@@ -865,7 +913,7 @@ def _reporting_errors(node: _Node, task: Task) -> Iterator[None]:
         first = (leaves := _leaves(error))[0]
         if task._interrupted and any(isinstance(one, (Interrupted, SystemExit)) for one in leaves):
             if not node.draining:
-                node.send("error", task=task.id, message="cancelled")
+                node.confirm_cancellation(task)
             return
         if not isinstance(first, Failed):
             with suppress(Exception):  # the function may have closed or replaced sys.stderr

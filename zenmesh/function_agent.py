@@ -10,13 +10,15 @@ from __future__ import annotations
 
 import os
 import sys
-from contextlib import redirect_stdout
+import threading
 from functools import reduce
 from importlib import import_module
 
-from zenmesh.agent import Agent, agent
+from zenmesh.agent import Agent, _claim_standard_streams, agent
 from zenmesh.common.launch import IMPORTING
 from zenmesh.common.release_imports import RELEASE_VARIABLE, import_from_release, split_search_path
+
+EXIT_S = 5.0  # after an uncaught exception, how long the user's threads and exit handlers may delay the exit
 
 
 def load(reference: str) -> Agent:
@@ -30,19 +32,32 @@ def load(reference: str) -> Agent:
     return agent()(found)
 
 
+def _use_release() -> None:
+    if release := os.environ.get(RELEASE_VARIABLE):
+        import_from_release(release)
+    sys.dont_write_bytecode = True  # a .pyc file would hide an edit of the same size in the same second
+
+
 def main(reference: str, *directories: str) -> None:
     del sys.argv[1:]  # the user's module may parse the command line
     before, after = split_search_path(directories)
     sys.path[:] = dict.fromkeys([*before, *sys.path, *after])
-    if release := os.environ.pop(RELEASE_VARIABLE, ""):
-        import_from_release(release)
-    sys.dont_write_bytecode = True  # a .pyc file would hide an edit of the same size in the same second
-    os.environ[IMPORTING] = reference
-    with redirect_stdout(sys.stderr):  # standard output is the channel to the node
+    _use_release()
+    _claim_standard_streams()  # before the user's module can use or replace them
+    try:
+        os.environ[IMPORTING] = reference
         worker = load(reference)
-    del os.environ[IMPORTING]
-    worker.run()
+        del os.environ[IMPORTING]
+        worker.run()
+    except BaseException:
+        # Python waits for non-daemon threads before it exits, and until then the node cannot detect the failure.
+        timer = threading.Timer(EXIT_S, os._exit, (1,))
+        timer.daemon = True
+        timer.start()
+        raise
 
 
 if __name__ == "__main__":
     main(*sys.argv[1:])
+elif __name__ == "__mp_main__":  # a child that `multiprocessing` has started with "spawn" or "forkserver"
+    _use_release()

@@ -112,6 +112,12 @@ def test_the_working_directory_is_writable_and_separate_from_the_project(runner,
     assert not (project / "scratch.txt").exists()
 
 
+@pytest.mark.parametrize(("pool", "place"), [("sync", ()), ("asyncio", ("in_coroutine",))], ids=str)
+def test_a_task_does_not_inherit_the_previous_working_directory(runner, pool: str, place: tuple[str, ...]) -> None:
+    assert runner.run(*place, "enter_deleted_directory", pool=pool) == Outcome()
+    assert runner.run(*place, "use_scratch_file", pool=pool) == Outcome("scratch")
+
+
 def test_output_files_are_returned_except_for_symlinks_that_lead_outside(runner) -> None:
     assert runner.run("copy_files", files={"sent": b"text"}).files == {"sub/copy": b"text", "inside": b"text"}
 
@@ -207,6 +213,14 @@ def test_a_blocked_thread_or_event_loop_fails_once_at_the_time_limit(runners) ->
 def test_a_cancelled_worker_cleans_up(runner, project: Path, pool: str, worker: str) -> None:
     assert "cleaned up" in runner.cancel(worker, pool=pool)
     assert Path.cwd() == project
+
+
+@pytest.mark.parametrize(
+    ("pool", "worker"), [("sync", "wait_with_subprocess"), ("asyncio", "wait_with_subprocess_async")]
+)
+def test_a_subprocess_does_not_outlive_a_cancelled_task(node: OnNode, pool: str, worker: str) -> None:
+    node.cancel(worker, pool=pool)
+    assert node.run("take_lock", pool=pool) == Outcome("free")
 
 
 def test_a_task_outlives_a_cancelled_wait_and_a_killed_client(node: OnNode, project: Path) -> None:

@@ -151,10 +151,25 @@ sys.exit(json.dumps([__file__, found, inspect.getsource(app.parts), utils.text.V
     (project / "deps.zip").unlink()
     (project / "utils").rename(project / "renamed")
     write(project, {"app/__init__.py": "edited", "app/parts.py": "V = 2", "app/new.py": ""})
-    ran = subprocess.run(pool.command, env={RELEASE_VARIABLE: pool.release}, capture_output=True, text=True)
+    ran = subprocess.run(pool.command, env={RELEASE_VARIABLE: pool.release}, input="", capture_output=True, text=True)
     file, *rest = json.loads(ran.stderr)
     assert (file, rest[0], rest[1].strip()) == (str(project / "app/__init__.py"), ["parts"], "V = 1")
     assert rest[2:] == [1, 1, ["taxes.py"], []]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("method", ["spawn", "forkserver"])
+def test_multiprocessing_imports_from_the_release(project: Path, store: ReleaseStore, method: str) -> None:
+    report = f"""import multiprocessing, sys, parts
+with multiprocessing.get_context({method!r}).Pool(1) as pool:
+    sys.exit(pool.apply(parts.version))
+"""
+    write(project, {"app/__init__.py": report, "parts.py": "def version(): return 7"})
+    (pool,) = Deployment(store, Sandbox()).resume([pool_of(project)])
+    write(project, {"parts.py": "def version(): return 8"})
+    assert (
+        subprocess.run(pool.command, env={RELEASE_VARIABLE: pool.release}, stdin=subprocess.DEVNULL).returncode == 7
+    )
 
 
 @pytest.mark.long

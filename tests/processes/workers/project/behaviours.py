@@ -3,12 +3,15 @@
 import argparse
 import asyncio
 import contextlib
+import fcntl
 import importlib
 import importlib.resources
 import os
 import signal
 import socket
+import subprocess
 import sys
+import tempfile
 import time
 from pathlib import Path
 
@@ -59,6 +62,11 @@ def read(task, path):
 def use_scratch_file(task):
     Path("scratch.txt").write_text("scratch")
     return Path("scratch.txt").read_text()
+
+
+def enter_deleted_directory(task):
+    with tempfile.TemporaryDirectory() as directory:
+        os.chdir(directory)
 
 
 def copy_files(task):
@@ -199,6 +207,25 @@ def wait(task):
 async def wait_async(task):
     with _announced(task):
         await asyncio.Event().wait()
+
+
+def wait_with_subprocess(task):
+    with open("lock", "w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        child = subprocess.Popen(["sleep", "600"], stdin=lock)  # holds the lock until it exits
+    task.say("started")
+    while child.poll() is None:
+        task.sleep(0.02)
+
+
+async def wait_with_subprocess_async(task):
+    await asyncio.to_thread(wait_with_subprocess, task)
+
+
+def take_lock(task):
+    with open("lock") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    return "free"
 
 
 def wait_for_file(task, path):
