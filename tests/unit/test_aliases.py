@@ -77,6 +77,14 @@ def test_a_module_of_a_moved_folder_is_loaded_once():
     assert tasks is import_module("bootstrap.cli.tasks") is import_module("frontends.cli.work.tasks")
 
 
+def test_a_users_package_named_lending_gets_no_aliases(tmp_path):
+    (tmp_path / "lending" / "agents").mkdir(parents=True)
+    (tmp_path / "lending" / "__init__.py").touch()
+    (tmp_path / "lending" / "agents" / "gateway.py").write_text("RATE = 4")
+    program = "import zenmesh; from lending.agents.gateway import RATE; print(RATE, zenmesh.Client.__name__)"
+    assert subprocess.check_output([sys.executable, "-c", program], cwd=tmp_path, text=True) == "4 Client\n"
+
+
 def test_a_name_that_never_existed_is_an_import_error():
     with pytest.raises(ImportError):
         from bootstrap.home import nothing  # noqa: F401
