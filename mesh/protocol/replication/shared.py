@@ -30,7 +30,7 @@ from mesh.protocol.core.service import OnCommand, Service
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.replication.memory import page, parse_json
 from mesh.protocol.replication.writer import Finish, Write, Writer
-from wire.errors import UsageError
+from wire.errors import ProposalTooLarge, UsageError
 from wire.time import Instant
 from zenmesh import results
 from zenmesh.codes import Code, Coded
@@ -232,17 +232,17 @@ class SharedMemory(Service):
         def finish(before: Op | None, stamp: int) -> Op:
             current = None if before is None else before.value
             author = self._context.me.author
-            return _put_of(COUNTS, key, self._shared.add(author, key, operation.by, stamp, id_, current))
+            return _summary_op(COUNTS, key, self._shared.add(author, key, operation.by, stamp, id_, current))
 
         return finish
 
     def _clear(self, key: str) -> Finish:
-        return lambda before, stamp: _put_of(SETS, key, self._shared.clear(key))
+        return lambda before, stamp: _summary_op(SETS, key, self._shared.clear(key))
 
     def _uncount(self, key: str) -> Finish:
         def finish(before: Op | None, stamp: int) -> Op:
             current = None if before is None else before.value
-            return _put_of(COUNTS, key, self._shared.uncount(self._context.me.author, key, current))
+            return _summary_op(COUNTS, key, self._shared.uncount(self._context.me.author, key, current))
 
         return finish
 
@@ -324,6 +324,15 @@ def raw_json(value: bytes) -> object:
 
 def _put_of(collection: str, key: str, value: bytes = b"") -> Op:
     return Op(collection=collection, key=key, kind=OpKind.PUT, value=value, observed=())
+
+
+def _summary_op(collection: str, key: str, value: bytes) -> Op:
+    """Return a PUT of a value that lists a key's contributors. Raises UsageError if they do not fit in an entry."""
+    try:
+        encode_op(op := _put_of(collection, key, value))
+    except ProposalTooLarge:
+        raise UsageError(f"cannot write: too many swarms have contributed to {key!r}: use another key") from None
+    return op
 
 
 def _missing(key: str) -> Failure:

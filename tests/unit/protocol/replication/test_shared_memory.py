@@ -47,6 +47,17 @@ def shown(sim: SimFederation, key: str) -> object:
     return msgspec.json.decode(values[0])
 
 
+def test_a_removal_that_cannot_list_all_contributors_is_refused(monkeypatch) -> None:
+    sim = formed("alpha", "beta")
+    for name in sim.swarms:
+        tell(sim, name, SharedIncrement(key="builds"))
+    monkeypatch.setattr("crdt.ops.MAX_ENTRY", 120)
+    outcome = sim.world.ask(sim["alpha"], SharedRemove(key="builds"))
+    assert isinstance(outcome, Failure)
+    assert "too many swarms" in outcome.message
+    assert shown(sim, "builds") == 2
+
+
 class Counters:
     """Simulated agents that increment a counter. Each increment has its own id, and is retried until acknowledged."""
 
