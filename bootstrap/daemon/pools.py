@@ -322,7 +322,8 @@ def pools_of(home: Home, config: Config, sandbox: Sandbox) -> tuple[Pool, ...]:
         command = tuple(_located(word, home, needed=context == script) for context, word in enumerate(pool.command))
         shown = [_readable(path, pool, home) for path in pool.readable]
         tools = tuple(_readable(path, pool, home, "tools") for path in pool.tools)
-        named = command[:1] if function_of(command)[0] else command  # a function's files are in its release
+        search = function_of(command)[1]  # the release replaces these entries, but not the data in `agents/`
+        named = [word for word in command if word not in search or home.agents in Path(word).parents]
         shown += [path for word in named if (path := _to_show(word, home))]
         if pool.runs_code and pool.lend_to and sandbox.problem and pool.engine is Engine.LOCAL:
             why = f"no sandbox is available: {sandbox.problem}"

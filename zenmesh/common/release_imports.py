@@ -22,6 +22,11 @@ RELEASE_VARIABLE = "ZENMESH_RELEASE"  # the release's directory
 MANIFEST = "release.json"
 FILES = "files"
 DEFAULT_PATH = "..."  # in a worker's search path, this stands for the interpreter's own `sys.path`
+_LOADERS = (
+    (machinery.ExtensionFileLoader, machinery.EXTENSION_SUFFIXES),
+    (machinery.SourceFileLoader, machinery.SOURCE_SUFFIXES),
+    (machinery.SourcelessFileLoader, machinery.BYTECODE_SUFFIXES),
+)
 
 
 def split_search_path(search: Sequence[str]) -> tuple[list[str], list[str]]:
@@ -36,7 +41,7 @@ def import_from_release(directory: str) -> None:
         manifest = json.load(file)
     release = _Release(os.path.join(directory, FILES), manifest)
     sys.path[:] = [release.copy_of(entry) if release.is_archive(entry) else entry for entry in sys.path]
-    sys.meta_path.insert(0, release)
+    sys.meta_path[:] = [release, *sys.meta_path, _NewModuleFinder()]
     sys.path_hooks.insert(0, release.finder_for)
     sys.path_importer_cache.clear()
 
@@ -76,27 +81,54 @@ class _Release:
         """Give the spec of a copied module its original paths."""
         if spec is not None and spec.submodule_search_locations is not None:
             spec.submodule_search_locations = list(map(self.original_of, spec.submodule_search_locations))
-        if spec is not None and spec.origin and isinstance(spec.loader, machinery.SourceFileLoader):
-            copy, spec.origin = spec.origin, self.original_of(spec.origin)
-            spec.loader = _CopyLoader(spec.name, spec.origin, copy)
+        if spec is None or not spec.origin:
+            return spec
+        copy, original = spec.origin, self.original_of(spec.origin)
+        if isinstance(spec.loader, machinery.SourceFileLoader):
+            spec.origin, spec.loader = original, _CopyLoader(spec.name, original, copy)
+        elif _is_unchanged(original, copy):
+            # A compiled module finds its shared libraries and data relative to the file that it is loaded from.
+            return util.spec_from_file_location(spec.name, original)
         return spec
+
+
+def _is_unchanged(original: str, copy: str) -> bool:
+    try:
+        first, second = os.stat(original), os.stat(copy)
+    except OSError:
+        return False
+    return (first.st_size, first.st_mtime_ns) == (second.st_size, second.st_mtime_ns)
 
 
 class _CopyFinder(machinery.FileFinder):
     def __init__(self, release: _Release, copy: str) -> None:
-        super().__init__(
-            copy,
-            (machinery.ExtensionFileLoader, machinery.EXTENSION_SUFFIXES),
-            (machinery.SourceFileLoader, machinery.SOURCE_SUFFIXES),
-            (machinery.SourcelessFileLoader, machinery.BYTECODE_SUFFIXES),
-        )
+        super().__init__(copy, *_LOADERS)
         self._release = release
 
     def find_spec(self, fullname: str, target: ModuleType | None = None) -> ModuleSpec | None:
         if spec := super().find_spec(fullname, target):
             return self._release.relocate(spec)
-        # A namespace package whose name is computed at run time is not in the release, but may be visible.
-        return machinery.FileFinder(self._release.original_of(self.path)).find_spec(fullname)
+        spec = self.find_original(fullname)
+        return spec if spec is not None and spec.loader is None else None  # a namespace package shadows nothing
+
+    def find_original(self, fullname: str) -> ModuleSpec | None:
+        return machinery.FileFinder(self._release.original_of(self.path), *_LOADERS).find_spec(fullname)
+
+
+class _NewModuleFinder:
+    """Finds a module that was created after the release, for example by the worker itself.
+
+    This finder comes last, so a new file never shadows a module of the release or an installed one.
+    """
+
+    def find_spec(
+        self, name: str, path: Sequence[str] | None = None, target: ModuleType | None = None
+    ) -> ModuleSpec | None:
+        for entry in sys.path if path is None else path:
+            finder = sys.path_importer_cache.get(entry)
+            if isinstance(finder, _CopyFinder) and (spec := finder.find_original(name)):
+                return spec
+        return None
 
 
 class _CopyLoader(machinery.SourceFileLoader):

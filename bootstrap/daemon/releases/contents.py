@@ -1,7 +1,7 @@
 """Select the files that belong in a release: the user's modules and packages, but no secrets.
 
 Any directory is a namespace package to Python, including one that holds the user's documents. A directory without
-`__init__.py` is therefore included only if it contains modules, and if other code in the release refers to it.
+`__init__.py` is therefore included only if it contains modules, and if other code in the release may import it.
 """
 
 from __future__ import annotations
@@ -31,6 +31,10 @@ _OVERLAP = 4096
 _PROBE = Path(__file__).with_name("probe.py")
 _CODE = re.compile(r".*\.(py|pyc|dylib|so(\.\d+)*)", re.DOTALL)
 _SUPPORT = (".dist-info", ".egg-info", ".libs")  # package metadata, and the shared libraries of binary wheels
+_HIDDEN_LIBRARIES = (".libs", ".dylibs")  # where auditwheel and delocate put a package's shared libraries
+_COMPUTED_IMPORT = re.compile(  # the name starts with neither a literal nor the importer's own `__name__`
+    rb"""\b(import_module|__import__|resolve_name)\((?!\s*(f?["'][\w.]|(f["']\{)?__))"""
+)
 _NOT_CODE = ("keys/node.key", "pyvenv.cfg", "conda-meta")  # these mark a node's home and a Python environment
 
 
@@ -123,18 +127,29 @@ class Contents:
             for path in _children(Path(directory)):
                 if _module_name(path) in found.modules or path.suffix in _SUPPORT:
                     self._add_entry(path)
-        self._add_namespace_packages()
+        self._add_named_namespaces()
+        if self._unused_namespaces() and any(_COMPUTED_IMPORT.search(path.read_bytes()) for path in self._sources()):
+            for path in sorted(self._unused_namespaces()):
+                # The user's home directory contains other projects, which the worker must not see.
+                if not is_below(Path.home().resolve(), [path.parent.resolve()]) and _has_code(path):
+                    self._add_entry(path, with_data=False)
 
-    def _add_namespace_packages(self) -> None:
+    def _sources(self) -> set[Path]:
+        return {path for path in self.files if path.suffix == ".py"}
+
+    def _unused_namespaces(self) -> set[Path]:
+        paths = {Path(directory, name) for directory, found in self.directories.items() for name in found.namespaces}
+        return paths.difference(self.entries)
+
+    def _add_named_namespaces(self) -> None:
         """Add the namespace packages that the release's code imports, or names in a string.
 
         A string may be an argument of `import_module`, but also an ordinary path, so it adds only code and no data.
         """
-        paths = [Path(directory, name) for directory, found in self.directories.items() for name in found.namespaces]
-        candidates = {path for path in paths if path not in self.entries}
+        candidates = self._unused_namespaces()
         added_code: set[Path] = set()
         searched: set[Path] = set()
-        while candidates and (sources := [path for path in self.files - searched if path.suffix == ".py"]):
+        while candidates and (sources := self._sources() - searched):
             searched.update(sources)
             names = {path.name for path in candidates}
             references = {one for source in sources for one in _references(source, names)}
@@ -157,16 +172,19 @@ class Contents:
         """Add a file or a directory tree. `parents` are the real paths of the directories that led here."""
         is_link = path.is_symlink()
         real = Path(os.path.realpath(path)) if is_link or not parents else parents[-1] / path.name
-        with_data = with_data and not is_below(path, self._live)
+        is_libraries = path.name in _HIDDEN_LIBRARIES
+        with_data = with_data and not (is_libraries or is_below(path, self._live))
         is_hidden = is_below(real, self._hidden) if is_link else real in self._hidden
-        if path.name.startswith(".") or is_hidden:
+        if is_hidden or (path.name.startswith(".") and not is_libraries):
             self.omitted.add(path)
         elif is_link and not self._may_follow(path, real, parents):
             self.links[path] = str(real)
         elif os.path.isdir(path) and not any(os.path.exists(path / marker) for marker in _NOT_CODE):
-            self.folders.add(path)
+            before = len(self.files)
             for child in _children(path):
                 self._add(child, (*parents, real), with_data)
+            if with_data or len(self.files) > before:
+                self.folders.add(path)
         elif not (os.path.isfile(path) and os.access(path, os.R_OK)):
             self.omitted.add(path)
         elif path not in self.files:
@@ -192,6 +210,9 @@ class Contents:
         """
         if any(is_below(parent, [real]) for parent in (*parents, Path(os.path.realpath(link.parent)))):
             return False  # a cycle
+        is_exposed = is_below(real, self._live) and not is_below(link, self._live)
+        if is_exposed and parents and real.is_dir() and not (real / "__init__.py").exists():
+            return False  # the worker must see its data change, even if the directory also contains a script
         if _CODE.fullmatch(link.name) or _has_code(real):
             return True
         if is_below(real, self._live) or not os.path.exists(real):

@@ -18,6 +18,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from importlib import metadata, util
 from importlib.machinery import ModuleSpec
+from urllib.parse import unquote, urlsplit
 
 _INSTALLED = ("site-packages", "dist-packages", "lib-dynload")
 _QUOTED_NAME = re.compile(r"""["']([^\W\d]\w*(?:\.\w+)*)["']""")
@@ -48,8 +49,11 @@ def _local_project_names() -> Iterator[str]:
     """
     for project in metadata.distributions():
         with suppress(OSError, ValueError, LookupError, TypeError):
-            is_editable = json.loads(project.read_text("direct_url.json") or "")["dir_info"].get("editable")
-            if project.name == "zenmesh":  # the node provides it
+            source = json.loads(project.read_text("direct_url.json") or "")
+            is_editable = source["dir_info"].get("editable")
+            # conda's packages name the directory in which they were built, on another machine.
+            is_local = is_editable or os.path.isdir(unquote(urlsplit(source["url"]).path))
+            if not is_local or project.name == "zenmesh":  # the node provides zenmesh
                 continue
             yield from (project.read_text("top_level.txt") or "").split()
             for file in project.files or ():

@@ -43,8 +43,9 @@ def function_command(reference: str, python: str, search: Sequence[str]) -> list
     default = list(dict.fromkeys(map(os.path.abspath, _search_path_of(python, "-E"))))
     # The interpreter's own entries are not saved, because they change when Python is upgraded or a project installed.
     for start in range(len(entries)):
-        if entries[start : start + len(default)] == default:
-            after = entries[start + len(default) :]
+        rest = [entry for entry in default if entry not in entries[:start]]  # an editable project may be in both
+        if rest and entries[start : start + len(rest)] == rest:
+            after = entries[start + len(rest) :]
             entries[start:] = [DEFAULT_PATH, *after] if after else []
             break
     return [python, *FUNCTION_AGENT, reference, *entries]

@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 import json
 import os
+import py_compile
 import subprocess
 import sys
 import zipfile
@@ -16,12 +17,14 @@ from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 from cryptography.hazmat.primitives.serialization import Encoding, PrivateFormat, PublicFormat, pkcs12
 from jwt.algorithms import ECAlgorithm
 
+from bootstrap.daemon.pools import pools_of
 from bootstrap.daemon.releases import contents
 from bootstrap.daemon.releases.contents import Contents, Imports, SearchDirectory
 from bootstrap.daemon.releases.deployment import Deployment
 from bootstrap.daemon.releases.private_keys import contains_private_key
 from bootstrap.daemon.releases.store import ReleaseStore
 from bootstrap.daemon.worker_code import FUNCTION_AGENT
+from bootstrap.home.config import Config
 from bootstrap.home.home import Home
 from frontends.cli.lending.lend_function import function_command
 from lending.protocol.agent_io import Engine, Mode, Pool
@@ -86,8 +89,9 @@ def test_private_keys_are_recognized_in_common_formats_and_public_keys_are_not()
 
 def test_a_package_is_copied_with_its_data_but_without_secrets(project: Path, monkeypatch) -> None:
     monkeypatch.setattr(contents, "_PART", 100)
-    kept = {"app/__init__.py": f"HEADER = {KEY[:27]}", "app/prompts/system.txt": ""}
+    kept = {"app/__init__.py": f"HEADER = {KEY[:27]}", "app/prompts/system.txt": "", "app/.libs/libz.so.1": ""}
     secret = {"app/.gitignore": "", "app/prod.env": "", "app/bundle.pem": "x" * 290 + KEY.decode(), "app/api": ""}
+    secret["app/.libs/notes.txt"] = ""
     write(project, kept | secret | {"app/state/keys/node.key": "", "app/state/tasks.db": "", "notes.txt": ""})
     os.mkfifo(project / "app/pipe")
     assert names_in(contents_of(project, hidden=[project / "app/api"]), project) == set(kept)
@@ -113,6 +117,39 @@ def test_a_namespace_package_is_copied_only_if_the_code_refers_to_it(project: Pa
     assert names_in(found, project) == set(kept)
 
 
+@pytest.mark.parametrize(
+    ("name", "is_computed"),
+    [("task.input", True), ("f'{task.input}.run'", True), ("\n    'json'", False), ("f'{__name__}.{x}'", False)],
+)
+def test_a_computed_import_adds_the_modules_of_all_namespace_packages(project: Path, name, is_computed) -> None:
+    write(project, {"app/__init__.py": f"import_module({name})", "plugins/one.py": "", "plugins/orders.csv": ""})
+    found = contents_of(project, namespaces=["plugins"])
+    assert names_in(found, project) == {"app/__init__.py", *["plugins/one.py"] * is_computed}
+
+
+def test_a_computed_import_does_not_add_other_projects_in_the_home_directory(project: Path, monkeypatch) -> None:
+    monkeypatch.setenv("HOME", str(project))
+    write(project, {"app/__init__.py": "import_module(name)", "projects/shop/settings.py": ""})
+    assert names_in(contents_of(project, namespaces=["projects"]), project) == {"app/__init__.py"}
+
+
+def test_a_symlink_to_an_exposed_directory_is_not_replaced_by_a_copy(project: Path, tmp_path: Path) -> None:
+    write(tmp_path, {"corpus/prepare.py": "", "corpus/orders.csv": ""})
+    (project / "app/corpus").symlink_to(tmp_path / "corpus")
+    found = contents_of(project, live=[str(tmp_path / "corpus")])
+    assert (names_in(found, project), list(found.links)) == ({"app/__init__.py"}, [project / "app/corpus"])
+
+
+@pytest.mark.long
+def test_an_installed_project_is_copied_only_if_it_was_built_on_this_machine(project: Path, tmp_path: Path) -> None:
+    for name, source in {"mine": project.as_uri(), "conda": (tmp_path / "feedstock_root/work").as_uri()}.items():
+        record = {"direct_url.json": json.dumps({"dir_info": {}, "url": source}), "METADATA": f"Name: {name}"}
+        write(tmp_path / f"site-packages/{name}-1.dist-info", record | {"top_level.txt": name})
+        write(tmp_path / "site-packages", {f"{name}.py": ""})
+    found = contents.find_imports(sys.executable, "app:work", [str(project), str(tmp_path / "site-packages")], {})
+    assert {package.name for package in found.packages} & {"mine", "conda"} == {"mine"}
+
+
 def test_data_that_exceeds_the_limit_can_be_read_in_place(project: Path, monkeypatch) -> None:
     monkeypatch.setattr(contents, "MAX_BYTES", 100)
     write(project, {"app/models/weights": "x" * 101})
@@ -128,7 +165,8 @@ def test_the_command_keeps_the_order_of_the_search_path() -> None:
     for search, saved in [
         (["/app", *default], ["/app"]),
         (["/app", *default, "/last.zip"], ["/app", "...", "/last.zip"]),
-        ([default[0], "/app", *default[1:]], list(dict.fromkeys([default[0], "/app", *default[1:]]))),
+        ([default[0], "/app", *default[1:]], [default[0], "/app"]),
+        ([default[-1], *default], [default[-1]]),
     ]:
         assert function_command("app:work", sys.executable, search)[5:] == saved
 
@@ -170,6 +208,31 @@ with multiprocessing.get_context({method!r}).Pool(1) as pool:
     assert (
         subprocess.run(pool.command, env={RELEASE_VARIABLE: pool.release}, stdin=subprocess.DEVNULL).returncode == 7
     )
+
+
+@pytest.mark.long
+def test_new_and_compiled_modules_are_imported_from_their_original_paths(project: Path, store: ReleaseStore) -> None:
+    report = """
+import colorsys, json, sys
+import app.edited, app.generated, app.same, protos
+sys.exit(json.dumps([app.same.__file__, app.edited.V, app.generated.V, protos.V, hasattr(colorsys, "rgb_to_hsv")]))
+"""
+    write(project, {"app/__init__.py": report, "source.txt": "V = 1"})
+    for name in ("same", "edited"):
+        py_compile.compile(str(project / "source.txt"), str(project / f"app/{name}.pyc"))
+    (pool,) = Deployment(store, Sandbox()).resume([pool_of(project)])
+    write(project, {"app/edited.pyc": "", "app/generated.py": "V = 2", "protos/__init__.py": "V = 3"})
+    write(project, {"colorsys.py": ""})
+    ran = subprocess.run(pool.command, env={RELEASE_VARIABLE: pool.release}, capture_output=True, text=True)
+    assert json.loads(ran.stderr) == [str(project / "app/same.pyc"), 1, 2, 3, True]
+
+
+def test_a_worker_in_the_nodes_agents_directory_can_read_its_data(tmp_path: Path) -> None:
+    home = Home(tmp_path / "home")
+    write(tmp_path, {"home/agents/bot/app.py": "", "deps.zip": ""})
+    config = Config(swarm="shop", project="shop", agents=(pool_of(home.agents / "bot", tmp_path / "deps.zip"),))
+    (pool,) = pools_of(home, config, Sandbox())
+    assert set(pool.readable) - {sys.executable} == {str(home.agents / "bot")}
 
 
 @pytest.mark.long
