@@ -95,7 +95,11 @@ class Feature(StrEnum):
         "revising a change while its requester is offline, cancelling a change in review, and follow-ups that see"
         " accepted changes",
     )
-    SAVED_STATE = "saved-state", "0.9", "continuing a conversation with a program or Python agent on another lender"
+    SAVED_STATE = (
+        "saved-state",
+        "0.9",
+        "continuing a conversation with a Python or JSON-lines agent on another lender",
+    )
 
 
 FEATURES = tuple(feature.value for feature in Feature)  # the features that this node supports

@@ -379,8 +379,11 @@ class Runs(Service):
         return may_leave and run.order.takes_checkpoints and self._direct.knows(run.borrower, Feature.SAVED_PROGRESS)
 
     def _saved_state(self, run: Run) -> Checkpoint | None:
-        """Return the state that a program's next turn starts from, if the borrower may have a copy of it."""
-        if run.pool.coding_agent or _is_private(run) or not self._direct.knows(run.borrower, Feature.SAVED_STATE):
+        """Return the state that a program's next turn starts from, if the borrower may have a copy of it.
+
+        It may if it also receives the agent's saved progress. A plain program's state never reaches the borrower.
+        """
+        if not self._saves_progress(run) or not self._direct.knows(run.borrower, Feature.SAVED_STATE):
             return None
         conversation = self._lender.conversations.held(run.borrower, run.order.conversation)
         return None if conversation is None else Checkpoint(PROGRAM, state=conversation.state)

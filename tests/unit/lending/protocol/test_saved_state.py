@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from lending.protocol.agent_io import AgentReady, RunSaved
+from lending.protocol.agent_io import AgentReady, Mode, RunSaved
 from mesh.protocol.features import Feature
 from tests.support.lenders import ended, forget_feature, lenders, pool, restart, start_at, submit, tell
 from wire.time import SECOND
@@ -28,9 +28,10 @@ def test_the_next_turn_leaves_a_dead_lender_also_after_a_restart_of_the_borrower
 
 
 @pytest.mark.matrix
-@pytest.mark.parametrize("why", ["a private pool", "an older lender"])
+@pytest.mark.parametrize("why", ["a private pool", "a plain program", "an older lender"])
 def test_the_next_turn_waits_instead_of_starting_empty(why):
-    sim, agents, first = after_first_turn(**{"move_to": ("gamma",)} if why == "a private pool" else {})
+    settings = {"a private pool": {"move_to": ("gamma",)}, "a plain program": {"mode": Mode.ONCE}}
+    sim, agents, first = after_first_turn(**settings.get(why, {}))
     if why == "an older lender":
         forget_feature(sim, "gamma", Feature.SAVED_STATE)
     sim.world.stop(sim["beta"])
