@@ -502,7 +502,7 @@ def test_a_task_that_waits_for_a_broken_agent_says_so() -> None:
     sim, _ = sim_of({"alpha": (pool(),)})
     sim.world.deliver(sim["alpha"], Notice(body=AgentGone(agent="indexer-1", reason="there is no program 'x'")))
     waits = submit(sim, wait_s=1)
-    assert str(waits["reason"]).endswith("(1 in total); indexer-1: there is no program 'x'")
+    assert str(waits["reason"]).endswith("cannot start at alpha; indexer-1: there is no program 'x'")
 
 
 def test_an_agent_is_busy_until_it_has_stopped() -> None:

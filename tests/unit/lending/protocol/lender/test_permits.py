@@ -25,6 +25,8 @@ from lending.protocol.messages import (
 )
 from lending.protocol.migration.messages import MoveAnswer, MoveCopy, MoveHandoff, MoveRequest
 from lending.protocol.permits import with_permit
+from lending.protocol.reports.federation_status import FederationStatus
+from lending.protocol.reports.reporting import Reporting
 from lending.protocol.senders import SENDERS
 from lending.protocol.transfers import Transfers
 from mesh.protocol.commands import GetStatus
@@ -161,10 +163,9 @@ def test_third_party_cannot_affect_a_lease_or_a_run() -> None:
 
 def test_every_message_about_work_has_a_rule_for_its_sender() -> None:
     sim, _ = lenders()
-    work = [one for one in sim.node("alpha").services if ".work." in type(one).__module__]
-    assert {
-        kind for one in work if not isinstance(one, Transfers | Copier | Receiver) for kind in one.messages()
-    } == set(SENDERS)
+    work = [one for one in sim.node("alpha").services if type(one).__module__.startswith("lending.")]
+    unguarded = Transfers | Copier | Receiver | Reporting | FederationStatus
+    assert {kind for one in work if not isinstance(one, unguarded) for kind in one.messages()} == set(SENDERS)
 
 
 @pytest.mark.long
