@@ -120,7 +120,7 @@ def imported(*folders: str) -> set[str]:
 )
 def test_every_imported_dependency_is_declared(folders: tuple[str, ...], extras: tuple[str, ...]) -> None:
     distributions = packages_distributions()
-    ours = {*PACKAGES, "zenmesh_launcher", "tests", "benchmarks"}
+    ours = {*PACKAGES, "zenmesh_launcher", "tests", "benchmarks", "namespace"}  # the last is in a sample project
     foreign = imported(*folders) - ours - sys.stdlib_module_names
     known = declared("mcp", "ray", *extras) | (on_demand() if extras else set())
     undeclared = {name for name in foreign if not {normal(one) for one in distributions.get(name, [name])} & known}

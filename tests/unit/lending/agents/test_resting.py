@@ -29,7 +29,7 @@ def running(before=()):
     for child in set(psutil.Process().children(recursive=True)) - set(before):
         with suppress(psutil.NoSuchProcess):
             words = " ".join(child.cmdline())
-            found |= {kind for kind in ("acp.adapter", "agents.gateway") if kind in words}
+            found |= {kind for kind in ("acp.adapter", "lending.gateway") if kind in words}
     return found
 
 
