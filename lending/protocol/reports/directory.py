@@ -59,10 +59,14 @@ class Directory:
         }
 
     def _pools(self, member: Member) -> Sequence[ListedPool]:
-        if member.peer != self._context.me.peer:
+        me = self._context.me
+        if member.swarm != me.swarm:
             return self._known.of(member)
-        pools = {pool.type: pool for pool in self._own.pools()}
-        pools |= {type_: listed(offer) for type_, offer in self._known.offers_of(member).items() if member.backups}
+        pools = {pool.type: pool for pool in self._own.pools()}  # a replaced queen receives no offers, even its own
+        if member.peer != me.peer:
+            pools |= {pool.type: pool for pool in self._known.of(member)}
+        elif member.backups:
+            pools |= {type_: listed(offer) for type_, offer in self._known.offers_of(member).items()}
         return [pools[type_] for type_ in sorted(pools)]
 
     def _pool(self, member: Member, pool: ListedPool) -> results.KnownPool:

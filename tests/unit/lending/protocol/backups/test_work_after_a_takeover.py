@@ -353,7 +353,8 @@ def test_every_node_lists_the_pools_of_a_replaced_queen():
     swap_roles(sim)
     for name in ("alpha", SPARE, "beta"):
         (row,) = (one for one in ask(sim, name, GetFederationAgents())["members"] if one["swarm"] == "alpha")
-        assert [(one["type"], one["free"], one["total"]) for one in row["pools"]] == [("own", 2, 2)]
+        free = None if name == "alpha" else 2  # a replaced queen cannot borrow
+        assert [(one["type"], one["free"], one["total"]) for one in row["pools"]] == [("own", free, 2)]
 
 
 @pytest.mark.long
