@@ -18,7 +18,7 @@ from tests.support.daily_use import BORROWER, LENDER, MEMBERS, NOT_MEMORY, OWNER
 from tests.support.sizes import memory_of
 
 BOUNDS = (
-    "borrower.sent_requests.MAX_REQUESTS",
+    "borrower.coding.sent_requests.MAX_REQUESTS",
     "lender.grants.MAX_RUNS",
     "lender.lending.MAX_ANSWERS",
     "lender.runs.RECENT",

@@ -53,7 +53,7 @@ def test_ae92933_reads_the_largest_result_with_a_checked_tree(tmp_path):
         proposal=messages.Proposal(bytes(16), 1, 1, 1, 1, "diff"),
     )
     read = (
-        "import sys; from wire import cbor; from lending.protocol.messages import TaskResult; "
+        "import sys; from wire import cbor; from mesh.protocol.work.messages import TaskResult; "
         "data = sys.stdin.buffer.read(); items = cbor.most_items(TaskResult); "
         "print(cbor.convert(cbor.decode(data, items=items), TaskResult).check)"
     )
