@@ -117,6 +117,18 @@ def test_a_removed_counter_forgets_its_ids(amount: int, remover: int, repeater: 
         assert shared(writer).count(KEY) == expected * amount
 
 
+def test_a_counter_lists_the_ids_since_its_removal_with_the_latest_last() -> None:
+    alpha, beta = LogWriter(ring := Ring(), "alpha"), LogWriter(ring, "beta")
+    write(alpha, count_of(alpha, 1, "removed"))
+    remove_counter(alpha)
+    write(alpha, count_of(alpha, 1, "first"))
+    beta.read(alpha)
+    id_ = id_of("second")
+    later = alpha.stamp() + 1
+    write(beta, op(COUNTS, OpKind.PUT, shared(beta).add(beta.author, KEY, 1, later, id_)), hlc=later)
+    assert shared(beta).count_ids(KEY) == id_of("first") + id_
+
+
 def test_an_addition_that_survives_a_removal_keeps_its_id() -> None:
     alpha, beta = LogWriter(ring := Ring(), "alpha"), LogWriter(ring, "beta")
     write(alpha, count_of(alpha, 1, "seen"))
