@@ -14,7 +14,8 @@ import threading
 from functools import reduce
 from importlib import import_module
 
-from zenmesh.agent import Agent, _claim_standard_streams, agent
+from zenmesh.agent import Agent, agent
+from zenmesh.agent.connection import claim_standard_streams
 from zenmesh.common.launch import IMPORTING
 from zenmesh.common.release_imports import RELEASE_VARIABLE, import_from_release, split_search_path
 
@@ -43,7 +44,7 @@ def main(reference: str, *directories: str) -> None:
     before, after = split_search_path(directories)
     sys.path[:] = dict.fromkeys([*before, *sys.path, *after])
     _use_release()
-    _claim_standard_streams()  # before the user's module can use or replace them
+    claim_standard_streams()  # before the user's module can use or replace them
     try:
         os.environ[IMPORTING] = reference
         worker = load(reference)

@@ -15,22 +15,12 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Literal, NamedTuple, NoReturn, cast
 
-from zenmesh.agent import (
-    _SAVED,
-    Agent,
-    Failed,
-    Task,
-    _advice,
-    _Changes,
-    _encode,
-    _ends_process,
-    _exit_as_failure,
-    _leaves,
-    _Node,
-    _run_asyncio,
-    _run_cancellable,
-    _running_trio,
-)
+from zenmesh.agent import Agent, Failed, Task
+from zenmesh.agent.connection import Connection, encode_message
+from zenmesh.agent.failures import advice_for, ends_process, exit_as_failure, unwrap_group
+from zenmesh.agent.runner import run_asyncio, run_cancellable
+from zenmesh.agent.task import SAVED_FILE
+from zenmesh.agent.waiting import Changes, running_trio
 from zenmesh.client.session import encode
 from zenmesh.common.nesting import check_nesting, check_value_depth
 from zenmesh.common.waiting import pause, resolve, run_in_loop
@@ -146,7 +136,9 @@ class Execution:
         self.run = WorkerRun(task_id=hashlib.sha256(submission.key.encode()).hexdigest()[:32])
         self.possible_crashes: list[Crash] = []
         self.permits: dict[str, str] = {}  # the borrower's record of each once-only action: "unknown" or "done"
-        self.initial = {} if submission.saved is None else {f"state/{_SAVED}": _file(json.dumps(submission.saved))}
+        self.initial = (
+            {} if submission.saved is None else {f"state/{SAVED_FILE}": _file(json.dumps(submission.saved))}
+        )
 
     def execute(self) -> WorkerRun:
         """Run the task, and return a record of what the worker did.
@@ -177,7 +169,7 @@ class Execution:
                 node.reach("before_result", "")
                 node.send("result", value=value)
             except BaseException as error:
-                if _ends_process(error, node.task):
+                if ends_process(error, node.task):
                     raise
                 if node.checkpoint is None:
                     self._record_or_raise(error, node.task)
@@ -194,9 +186,9 @@ class Execution:
     def _record_or_raise(self, error: BaseException, task: Task) -> None:
         """Record the worker's exception if the submission allows it, and otherwise raise it."""
         __tracebackhide__ = True
-        leaves = _leaves(error)
-        failures = [_exit_as_failure(leaf) for leaf in leaves]
-        if advice := _advice(leaves[0], task):
+        leaves = unwrap_group(error)
+        failures = [exit_as_failure(leaf) for leaf in leaves]
+        if advice := advice_for(leaves[0], task):
             leaves[0].add_note(advice.removeprefix(". "))
         if not all(isinstance(one, self.submission.allow) for one in failures):
             raise error if failures[0] is leaves[0] else failures[0]
@@ -207,7 +199,7 @@ class _SimulatedNode:
     """Replaces an agent's connection to its node, for one attempt."""
 
     def __init__(self, execution: Execution, directory: Path, *, resumed: bool) -> None:
-        self.changes = _Changes()
+        self.changes = Changes()
         self.execution = execution
         self.checkpoint: _Tree | None = None  # set when the attempt is killed
         self.steps = 0
@@ -227,7 +219,7 @@ class _SimulatedNode:
         """Process one message of the JSON-lines contract. A killed attempt's messages are dropped."""
         if self.checkpoint is not None:
             return
-        message, run, permits = json.loads(_encode(op, members)), self.execution.run, self.execution.permits
+        message, run, permits = json.loads(encode_message(op, members)), self.execution.run, self.execution.permits
         key = message.get("key")
         match op:
             case "result":
@@ -291,7 +283,7 @@ class _ObservedTask(Task):
     """A `Task` for tests. It records saves and once-only actions, and its `sleep` returns immediately."""
 
     def __init__(self, node: _SimulatedNode, message: dict[str, Any], *, resumed: bool) -> None:
-        super().__init__(cast("_Node", node), message, resumed=resumed)
+        super().__init__(cast("Connection", node), message, resumed=resumed)
         self._simulated = node
         self._run = node.execution.run
 
@@ -318,7 +310,7 @@ class _ObservedTask(Task):
         import asyncio
 
         # Even a timer of 0 s may never fire in a test that freezes the clock.
-        await (_running_trio() or asyncio).sleep(0)
+        await (running_trio() or asyncio).sleep(0)
         self.check()
 
     async def _once(self, key: str, action: Callable[[], object], *rest: Any, **named: Any) -> bool:
@@ -349,17 +341,17 @@ def _call(agent: Agent, task: Task) -> object:
     if not inspect.isawaitable(value):
         return value
     if run_in_loop.get(None) is not None:
-        return resolve(_run_cancellable(task, lambda task: value))()
+        return resolve(run_cancellable(task, lambda task: value))()
     import asyncio
 
-    if _running_trio() or asyncio._get_running_loop():
+    if running_trio() or asyncio._get_running_loop():
         getattr(value, "close", lambda: None)()
         raise UsageError("an event loop is already running: use run_worker_async or run_with_crashes_async")
     if agent._loop == "trio":
         import trio
 
-        return trio.run(_run_cancellable, task, lambda task: value)()
-    return _run_asyncio(_run_cancellable(task, lambda task: value), lambda: task)()
+        return trio.run(run_cancellable, task, lambda task: value)()
+    return run_asyncio(run_cancellable(task, lambda task: value), lambda: task)()
 
 
 def _fast_directory() -> str | None:

@@ -92,7 +92,7 @@ async def test_action_runs_only_with_a_grant(tmp_path: Path) -> None:
         (["running", "unknown"], [False, True], b"0", EffectDone),
         (["unconfirmed"], [False], None, None),
     ]
-    pool = helped(ONCE, prelude="import zenmesh.agent; zenmesh.agent._POLL_S = 0")
+    pool = helped(ONCE, prelude="import zenmesh.agent; zenmesh.agent.task._POLL_S = 0")
     async with working(tmp_path, pool) as driver:
         for answers, checks, value, report in cases:
             run = await driver.start("test-1", checks)
@@ -108,7 +108,7 @@ async def test_action_runs_only_with_a_grant(tmp_path: Path) -> None:
 @pytest.mark.parametrize("node_kills", [True, False])
 async def test_agent_is_killed_when_an_action_times_out(tmp_path: Path, node_kills: bool) -> None:
     body = """task.once("pay", lambda: time.sleep(600), timeout=task.input)"""
-    pool = helped(body, prelude="import time, zenmesh.agent; zenmesh.agent._WATCHDOG_S = 0")
+    pool = helped(body, prelude="import time, zenmesh.agent; zenmesh.agent.task._WATCHDOG_S = 0")
     async with working(tmp_path, pool) as driver:
         run = await driver.start("test-1", 600 if node_kills else 0.01)
         await driver.heard(EffectAsked, timeout_ms=600_000 if node_kills else 10)

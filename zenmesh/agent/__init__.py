@@ -1,0 +1,28 @@
+"""Write an agent as a Python function.
+
+```python
+from zenmesh.agent import Task, agent
+
+@agent(version="1")
+def count(task: Task) -> int:
+    return len(task.input.split())
+
+count.run()
+```
+
+The return value is the task's result, and an exception or `sys.exit` fails the task. If the task is cancelled or the
+agent has to move to another node, `progress`, `save`, `check`, `sleep` and `once` raise `Interrupted`. After a move,
+the function is called again and can resume from `task.saved`.
+
+The function can be `async`. All tasks of a process then share one event loop, asyncio or trio, and a cancellation or
+a move cancels the current `await`.
+
+This package implements the JSON-lines contract, so the pool needs `mode = "lines"`. It requires only the standard
+library, and the node makes it importable for every agent.
+"""
+
+from zenmesh.agent.errors import Failed, Interrupted, UnknownOutcome
+from zenmesh.agent.runner import Agent, agent
+from zenmesh.agent.task import Task
+
+__all__ = ["Agent", "Failed", "Interrupted", "Task", "UnknownOutcome", "agent"]

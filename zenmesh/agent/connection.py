@@ -1,0 +1,126 @@
+"""The worker's connection to its node: JSON lines on standard input and output."""
+
+from __future__ import annotations
+
+import io
+import json
+import os
+import select
+import sys
+import threading
+from collections import deque
+from contextlib import suppress
+from functools import cache
+from typing import Any, BinaryIO
+
+from zenmesh.agent.task import Task
+from zenmesh.agent.waiting import Changes
+
+
+def encode_message(op: str, members: dict[str, object]) -> bytes:
+    """Encode a message for the node as JSON.
+
+    Invalid Unicode characters are replaced, except in a "result" message, where they raise an error.
+    """
+    text = json.dumps({"op": op, **members}, allow_nan=False, ensure_ascii=False)
+    return text.encode(errors="strict" if op == "result" else "replace")
+
+
+class _CooperativeInput(io.FileIO):
+    """Waits for data in `select`. If gevent has turned threads into greenlets, a blocking read stops them all."""
+
+    def readinto(self, buffer: Any) -> int | None:
+        with suppress(ValueError):  # the descriptor is too high for `select`
+            select.select([self.fileno()], [], [])
+        return super().readinto(buffer)
+
+
+@cache
+def claim_standard_streams() -> tuple[BinaryIO, BinaryIO]:
+    """Reserve standard input and output for the connection to the node, and return them.
+
+    Other code and subprocesses then read from /dev/null and print to standard error, and cannot corrupt the protocol.
+    """
+    if os.isatty(0):
+        sys.exit('this program is a zenmesh agent: add it to a pool with mode = "lines", and the node will start it')
+    sys.stdout.flush()
+    streams = io.BufferedReader(_CooperativeInput(os.dup(0))), os.fdopen(os.dup(1), "wb")
+    with open(os.devnull, "rb") as nothing:
+        os.dup2(nothing.fileno(), 0)
+    os.dup2(2, 1)
+    return streams
+
+
+def _has_child_process() -> bool:
+    """Return True if this process has a child that it has not waited for. The child's status is not consumed."""
+    if not hasattr(os, "waitid"):  # macOS, before Python 3.13
+        return False
+    try:
+        os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT)
+    except ChildProcessError:
+        return False
+    return True
+
+
+class Connection:
+    """The connection to the node, over standard input and output."""
+
+    def __init__(self) -> None:
+        self._input, self._output = claim_standard_streams()
+        self._directory = ""
+        with suppress(OSError):  # it has been deleted
+            self._directory = os.getcwd()
+        self._writing = threading.Lock()
+        self.changes = Changes()
+        self.tasks: deque[Task | None] = deque()  # None: there will be no more
+        self.draining = False
+
+    def send(self, op: str, **members: object) -> None:
+        line = encode_message(op, members)
+        with self._writing:
+            self._output.write(line + b"\n")
+            self._output.flush()
+
+    def take_task(self) -> Task | None:
+        """Remove the next task from the queue, and undo any `os.chdir` of the previous task."""
+        if (task := self.tasks.popleft()) is not None:
+            with suppress(OSError):
+                os.chdir(self._directory)
+        return task
+
+    def confirm_cancellation(self, task: Task) -> None:
+        """Report that a cancelled task has stopped, or make the agent exit if a subprocess may still be running.
+
+        When the agent exits, the node kills its descendants, ends the task, and starts a new process.
+        """
+        if not _has_child_process():
+            self.send("error", task=task.id, message="cancelled")
+            return
+        self.send("output", task=task.id, kind="text", text="[zenmesh] restarting the agent to stop its subprocesses")
+        with self.changes:
+            self.tasks.append(None)
+
+    def listen(self) -> None:
+        """Read and handle the node's messages, until the node sends `drain` or closes standard input."""
+        task, resumed = None, False
+        try:
+            for message in map(json.loads, self._input):
+                op = message["op"]
+                if op == "start":
+                    resumed = message["resume"]
+                elif op == "task":
+                    task, resumed = Task(self, message, resumed=resumed or message.get("resume", False)), False
+                    with self.changes:
+                        self.tasks.append(task)
+                elif op == "effect" and task is not None:
+                    task._on_answer(message)
+                elif op == "cancel" and task is not None and message["task"] == task.id:
+                    task._interrupt()
+                elif op == "drain":
+                    break
+        finally:
+            self.draining = True
+            if task is not None:
+                task._interrupt()
+            with self.changes:
+                self.tasks.append(None)

@@ -1,0 +1,25 @@
+"""The exceptions that an agent's function raises or receives."""
+
+from __future__ import annotations
+
+
+class Failed(Exception):
+    """Raise this to fail the task with a message and no traceback.
+
+    `retry_after_s` asks the borrower to wait that many seconds before a retry.
+    """
+
+    def __init__(self, message: str, *, retry_after_s: float = 0) -> None:
+        super().__init__(message)
+        self.retry_after_s = retry_after_s
+
+
+class UnknownOutcome(Failed):
+    """An earlier attempt started a once-only action, and it is not safe to repeat or to skip it."""
+
+
+class Interrupted(BaseException):
+    """The task was cancelled, or the agent must exit.
+
+    Let it propagate. It derives from `BaseException`, so `except Exception` does not catch it.
+    """

@@ -1,0 +1,216 @@
+"""Runs an agent's function for each task, in an event loop if it is async."""
+
+from __future__ import annotations
+
+import inspect
+import signal
+import threading
+from collections.abc import Callable, Coroutine, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import Any, Literal
+
+from zenmesh.agent.connection import Connection
+from zenmesh.agent.errors import Failed, Interrupted
+from zenmesh.agent.failures import ends_process, on_sigint, reporting_errors, unwrap_group
+from zenmesh.agent.task import Task
+from zenmesh.agent.waiting import resolve_awaitable, running_trio, thread_safe
+
+
+class Agent:
+    """A function that performs tasks. Create one with the `agent` decorator, and start it with `run`."""
+
+    def __init__(self, work: Callable[[Task], object], ready: dict[str, object], loop: str = "asyncio") -> None:
+        self.work = work
+        """The decorated function."""
+        self._ready = ready
+        self._loop = loop
+        self._executor: Any = None  # asyncio's default thread pool, if `run` owns the loop
+        self._task: Task | None = None  # the latest task in the event loop
+
+    def run(self) -> None:
+        """Perform tasks one at a time, until the node stops or the agent moves.
+
+        If the function is async, the event loop starts with the first task and keeps running between tasks.
+        """
+        if self._loop == "trio":
+            import trio  # before the agent reports that it is ready
+        if signal.getsignal(signal.SIGINT) is signal.default_int_handler:
+            with suppress(ValueError):  # this is not the main thread
+                signal.signal(signal.SIGINT, on_sigint)
+        node = self._connect()
+        while True:
+            node.changes.wait(lambda: node.tasks)
+            if (task := node.take_task()) is None:
+                return
+            with reporting_errors(node, task):
+                try:
+                    value = self.work(task)
+                    if inspect.isawaitable(value):
+                        break
+                except BaseException:
+                    _finish(task)
+                    raise
+                _finish(task)
+                node.send("result", task=task.id, value=value)
+        if self._loop == "trio":
+            trio.run(self._serve, node, (task, value))
+            return
+        import asyncio
+
+        async def serve() -> None:
+            await self._replace_executor()
+            await self._serve(node, (task, value))
+
+        if asyncio.isfuture(value):  # it already belongs to a loop
+            _run_until_complete(value.get_loop(), serve(), lambda: self._task)
+        else:
+            run_asyncio(serve(), lambda: self._task)
+
+    async def run_async(self) -> None:
+        """Like `run`, but in the caller's asyncio or trio event loop.
+
+        Use this to open connections before the first task, and to close them after the last.
+        """
+        await self._serve(self._connect(), None)
+
+    def _connect(self) -> Connection:
+        node = Connection()
+        node.send("ready", **self._ready)
+        threading.Thread(target=node.listen, daemon=True).start()
+        return node
+
+    async def _serve(self, node: Connection, started: tuple[Task, object] | None) -> None:
+        """Perform tasks in the running event loop.
+
+        If the agent's function has already been called for a task, pass that task and the returned awaitable as
+        `started`. That task is finished first.
+        """
+        if started is not None:
+            await self._perform(node, started[0], lambda task: started[1])
+        while True:
+            await node.changes.wait_async(lambda: node.tasks)
+            if (task := node.take_task()) is None:
+                return
+            await self._perform(node, task, self.work)
+
+    async def _perform(self, node: Connection, task: Task, work: Callable[[Task], object]) -> None:
+        self._task = task
+        get_result = await run_cancellable(task, work)
+        task._end()
+        await node.changes.wait_async(lambda: not task._granted)
+        if task._interrupted and self._executor is not None:
+            await self._replace_executor()
+        with reporting_errors(node, task):
+            node.send("result", task=task.id, value=get_result())
+
+    async def _replace_executor(self) -> None:
+        """Replace asyncio's default thread pool, and wait for the old pool's threads to finish.
+
+        This is needed because cancelling `asyncio.to_thread` does not stop its thread. A thread left over from one
+        task could otherwise write to the next task's files.
+        """
+        import asyncio
+        from concurrent.futures import ThreadPoolExecutor
+
+        old, self._executor = self._executor, ThreadPoolExecutor(thread_name_prefix="asyncio")
+        asyncio.get_running_loop().set_default_executor(self._executor)
+        if old is not None:
+            await asyncio.to_thread(old.shutdown)
+
+
+def _finish(task: Task) -> None:
+    task._end()
+    task._changes.wait(lambda: not task._granted)
+
+
+def run_asyncio(main: Coroutine[Any, Any, Any], get_task: Callable[[], Task | None]) -> Any:
+    """Like `asyncio.run`, but using `_run_until_complete`."""
+    import asyncio
+
+    if not hasattr(asyncio, "Runner"):  # an agent's interpreter may be older than Python 3.11
+        return asyncio.run(main)
+    with asyncio.Runner() as runner:
+        return _run_until_complete(runner.get_loop(), main, get_task)
+
+
+def _run_until_complete(loop: Any, main: Coroutine[Any, Any, Any], get_task: Callable[[], Task | None]) -> Any:
+    """Run `main` in an asyncio loop. If another coroutine calls `sys.exit`, fail the current task and continue.
+
+    asyncio raises `SystemExit` and `KeyboardInterrupt` from the loop itself, bypassing the agent's function.
+    """
+    future = loop.create_task(main)
+    while True:
+        try:
+            return loop.run_until_complete(future)
+        except (SystemExit, KeyboardInterrupt) as error:
+            if future.done() or (task := get_task()) is None or task._ended or ends_process(error, task):
+                raise
+            task._abort(error)
+
+
+async def run_cancellable(task: Task, work: Callable[[Task], object]) -> Callable[[], object]:
+    """Run `work` until it finishes or the task is interrupted.
+
+    Return a function that, when called, returns the result of `work` or raises its exception.
+    """
+    outcome: Callable[[], object] = partial(_raise, Interrupted())
+
+    async def run(cancel: Callable[[], object], cancelled: type[BaseException]) -> None:
+        nonlocal outcome
+        with task._changes:
+            task._on_interrupt = thread_safe(partial(task._cancel, cancel))
+            task._cancel_soon()
+        try:
+            value = await resolve_awaitable(work(task))
+            outcome = lambda: value  # noqa: E731
+        except BaseException as error:
+            if isinstance(error, cancelled) or ends_process(error, task):
+                raise
+            if not any(isinstance(one, cancelled) for one in unwrap_group(error)):
+                outcome = partial(_raise, error)
+            elif not task._interrupted:
+                raise
+
+    if trio := running_trio():
+        with trio.CancelScope() as scope:
+            await run(scope.cancel, trio.Cancelled)
+        return outcome
+    import asyncio
+
+    child: asyncio.Task[None] = asyncio.ensure_future(run(lambda: child.cancel(), asyncio.CancelledError))
+    try:
+        await asyncio.wait([child])
+    finally:
+        if child.cancel():  # the caller of `run_async` was cancelled
+            await asyncio.wait([child])
+    if task._failure is not None:
+        return partial(_raise, task._failure)
+    if child.cancelled() and not task._interrupted:
+        return partial(_raise, Failed("the agent's function was cancelled by its own code"))
+    return outcome
+
+
+def _raise(error: BaseException) -> None:
+    raise error
+
+
+def agent(
+    *,
+    version: str = "1",
+    programs: Sequence[str] = (),
+    variables: Sequence[str] = (),
+    loop: Literal["asyncio", "trio"] = "asyncio",
+) -> Callable[[Callable[[Task], object]], Agent]:
+    """Turn a function, plain or async, into an `Agent`.
+
+    Args:
+        version: The version of the saved state. A running task moves only to an agent with the same version.
+        programs: Programs that must be installed on a node for the agent to move there.
+        variables: Environment variables that must be set on a node for the agent to move there.
+        loop: The event loop in which `Agent.run` runs an async function.
+    """
+    if loop not in ("asyncio", "trio"):
+        raise ValueError(f'loop must be "asyncio" or "trio", not {loop!r}')
+    dependencies = {"programs": list(programs), "variables": list(variables)}
+    return lambda work: Agent(work, {"version": version, "state": True, "dependencies": dependencies}, loop)

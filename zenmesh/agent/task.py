@@ -1,0 +1,382 @@
+"""The task that an agent's function receives."""
+
+from __future__ import annotations
+
+import inspect
+import json
+import os
+import threading
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import AbstractContextManager, contextmanager
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from zenmesh.agent.errors import Failed, Interrupted, UnknownOutcome
+from zenmesh.agent.failures import exit_as_failure
+from zenmesh.agent.waiting import resolve_awaitable
+
+if TYPE_CHECKING:
+    from zenmesh.agent.connection import Connection
+
+SAVED_FILE = "zenmesh-saved.json"  # in the task's state directory
+_MAX_KEY = 256  # characters in the key of a once-only action
+_MAX_KEY_BYTES = 900  # in UTF-8; the request to the borrower must fit in 1 KiB
+_MAX_TIMEOUT_S = 24 * 3600
+_POLL_S = 1.0  # the interval between requests while an earlier attempt may still be running an action
+_NEEDS_AWAIT = "task.once cannot await its action or happened callback: use `await task.once_async(...)`"
+_WATCHDOG_S = 1.0  # the process exits this long after an action's timeout, if the node has not killed it by then
+
+
+class Task:
+    """The task that is passed to an agent's function."""
+
+    def __init__(self, node: Connection, message: dict[str, Any], *, resumed: bool) -> None:
+        self.id: str = message["id"]
+        """The task ID."""
+        self.key: str = message["key"]
+        """The borrower's `--key`, with a suffix if another borrower of this pool has used the same key."""
+        self.input: Any = message["input"]
+        """The input, decoded from JSON. Text input is a `str`."""
+        self.dir = Path(message["dir"])
+        """The directory with the files that the borrower sent."""
+        self.out = Path(message["out"])
+        """The directory for files to return to the borrower."""
+        self.state = Path(message["state"])
+        """A directory that moves with the task, and is kept for the next turn of a conversation."""
+        self.resumed = resumed
+        """Whether another process or an earlier attempt started this task."""
+        self._node = node
+        self._idempotency_key: str = message.get("idempotency_key", "")
+        self._changes = node.changes  # guards the fields below
+        self._interrupted = False
+        self._ended = False
+        self._pid = os.getpid()
+        self._failure: BaseException | None = None  # replaces the async function's outcome
+        self._is_unwinding = False  # `Interrupted` was raised, or the function's `await` was cancelled
+        self._on_interrupt: Callable[[], object] | None = None  # cancels an async function; any thread may call it
+        self._calls: set[str] = set()  # the keys of the `once` calls in progress
+        self._answers: dict[str, dict[str, Any] | None] = {}  # by key; None until the node has answered
+        self._granted: set[str] = set()  # the keys of the actions that only this task may run now
+
+    @property
+    def after(self) -> list[dict[str, Any]]:
+        """The tasks that this task depends on.
+
+        Each is a dictionary with the keys `task`, `name`, `swarm`, `answer`, `diff` and `cut`. `cut` is true if the
+        content was truncated.
+        """
+        try:
+            return list(json.loads(Path(os.environ["ZENMESH_AFTER"]).read_bytes()))
+        except (KeyError, FileNotFoundError):
+            return []
+
+    @property
+    def saved(self) -> Any:
+        """The last value passed to `save` in this task or in an earlier turn of its conversation.
+
+        `None` if there is none.
+        """
+        try:
+            return json.loads((self.state / SAVED_FILE).read_bytes())
+        except FileNotFoundError:
+            return None
+
+    def save(self, value: object) -> None:
+        """Atomically replace the saved value, which must be JSON-serializable.
+
+        Like `check`, this raises `Interrupted` if the task must stop.
+        """
+        partial = self.state / f"{SAVED_FILE}.{threading.get_ident()}"
+        partial.write_text(json.dumps(value))
+        partial.replace(self.state / SAVED_FILE)
+        self.check()
+
+    def progress(self, done: float, note: str = "") -> None:
+        """Report progress as a fraction from 0 to 1.
+
+        Like `check`, this raises `Interrupted` if the task must stop.
+        """
+        self._node.send("progress", task=self.id, value=done, note=note)
+        self.check()
+
+    def say(self, text: str, *, kind: str = "text") -> None:
+        """Send a line of live output to the borrower. `kind` is `"text"`, `"thought"` or `"tool"`."""
+        self._node.send("output", task=self.id, kind=kind, text=text)
+
+    def event(self, kind: str, **fields: object) -> None:
+        """Send a typed event, such as a tool call, a diff or a to-do list. See "Events" in the manual."""
+        self._node.send("event", task=self.id, kind=kind, value=fields)
+
+    def check(self) -> None:
+        """Raise `Interrupted` if the task must stop. Call this, or a method that calls it, every few seconds."""
+        if self._interrupted:
+            self._is_unwinding = True
+            raise Interrupted
+
+    def sleep(self, seconds: float) -> None:
+        """Sleep, but raise `Interrupted` as soon as the task must stop. In async code, use `sleep_async`."""
+        self._changes.wait(lambda: self._interrupted, seconds)
+        self.check()
+
+    async def sleep_async(self, seconds: float) -> None:
+        """Like `sleep`, but without blocking the event loop."""
+        await self._changes.wait_async(lambda: self._interrupted, seconds)
+        self.check()
+
+    def idempotency_key(self, key: str) -> str:
+        """Return an idempotency key for the action `key`, to pass to an external service.
+
+        The result consists of 32 hexadecimal digits. It stays the same across attempts and lenders, and when the task
+        is resubmitted with the same `--key`. It differs between actions, tasks and borrowers.
+        """
+        import hashlib
+
+        if not self._idempotency_key:
+            raise Failed("the lender's node is too old to provide idempotency keys: the lender must upgrade zenmesh")
+        return hashlib.sha256(f"{self._idempotency_key}:{key}".encode()).hexdigest()[:32]
+
+    def once(
+        self,
+        key: str,
+        action: Callable[[], object],
+        *,
+        happened: Callable[[], bool] | None = None,
+        timeout: float | None = None,
+    ) -> bool:
+        """Run `action` at most once across all attempts at this task.
+
+        If an earlier attempt started the action and may still be running it, for example during a network
+        partition, this call waits. A request that has already reached an external service can still complete after
+        its sender has stopped, so also pass `idempotency_key` to the service if it accepts one.
+
+        Args:
+            key: The name of the action within the task, 1 to 256 characters.
+            action: The function to run. Its return value is ignored.
+            happened: Returns whether the action has taken effect. It is called, possibly many times, if an earlier
+                attempt started the action but did not report that it finished. If it returns `False`, `action`
+                is called again, but only once the earlier attempt is known to have stopped.
+            timeout: The time limit in seconds for `happened` and `action` combined, at most one day. When it expires,
+                the agent is killed and the task is retried. A timeout lets a retry proceed while the first lender is
+                unreachable. Without a timeout, the retry waits up to five minutes for that lender.
+
+        Returns:
+            `True` if this call ran `action`, `False` if it had already happened.
+
+        Raises:
+            UnknownOutcome: An earlier attempt started the action, and either there is no `happened`, or that
+                attempt could not be confirmed to have stopped.
+            TypeError: `key` is not a string, or `action` or `happened` returned an awaitable. Use `once_async` for
+                awaitables.
+            ValueError: `key` or `timeout` is invalid.
+        """
+        if inspect.iscoroutinefunction(action) or inspect.iscoroutinefunction(happened):
+            raise TypeError(_NEEDS_AWAIT)
+
+        async def wait(is_ready: Callable[[], object], seconds: float | None = None) -> None:
+            self._changes.wait(is_ready, seconds)
+
+        try:
+            self._once(key, action, happened, timeout, wait, _refuse_awaitable).send(None)
+        except StopIteration as stop:
+            return bool(stop.value)
+        raise AssertionError("unreachable: the blocking version of once() must never await")
+
+    async def once_async(
+        self,
+        key: str,
+        action: Callable[[], object],
+        *,
+        happened: Callable[[], bool | Awaitable[bool]] | None = None,
+        timeout: float | None = None,  # noqa: ASYNC109  the node enforces it, also if this process hangs
+    ) -> bool:
+        """Like `once`, but without blocking the event loop. `action` and `happened` may return awaitables.
+
+        If the task is cancelled or moves while `action` is running, the cancellation is delayed until `action`
+        returns.
+        """
+        return await self._once(key, action, happened, timeout, self._changes.wait_async, resolve_awaitable)
+
+    async def _once(
+        self,
+        key: str,
+        action: Callable[[], object],
+        happened: Callable[[], object] | None,
+        limit: float | None,
+        wait: Callable[..., Awaitable[None]],
+        resolve: Callable[[object], Awaitable[object]],
+    ) -> bool:
+        """Implement both `once` and `once_async`.
+
+        This coroutine suspends only inside the `wait` and `resolve` callbacks.
+        """
+        _validate_key(key)
+        if limit is not None and not 0 < limit <= _MAX_TIMEOUT_S:
+            raise ValueError(f"timeout must be greater than 0 and at most {_MAX_TIMEOUT_S} seconds")
+        await wait(lambda: self._claim(key))
+        try:
+            while True:
+                self._request(key, limit)
+                await wait(lambda: self._answers[key] or self._interrupted or self._ended)
+                before = self._take_answer(key)
+                if before == "done":
+                    return False
+                with self._enforce(limit if key in self._granted else None):
+                    if before and happened is not None and await resolve(happened()):
+                        self._report("done", key)
+                        return False
+                    if not before or (before == "unknown" and happened is not None):
+                        await resolve(action())
+                        self._report("done", key)
+                        return True
+                if before != "running":
+                    raise UnknownOutcome(_explain_unknown(key, before))
+                await wait(lambda: self._interrupted, _POLL_S)
+        finally:
+            self._unclaim(key)
+
+    def _enforce(self, timeout: float | None) -> AbstractContextManager[None]:
+        """Return a context manager that enforces an action's timeout. `zenmesh.testing` overrides this."""
+        return _watchdog(timeout)
+
+    def _claim(self, key: str) -> bool:
+        """Mark a `once` call with this key as in progress. Return False if such a call is already in progress."""
+        is_free = key not in self._calls
+        self._calls.add(key)
+        return is_free
+
+    def _unclaim(self, key: str) -> None:
+        with self._changes:
+            self._calls.remove(key)
+            if self._answers.get(key):
+                del self._answers[key]
+            if key in self._granted:
+                self._report("release", key)
+
+    def _request(self, key: str, timeout: float | None) -> None:
+        """Ask the node for permission to run the once-only action `key`.
+
+        If an earlier call sent this request and was interrupted before it read the response, the request is not sent
+        again.
+        """
+        with self._changes:
+            self.check()
+            if key not in self._answers and not self._ended:
+                self._node.send("effect", key=key, poll=True, timeout_s=None if timeout is None else float(timeout))
+            self._answers.setdefault(key, None)
+
+    def _take_answer(self, key: str) -> str:
+        """Consume the node's response to a request to run a once-only action.
+
+        Return the state in which an earlier attempt left the action, or "" if no attempt has started it.
+        """
+        with self._changes:
+            if (answer := self._answers.pop(key)) is None:
+                self.check()
+                raise Interrupted  # the task has ended, and this call is left over from it
+        return "" if answer["granted"] else answer.get("before", "unconfirmed")
+
+    def _report(self, op: str, key: str) -> None:
+        with self._changes:
+            self._node.send(op, key=key)
+            self._granted.discard(key)
+            self._cancel_soon()
+
+    def _on_answer(self, answer: dict[str, Any]) -> None:
+        key = answer["key"]
+        with self._changes:
+            if answer["granted"] or answer.get("before") == "unknown":
+                self._granted.add(key)
+            if key in self._calls and not (self._interrupted or self._ended):
+                self._answers[key] = answer
+                return
+            if key not in self._calls:
+                self._answers.pop(key, None)
+            if key in self._granted:
+                self._report("release", key)
+
+    def _interrupt(self) -> None:
+        with self._changes:
+            self._interrupted = True
+            self._cancel_soon()
+
+    def _abort(self, error: BaseException) -> None:
+        """Cancel the agent's async function and fail the task with `error`, unless it is already being stopped."""
+        if not self._interrupted:
+            self._failure = exit_as_failure(error)
+            self._interrupt()
+
+    def _cancel_soon(self) -> None:
+        if self._interrupted and self._on_interrupt is not None:
+            self._on_interrupt()
+
+    def _cancel(self, cancel: Callable[[], object]) -> None:
+        """Cancel the agent's async function, unless it is running a once-only action or was already cancelled.
+
+        A second cancellation would interrupt the function's `finally` blocks.
+        """
+        with self._changes:
+            if not (self._granted or self._is_unwinding or self._ended):
+                self._is_unwinding = True
+                cancel()
+
+    def _end(self) -> None:
+        """Mark the task as ended, so that no new once-only action can start.
+
+        Actions that have already started (`_granted`) may still be running. The caller must wait for them before it
+        reports the task's outcome to the node, because that report ends the task's permission to run them.
+        """
+        with self._changes:
+            self._ended = True
+
+
+def _validate_key(key: object) -> None:
+    """Reject a key that would not reach the borrower unchanged, because the response would never match it."""
+    if not isinstance(key, str):
+        raise TypeError(f"the key of a once-only action must be a string, not {type(key).__name__}")
+    try:
+        size = len(key.encode())
+    except UnicodeEncodeError:
+        raise ValueError(f"the key of a once-only action must be valid Unicode, got {key!r}") from None
+    if not 0 < len(key) <= _MAX_KEY or size > _MAX_KEY_BYTES:
+        raise ValueError(
+            f"the key of a once-only action must have 1 to {_MAX_KEY} characters, and at most {_MAX_KEY_BYTES} bytes"
+        )
+
+
+async def _refuse_awaitable(value: object) -> object:
+    if not inspect.isawaitable(value):
+        return value
+    if stop := getattr(value, "close", None) or getattr(value, "cancel", None):
+        stop()
+    raise TypeError(_NEEDS_AWAIT)
+
+
+def _explain_unknown(key: str, before: str) -> str:
+    if before == "unknown":
+        return (
+            f"an earlier attempt started {key!r}, and its outcome is unknown: pass a `happened` callback to check"
+            " whether it completed"
+        )
+    return (
+        f"an earlier attempt started {key!r}, and may still be running it: that attempt's lender is unreachable, or"
+        " the borrower's node is too old to confirm that the attempt stopped"
+    )
+
+
+@contextmanager
+def _watchdog(timeout: float | None) -> Iterator[None]:
+    """Exit the process if the block takes longer than `timeout`, plus a grace period.
+
+    This is a fallback. The node normally enforces the timeout, but the node may hang, or run a version that does not
+    support timeouts.
+    """
+    if timeout is None:
+        yield
+        return
+    timer = threading.Timer(timeout + _WATCHDOG_S, os._exit, (1,))
+    timer.daemon = True
+    timer.start()
+    try:
+        yield
+    finally:
+        timer.cancel()
