@@ -1,0 +1,166 @@
+"""Convert typed values, such as pydantic models and dataclasses, to and from JSON data.
+
+pydantic does the work. It is imported only when a type or a value needs it, so a worker that uses plain JSON data
+requires only the standard library.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from contextlib import contextmanager
+from functools import lru_cache
+from typing import Any
+
+__all__ = ["InvalidValue", "from_json", "json_schema", "to_json"]
+
+_MAX_PROBLEMS = 5  # the number of invalid fields that an error message lists
+
+
+class InvalidValue(ValueError):
+    """A value does not match its type. The message names the invalid fields, but does not quote their values."""
+
+
+def to_json(value: object, annotation: Any = Any) -> Any:
+    """Return a copy of `value` that consists only of JSON data. With an `annotation`, validate the value first.
+
+    Raises:
+        InvalidValue: The value does not match `annotation`.
+        TypeError: The value has no JSON form, or `annotation` is not supported.
+        ValueError: The value contains NaN, an infinity or a reference to itself.
+    """
+    if _is_any(annotation):
+        try:
+            return _copy(value)
+        except TypeError:
+            if isinstance(value, Iterator) or not _has_pydantic():  # pydantic would consume a generator or a file
+                raise
+    return _copy(_converter(annotation).dump(value))
+
+
+def from_json(data: object, annotation: Any = Any) -> Any:
+    """Validate JSON data, and return it as an instance of `annotation`.
+
+    Raises:
+        InvalidValue: The data does not match `annotation`.
+        TypeError: `annotation` is not supported.
+    """
+    return data if _is_any(annotation) else _converter(annotation).load(json.dumps(data))
+
+
+def json_schema(annotation: Any) -> dict[str, Any]:
+    """Return the JSON Schema of the data that `from_json` accepts for `annotation`.
+
+    Raises:
+        TypeError: `annotation` is not supported.
+    """
+    return {} if _is_any(annotation) else _converter(annotation).schema()
+
+
+def _is_any(annotation: Any) -> bool:
+    return annotation is Any or annotation is object
+
+
+def _copy(data: object) -> Any:
+    return json.loads(json.dumps(data, allow_nan=False))
+
+
+def _has_pydantic() -> bool:
+    try:
+        from pydantic import TypeAdapter  # noqa: F401  pydantic 1 does not have it
+    except ImportError:
+        return False
+    return True
+
+
+def _converter(annotation: Any) -> _Pydantic | _Msgspec:
+    try:
+        hash(annotation)
+    except TypeError:  # for example, `Annotated` with a list
+        return _build_converter.__wrapped__(annotation, "")
+    # `int | float` equals `float | int`, but the order of a union's members affects validation.
+    return _build_converter(annotation, repr(annotation))
+
+
+@lru_cache(maxsize=256)
+def _build_converter(annotation: Any, spelling: str) -> _Pydantic | _Msgspec:
+    if not _has_pydantic():
+        raise TypeError(f"the type {annotation!r} requires pydantic 2: install it in this Python environment")
+    from pydantic import PydanticUserError
+
+    try:
+        return _Pydantic(annotation)
+    except (PydanticUserError, NameError) as error:
+        try:
+            return _Msgspec(annotation)
+        except (ImportError, TypeError, NameError):
+            reason = str(error).partition("\n")[0].partition(" Set `arbitrary_types_allowed")[0]
+            raise TypeError(f"the type {annotation!r} cannot be converted to JSON: {reason}") from None
+
+
+class _Pydantic:
+    def __init__(self, annotation: Any) -> None:
+        from pydantic import TypeAdapter
+
+        self._is_any = _is_any(annotation)
+        # By default, pydantic silently turns NaN into null in an untyped value.
+        self._adapter = TypeAdapter(annotation, config={"ser_json_inf_nan": "constants"} if self._is_any else None)
+        self._adapter.json_schema()  # fails now if the type refers to an undefined name or has no JSON form
+
+    def load(self, text: str) -> Any:
+        with self._naming_fields():
+            return self._adapter.validate_json(text)
+
+    def dump(self, value: object) -> Any:
+        with self._naming_fields():
+            value = self._adapter.validate_python(value)
+        try:
+            return self._adapter.dump_python(value, mode="json", by_alias=True, round_trip=True, warnings="error")
+        except ValueError as error:
+            reason = " ".join(str(error).split())
+            raise (TypeError if self._is_any else InvalidValue)(f"not JSON serializable: {reason}") from None
+
+    def schema(self) -> dict[str, Any]:
+        return self._adapter.json_schema()
+
+    @contextmanager
+    def _naming_fields(self) -> Iterator[None]:
+        from pydantic import ValidationError
+
+        try:
+            yield
+        except ValidationError as error:
+            problems = [
+                f"{'.'.join(map(str, problem['loc']))}: {problem['msg']}" if problem["loc"] else problem["msg"]
+                for problem in error.errors()[:_MAX_PROBLEMS]
+            ]
+            if (more := error.error_count() - _MAX_PROBLEMS) > 0:
+                problems.append(f"and {more} more")
+            raise InvalidValue("; ".join(problems)) from None
+
+
+class _Msgspec:
+    """Converts the types that pydantic rejects: `typing.TypedDict` before Python 3.12, and `msgspec.Struct`."""
+
+    def __init__(self, annotation: Any) -> None:
+        import msgspec
+
+        self._msgspec = msgspec
+        self._annotation = annotation
+        self.schema()  # fails for an unsupported type
+
+    def load(self, text: str) -> Any:
+        try:
+            return self._msgspec.json.decode(text, type=self._annotation, strict=False)
+        except self._msgspec.DecodeError as error:
+            raise InvalidValue(str(error)) from None
+
+    def dump(self, value: object) -> Any:
+        return self._msgspec.to_builtins(self.load(json.dumps(self._msgspec.to_builtins(value))))
+
+    def schema(self) -> dict[str, Any]:
+        schema = self._msgspec.json.schema(self._annotation)
+        # Model APIs require an object at the top of a tool's schema, not a reference to one.
+        if name := schema.pop("$ref", "").rpartition("/")[2]:
+            schema.update(schema["$defs"][name])
+        return schema
