@@ -4,11 +4,9 @@ A service declares what it handles and stores, and `Node` dispatches to services
 command or a durable record to a service requires three things: its code (a `MessageType` with its row in `REGISTRY`,
 a `RecordKind`, or an `@operation` class), its typed body, and an entry in the service's handler table.
 
-    class Lending(Service):
-        name = "lending"
-
+    class AddressQuery(Service):
         def messages(self):
-            return {MessageType.LEASE_REQUEST: Inbound(LeaseRequest, self._on_request)}
+            return {MessageType.SEEK: Inbound(Seek, self.on_seek)}
 
 Services get time and randomness as arguments or from `Context`, and set timers (`mesh.protocol.core.timers`) instead
 of being polled. A service directly calls only the services that were passed to it (`mesh.protocol.node.services`). It
