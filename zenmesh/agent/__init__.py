@@ -18,7 +18,7 @@ The function can be `async`. All tasks of a process then share one event loop, a
 a move cancels the current `await`.
 
 This package implements the JSON-lines contract, so the pool needs `mode = "lines"`. It requires only the standard
-library, and the node makes it importable for every agent.
+library, and the node makes it importable for every agent. docs/reference/stability.md lists the stable names.
 """
 
 from zenmesh.agent.errors import Failed, Interrupted, UnknownOutcome
