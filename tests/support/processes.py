@@ -25,6 +25,7 @@ import sys
 import tempfile
 import time
 import tomllib
+from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -103,6 +104,7 @@ class Home:
         self.process: Process | None = None
         self.launch = launch
         self._log: IO[bytes] | None = None
+        self._ports: defaultdict[int, int] = defaultdict(free_port)  # by position in `listen`
 
     def cli(self, *arguments: str, check: bool = True) -> Ran:
         """Run `zenmesh ARGUMENTS --home HOME --json`."""
@@ -145,11 +147,14 @@ class Home:
         return self.cli("join", *arguments)
 
     def run(self, *arguments: str, listen: Sequence[str] = (LOOPBACK,), mdns: bool = False) -> Home:
-        """Start the node, and return immediately (see `wait_ready`)."""
+        """Start the node, and return immediately (see `wait_ready`).
+
+        A restarted node keeps its loopback port. If two nodes both moved, neither might know where to find the other.
+        """
         assert self.process is None or self.process.poll() is not None, f"{self.name} runs already"
         command = [*ZENMESH, "run", "--home", str(self.directory), "--mdns" if mdns else "--no-mdns"]
-        for address in listen:
-            command += ["--listen", address.replace(LOOPBACK, f"{LOOPBACK[:-1]}{free_port()}")]
+        for position, address in enumerate(listen):
+            command += ["--listen", address.replace(LOOPBACK, f"{LOOPBACK[:-1]}{self._ports[position]}")]
         self._log = self.log_path.open("ab")
         self.process = self.launch(
             [*command, *arguments], stdin=subprocess.DEVNULL, stdout=self._log, stderr=self._log
