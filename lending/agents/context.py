@@ -207,6 +207,8 @@ class PoolContext:
 class AgentContext:
     """The directories, log and pool of one agent. The constructor may raise OSError."""
 
+    process_sockets: Path | None = None  # for a task in a shared process: the sockets directory of that process
+
     def __init__(self, name: str, shared: PoolContext, workspace: Workspace | None = None) -> None:
         shared.prepare()
         self.name = name

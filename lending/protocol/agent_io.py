@@ -127,6 +127,8 @@ class Pool:
     price_table: str = ""  # directory of a downloaded `genai-prices` table; empty uses the bundled one
     project: str = ""  # the name under which borrowers find the repository of `works_on` or `knows`
     follow: bool = False  # fetch `base` from its remote, and start agents from the fetched commit
+    concurrency: int = 1  # the number of slots in each of the `count` processes
+    sets_concurrency: bool = False  # the configuration overrides the concurrency that a Python function declares
     # The node sets the fields below.
     code_version: str = ""  # changes when new code of a long-running program is deployed; for a release, its ID
     release: str = ""  # the directory of the release that a Python function runs
@@ -163,8 +165,18 @@ class Pool:
         """
         return f"refs/zenmesh/follow/{branch}" if self.follow and branch else branch
 
+    @property
+    def slots(self) -> int:
+        """The number of tasks that the pool runs concurrently. To other nodes, each slot is an agent."""
+        return self.count * self.concurrency
+
     def agents(self) -> tuple[str, ...]:
-        return tuple(f"{self.type}-{number}" for number in range(1, self.count + 1))
+        """Return the names of the slots. Each process has `concurrency` consecutive ones."""
+        return tuple(f"{self.type}-{number}" for number in range(1, self.slots + 1))
+
+    def process_of(self, agent: str) -> int:
+        """Return the index, from 0, of the process that has the slot `agent`."""
+        return (int(agent.rpartition("-")[2]) - 1) // self.concurrency
 
 
 def abilities_of(pool: Pool) -> tuple[Ability, ...]:
@@ -840,3 +852,4 @@ class RunEnded(msgspec.Struct, frozen=True, kw_only=True):
     lack: Lack | None = None  # missing requirements that prevented the run from starting
     never_passes: bool = False  # the lender-side error will persist until the lender fixes it
     commit: str = ""  # commit of the `knows` project when the run started
+    interrupted: bool = False  # with `lost`: other tasks of its shared process are the cause, so it uses no retry

@@ -62,6 +62,15 @@ def _has_child_process() -> bool:
     return True
 
 
+def deliver(task: Task, message: dict[str, Any]) -> None:
+    """Handle a message from the node about `task`. Unknown operations are ignored."""
+    op = message["op"]
+    if op == "effect":
+        task._on_answer(message)
+    elif op == "cancel":
+        task._interrupt()
+
+
 class Connection:
     """The connection to the node, over standard input and output."""
 
@@ -112,12 +121,10 @@ class Connection:
                     task, resumed = Task(self, message, resumed=resumed or message.get("resume", False)), False
                     with self.changes:
                         self.tasks.append(task)
-                elif op == "effect" and task is not None:
-                    task._on_answer(message)
-                elif op == "cancel" and task is not None and message["task"] == task.id:
-                    task._interrupt()
                 elif op == "drain":
                     break
+                elif task is not None and message.get("task", task.id) == task.id:
+                    deliver(task, message)
         finally:
             self.draining = True
             if task is not None:

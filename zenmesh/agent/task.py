@@ -47,6 +47,8 @@ class Task:
         """Whether another process or an earlier attempt started this task."""
         self._node = node
         self._idempotency_key: str = message.get("idempotency_key", "")
+        self._socket: str | None = message.get("socket") or os.environ.get("ZENMESH_SOCKET")
+        self._after_file: str | None = message.get("after") or os.environ.get("ZENMESH_AFTER")
         self._changes = node.changes  # guards the fields below
         self._interrupted = False
         self._ended = False
@@ -66,8 +68,8 @@ class Task:
         content was truncated.
         """
         try:
-            return list(json.loads(Path(os.environ["ZENMESH_AFTER"]).read_bytes()))
-        except (KeyError, FileNotFoundError):
+            return list(json.loads(Path(self._after_file).read_bytes())) if self._after_file else []
+        except FileNotFoundError:
             return []
 
     @property
