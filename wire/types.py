@@ -95,6 +95,8 @@ class MessageType(IntEnum):
     CHUNK_REQUEST = 96
     CHUNK = 97
     DELTA = 98
+    SCHEMA_REQUEST = 99
+    SCHEMA = 100
     TASK = 112
     TASK_PROGRESS = 113
     TASK_RESULT = 114
@@ -234,6 +236,8 @@ REGISTRY: dict[MessageType, Spec] = {
     MessageType.CHUNK_REQUEST: Spec((Channel.MESH,), 4 * KIB, _LINK),
     MessageType.CHUNK: Spec((Channel.BULK,), 1 * MIB + 128, "its hash"),
     MessageType.DELTA: Spec((Channel.BULK,), 1 * MIB + 64 * KIB, "the hash of each chunk"),
+    MessageType.SCHEMA_REQUEST: Spec((Channel.MESH,), 1 * KIB, _LINK, work=True),
+    MessageType.SCHEMA: Spec((Channel.MESH,), 65 * KIB, _LINK, work=True),
     MessageType.TASK: Spec((Channel.MESH,), 1 * MIB + 4 * KIB, _LINK, work=True),
     MessageType.TASK_PROGRESS: Spec((Channel.MESH,), 4 * KIB, _LINK, work=True),
     MessageType.TASK_RESULT: Spec((Channel.MESH,), 1 * MIB + 128 * KIB, _LINK, work=True),

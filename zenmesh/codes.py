@@ -42,6 +42,8 @@ class Code(StrEnum):
 
     # why a task ended
     RUN_FAILED = auto()
+    INVALID_INPUT = auto()
+    INVALID_RESULT = auto()
     CHECK_FAILED = auto()
     POOL_UNFIT = auto()
     OUT_OF_TOKENS = auto()

@@ -374,6 +374,8 @@ class TaskInfo(TypedDict):
     """The earliest time of the next attempt; null if it is not delayed."""
     error_code: NotRequired[str | None]
     """The code of `error`; null if there is none."""
+    error_type: NotRequired[str | None]
+    """The type of the agent's error, such as the name of a Python exception class; null if it reported none."""
     reason_code: NotRequired[str | None]
     """The code of `reason`; null if it has none."""
     warnings: NotRequired[list[str]]
@@ -793,6 +795,25 @@ class _Abilities(TypedDict, total=False):
     """The name of the lender's project that the agents answer for or work on; otherwise null."""
     commit: str | None
     """That project's commit, ending in `-dirty` if there are uncommitted changes; otherwise null."""
+    schema: str | None
+    """The hash of the schema that `agents/schema` returns; null if the agents have not published one."""
+
+
+class AgentSchema(TypedDict):
+    """What an agent type accepts and returns. Its lender wrote the description and the schemas."""
+
+    type: str
+    """The agent type."""
+    swarms: list[str]
+    """The connected lenders that offer this type with this schema."""
+    hash: str | None
+    """The hash of the schema, which changes when the schema does; null if the agent has not published one."""
+    description: str
+    """The docstring of the agent's function. If the agent has no schema, the pool's `about` text."""
+    input: dict[str, Any] | None
+    """The JSON Schema of the task's input; null if the agent does not declare it."""
+    output: dict[str, Any] | None
+    """The JSON Schema of the task's result; null if the agent does not declare it."""
 
 
 class Agent(_For, _Abilities):
@@ -1198,6 +1219,8 @@ class Agents(TypedDict):
     """The agents of all members. Added by `zenmesh agents --all`."""
     pools: NotRequired[list[PoolStatus]]
     """The sandbox status of this node's pools."""
+    schemas: NotRequired[list[AgentSchema]]
+    """The schemas of the typed agents. Added by `zenmesh agents`."""
 
 
 class Lease(TypedDict):
@@ -2717,6 +2740,7 @@ RESULTS: dict[str, tuple[type, ...]] = {
     "conversation/dismiss": (ConversationInfo,),
     "conversation/rm": (Removed,),
     "agents": (Agents,),
+    "agents/schema": (AgentSchema,),
     "agents/reload": (Reloaded,),
     "leases": (Leases,),
     "lease/request": (HeldLeases,),

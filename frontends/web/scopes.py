@@ -33,6 +33,7 @@ SCOPES: Mapping[str, Scope] = {
     "lent/list": Scope.READ,
     "members": Scope.READ,
     "agents": Scope.READ,
+    "agents/schema": Scope.READ,
     "leases": Scope.READ,
     "migrations": Scope.READ,
     "drain/status": Scope.READ,

@@ -483,6 +483,7 @@ class RunTask(msgspec.Struct, frozen=True, kw_only=True):
     duration_s: int = 2 * 3600  # the run is stopped after this time
     checkpoint: bytes | None = None  # the root of a migrated run's copy; unrelated to `TaskOrder.checkpoint`
     borrower: str = ""  # the borrower's swarm ID, in hex
+    caller: str = ""  # the borrower's name, or its ID if the name is ambiguous
     raw: bool = False  # the input is exact bytes
     input_files: bytes | None = None  # root of a directory whose file `input` replaces `input`; also after a move
     repo: bool = False  # `files` is a repository
@@ -704,6 +705,7 @@ class AgentReady(msgspec.Struct, frozen=True, kw_only=True):
     version: str = ""
     dependencies: tuple[str, ...] = ()  # required by its checkpoints, for example "program:git" or "variable:TOKEN"
     release: str = ""  # the ID of the release that its process runs, if it is a Python function
+    schema: bytes = b""  # JSON text; see `lending.protocol.schemas`
 
 
 class AgentGone(msgspec.Struct, frozen=True, kw_only=True):
@@ -827,6 +829,8 @@ class RunEnded(msgspec.Struct, frozen=True, kw_only=True):
     run: str
     value: bytes | None = None
     error: str = ""
+    error_type: str = ""  # as the agent reported it
+    invalid_input: bool = False  # the agent rejected the input, so a retry would fail too
     lost: bool = False  # the agent died, or its machine stopped it: another attempt may succeed
     files: bytes | None = None  # chunk store root of the files that the agent produced
     log: str = ""  # the end of its output, without protocol messages

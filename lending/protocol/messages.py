@@ -45,13 +45,16 @@ from lending.protocol.agent_io import (
     changes_of,
 )
 from lending.protocol.agent_options import AgentOptions, MemoryPrefix
+from lending.protocol.error_types import MAX_ERROR_TYPE
 from lending.protocol.packed_options import Packed, features_for, unpack
+from lending.protocol.schemas import HASH_BYTES
 from lending.protocol.spending import NO_USAGE, Allowance, MicroUsd, Tokens, Usage
 from lending.protocol.task_events import MAX_EVENT
 from lending.protocol.task_events import Name as RemarkId
 from mesh.protocol.features import Feature
 from mesh.protocol.messages import Bytes16, Bytes32, Name, Natural
 from wire.time import seconds
+from zenmesh.codes import Code
 from zenmesh.common.project_names import LETTERS, MAX_NAME
 
 MAX_VALUE = 1024 * 1024  # the maximum size of a task's input or result, in bytes
@@ -138,6 +141,8 @@ class Offer(Struct, frozen=True, array_like=True):
     project: ProjectName = ""  # the lender's project that they know or work on. `about` describes it
     commit: Commit = ""  # that project's commit
     failing: Natural = 0  # how many of its agents have crashed or cannot start. The lender keeps restarting them
+    # The hash of its schema (see `lending.protocol.schemas`). Empty: it has none. None: no agent has started yet.
+    schema: Annotated[bytes, Meta(max_length=HASH_BYTES)] | None = b""
 
     EARLIER_FIELDS = 8
 
@@ -585,12 +590,18 @@ class TaskResult(Struct, frozen=True, array_like=True):
     commit: Commit = ""  # the commit of the lender's project that the agent saw
     error_code: ErrorCode = ""
     release: Release = ""
+    error_type: Annotated[str, Meta(max_length=MAX_ERROR_TYPE)] = ""  # such as the name of an exception class
 
     EARLIER_FIELDS = 16
 
     @property
     def is_good(self) -> bool:
         return not (self.error or self.lost)
+
+    @property
+    def is_retryable(self) -> bool:
+        """Whether the run failed with an error that another attempt might avoid."""
+        return bool(self.error) and self.error_code != Code.INVALID_INPUT
 
 
 class TaskAck(Struct, frozen=True, array_like=True):

@@ -53,6 +53,8 @@ SENDERS: Mapping[MessageType, Sender] = {
     MessageType.BOOKINGS: Sender.MEMBER,
     MessageType.BOOKING_RELEASE: Sender.MEMBER,
     MessageType.STANDBY_REQUEST: Sender.BORROWER,
+    MessageType.SCHEMA_REQUEST: Sender.MEMBER,
+    MessageType.SCHEMA: Sender.ASKED,
     MessageType.TASK: Sender.LEASE_BORROWER,
     MessageType.TASK_PROGRESS: Sender.RUN_LENDER,
     MessageType.TASK_RESULT: Sender.RUN_LENDER,

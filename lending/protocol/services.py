@@ -48,12 +48,14 @@ from lending.protocol.directory.coding.requesting import RequestChange, Requesti
 from lending.protocol.directory.known_pools import KnownPools
 from lending.protocol.directory.own_agents import OwnAgents
 from lending.protocol.directory.projects import Projects
+from lending.protocol.directory.schemas import GetSchema, Schemas
 from lending.protocol.files import Files
 from lending.protocol.lender.coding.reporting import RequestReporting
 from lending.protocol.lender.coding.revisions import Revisions
 from lending.protocol.lender.coding.standby import Standby
 from lending.protocol.lender.lending import Lending
 from lending.protocol.lender.runs import Runs
+from lending.protocol.lender.schemas import OwnSchemas
 from lending.protocol.lender.state import LenderState
 from lending.protocol.migration.departures import Departures
 from lending.protocol.migration.draining import Draining
@@ -113,6 +115,7 @@ def work_services(
         lending.bookings,
         Standby(context, direct, parts),
         OwnAgents(context, parts),
+        OwnSchemas(context, direct, parts),
     )
     revisions = Revisions(context, parts, lending, runs)
     reporting = RequestReporting(context, direct, parts, runs, revisions)
@@ -171,12 +174,14 @@ def borrower_services(
     deadlocks = Deadlocks(context, offers, tasks)
     asking = Asking(context, store, offers, tasks, answers, submission, projects, deadlocks, consents)
     requesting = Requesting(store, offers, tasks, answers, submission, projects, consents)
+    schemas = Schemas(context, direct, offers)
     of_projects: dict[type, OnCall] = {
         ListAskable: asking.list_projects,
         AskProject: asking.ask,
         WaitForAnswer: asking.wait,
         CancelQuestion: asking.cancel,
         RequestChange: requesting.request,
+        GetSchema: schemas.get,
     }
     calls = Calls(
         context, direct, store, submission, operations, deadlocks, memory, offers.why_blocked, of_projects, paused
@@ -207,6 +212,7 @@ def borrower_services(
         *of_agents,
         *of_tasks,
         StandbyRequests(context, direct, offers, borrowing, answers),
+        schemas,
         calls,
         asking,
         requesting,

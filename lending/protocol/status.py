@@ -61,6 +61,7 @@ class WorkStatus(Service):
                 "images": list(map(escaped, offer.images)),
                 "project": offer.project or None,
                 "commit": offer.commit or None,
+                "schema": offer.schema.hex() if offer.schema else None,
             }
             for peer, offer in self._offers
             if peer != self._context.me.peer

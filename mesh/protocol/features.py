@@ -95,6 +95,7 @@ class Feature(StrEnum):
         "revising a change while its requester is offline, cancelling a change in review, and follow-ups that see"
         " accepted changes",
     )
+    SCHEMAS = "schemas", "0.9", "reading the schema of a typed agent"
     SAVED_STATE = (
         "saved-state",
         "0.9",
@@ -116,6 +117,7 @@ NEEDS = {  # unsolicited messages, and the feature that the receiver must suppor
     MessageType.BOOKINGS: Feature.BOOKINGS,
     MessageType.BOOKING_RELEASE: Feature.BOOKINGS,
     MessageType.STANDBY_REQUEST: Feature.STANDBY,
+    MessageType.SCHEMA_REQUEST: Feature.SCHEMAS,
     MessageType.TASK_MOVED: Feature.PERMITS,
     MessageType.MOVE_OFFERS: Feature.PERMITS,
 }

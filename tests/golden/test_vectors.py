@@ -30,6 +30,7 @@ from lending.protocol import request_messages
 from lending.protocol.backups.messages import WorkCopied, WorkCopy
 from lending.protocol.messages import MoveOffers
 from lending.protocol.migration import messages as migration_messages
+from lending.protocol.schemas import SchemaAnswer, SchemaRequest
 from mesh.protocol import messages
 from mesh.protocol.members.fleet.messages import FleetAnswer, FleetRequest
 from mesh.protocol.members.pairing.exchange import PairRequest, PairResponse
@@ -85,6 +86,8 @@ BODIES: dict[int, type[msgspec.Struct]] = {
     MessageType.LEASE_REFUSAL: work_messages.LeaseRefusal,
     MessageType.LEASE_RENEW: work_messages.LeaseRenew,
     MessageType.LEASE_STATE: work_messages.LeaseState,
+    MessageType.SCHEMA_REQUEST: SchemaRequest,
+    MessageType.SCHEMA: SchemaAnswer,
     MessageType.STANDBY_REQUEST: work_messages.StandbyRequest,
     MessageType.LEASE_RELEASE: work_messages.LeaseRelease,
     MessageType.BOOKING_REQUEST: work_messages.BookingRequest,

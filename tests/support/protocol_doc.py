@@ -40,7 +40,7 @@ from consensus.fields import Sealed
 from consensus.governance import proposals
 from crdt import batch, ops
 from crdt.sync import messages as sync
-from lending.protocol import agent_io, permits, request_messages, spending
+from lending.protocol import agent_io, permits, request_messages, schemas, spending
 from lending.protocol import messages as work_messages
 from lending.protocol.backups import messages as backup_messages
 from lending.protocol.directory import catalog
@@ -67,6 +67,7 @@ _SPOKEN = (
     relay_credentials,
     exchange,
     request_messages,
+    schemas,
     fleet_messages,
     delta,
     *(messages, work_messages, migration_messages, manifest, sync, admission, blocks, certificates, genesis),

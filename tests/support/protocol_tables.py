@@ -95,6 +95,8 @@ _LAYOUTS: dict[str, dict[MessageType, str]] = {  # grouped by the page that desc
         MessageType.LEASE_STATE: "LeaseState",
         MessageType.LEASE_RELEASE: "LeaseRelease",
         MessageType.STANDBY_REQUEST: "StandbyRequest",
+        MessageType.SCHEMA_REQUEST: "SchemaRequest",
+        MessageType.SCHEMA: "SchemaAnswer",
         MessageType.BOOKING_REQUEST: "BookingRequest",
         MessageType.BOOKING_ANSWER: "BookingAnswer",
         MessageType.BOOKINGS: "Bookings",

@@ -10,6 +10,7 @@ import typer
 from frontends.cli.asking import Result, node_of, print_result
 from frontends.cli.console import say, table
 from frontends.cli.options import CredentialsOption, JsonOption, NodeOption, between
+from frontends.cli.work.agent_schemas import fetch_schemas, show_schemas
 from frontends.cli.work.all_agents import show_all_agents, show_policy
 from frontends.cli.work.bookings import release_booking_by_prefix, show_bookings, show_negotiation
 from frontends.cli.work.task_options import priority_of
@@ -41,6 +42,8 @@ def agents(
     result = node.call("agents")
     if everyone:
         result["federation"] = {"members": node.all_agents()}
+    if (as_json or not everyone) and (schemas := fetch_schemas(node, result)):
+        result["schemas"] = schemas
     print_result(result, as_json, show_all_agents if everyone else _show_agents)
     if not (as_json or everyone) and (pools := result.get("without_access")):
         say(f"for more agents, {access_text([(one['swarm'], one['type']) for one in pools], node.status()['swarm'])}")
@@ -190,6 +193,7 @@ def _show_agents(result: Result) -> None:
             ([one["type"], one["swarm"], " ".join(one["images"])] for one in allowing),
         )
     _show_images({pool["type"]: pool["images"] for pool in result.get("pools", ()) if "images" in pool})
+    show_schemas(result)
     show_policy(result)
 
 

@@ -10,7 +10,7 @@
     node  → {"op": "effect", "key": "mail-17", "granted": true}          else "before": "done" or "unknown"
     agent → {"op": "done", "key": "mail-17"}                             or "release" if the action failed
     agent → {"op": "result", "task": "t1", "value": {…}}
-    agent → {"op": "error", "task": "t1", "message": "…", "retry_after_s": 30}
+    agent → {"op": "error", "task": "t1", "message": "…", "type": "RateLimit", "retry_after_s": 30}
     node  → {"op": "cancel", "task": "t1"}                               end this task soon
     node  → {"op": "drain", "within_s": 10}                              write what you need, exit with 0
 
@@ -38,8 +38,9 @@ from typing import Any
 
 import msgspec
 import trio
+from msgspec.structs import replace
 
-from lending.agents.context import MAX_VALUE, QUIET_S, AgentContext, is_json
+from lending.agents.context import LOGGER, MAX_VALUE, QUIET_S, AgentContext, is_json
 from lending.agents.run.run import Run
 from lending.common.log import FILE_BYTES
 from lending.protocol.agent_io import (
@@ -51,11 +52,13 @@ from lending.protocol.agent_io import (
     RunEnded,
     RunProgress,
 )
+from lending.protocol.error_types import valid_type
+from lending.protocol.schemas import parse_schema
 from lending.protocol.task_events import LINES, OF_AGENTS, TALK, Answered, Said, as_line, decode, encode
 from lending.sandbox.processes import READ_BYTES, Ended, Process
 from lending.workspaces import recovery
 from wire.errors import ZenmeshError
-from zenmesh.codes import plain
+from zenmesh.codes import Code, plain
 
 MAX_RESULT = 16 << 20  # the maximum bytes of a result that is sent as a file; the node holds it in memory
 AROUND_RESULT = 4096  # the bytes that a line may contain in addition to its result
@@ -88,6 +91,9 @@ class _Line(msgspec.Struct):
     warning: Any = ""
     command: Any = ""  # only the ACP adapter sets this
     retry_after_s: Any = 0
+    type: Any = ""
+    code: Any = ""
+    schema: msgspec.Raw = msgspec.Raw(b"null")
     timeout_s: Any = None
     poll: Any = False
     granted: Any = None  # only the node sets this, so it marks an echo of the node's line
@@ -183,7 +189,7 @@ class Dialogue:
         order, view = run.order, self._context.view
         paths = {"dir": str(view.task), "out": str(view.out), "state": str(view.state)}
         one_line = msgspec.Raw(value.translate(_ONE_LINE))
-        more: dict[str, object] = {**paths, "idempotency_key": order.idempotency_key}
+        more: dict[str, object] = {**paths, "idempotency_key": order.idempotency_key, "caller": order.caller}
         if self._context.pool.coding_agent:
             if services := run.services:
                 more |= {"services": services, "untouched": run.is_untouched}
@@ -325,9 +331,21 @@ class Dialogue:
             version=version,
             dependencies=dependencies,
             release=context.pool.code_version if context.pool.release else "",
+            schema=self._valid_schema(bytes(said.schema)),
         )
         self.uses_state = said.state is True
         context.changes.notify()
+
+    def _valid_schema(self, text: bytes) -> bytes:
+        """Return the schema to publish. An agent with an invalid schema can still work, so it only loses that."""
+        if text == b"null":
+            return b""
+        try:
+            parse_schema(text)
+        except ValueError as error:
+            LOGGER.warning("agent %s: its schema is not published: %s", self._context.name, error)
+            return b""
+        return text
 
     def _on_output(self, said: _Line) -> None:
         if self._run is not None and said.task in ("", self._run.order.task):
@@ -435,6 +453,9 @@ class Dialogue:
             wait_s = said.retry_after_s if isinstance(said.retry_after_s, int | float) else 0
             message = _text(said.message) or "the agent reported a failure without a message"
             run.fail(message, retry_after_s=float(min(MAX_RETRY_AFTER_S, max(0, wait_s))))
+            if run.outcome is not None and not run.reason:
+                is_invalid = said.code == Code.INVALID_INPUT
+                run.outcome = replace(run.outcome, error_type=valid_type(said.type), invalid_input=is_invalid)
 
     def _ended_by(self, said: _Line) -> Run | None:
         """Return the run that the agent's `result` or `error` message ends, or None if the message ends no run.

@@ -123,6 +123,7 @@ class Answers:
             "files": _directory(task.result_files, kept),
             "error": task.error or None,
             "error_code": task.code or None,
+            "error_type": task.error_type or None,
             "reason": reason and str(reason),
             "reason_code": code_in(reason) or None,
             "expected_ms": self._expected_ms(task, now),

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from lending.protocol.borrower.task import Task
+from lending.protocol.error_types import with_type
 from lending.protocol.messages import TaskResult
 from zenmesh.codes import Code, Coded
 from zenmesh.common.old_sentences import recognise
@@ -43,4 +44,4 @@ def error_of(task: Task, result: TaskResult) -> str:
         return Coded(Code.POOL_UNFIT, result.error)
     if result.check is not None and result.check.exit_status:
         return Coded(Code.CHECK_FAILED, result.error)
-    return Coded(Code.RUN_FAILED, result.error)
+    return with_type(code if code == Code.INVALID_INPUT else Code.RUN_FAILED, result.error, result.error_type)

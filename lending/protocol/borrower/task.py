@@ -17,6 +17,7 @@ from lending.protocol.borrower.views.plan import Combination, Step
 from lending.protocol.borrower.views.review import Change, Proposed, Review
 from lending.protocol.commands import TaskState
 from lending.protocol.comparison import Comparison
+from lending.protocol.error_types import join_code, split_code
 from lending.protocol.messages import (
     MAX_FOLLOWS,
     MAX_REVISIONS,
@@ -222,7 +223,7 @@ class Task(Struct, array_like=True, kw_only=True):
     read: bool = False  # a user has seen its failure or its unanswered questions
     dismissed: bool = False  # the user has dismissed its reminder
 
-    error_code: str = ""  # empty in records from earlier versions: use `code` instead
+    error_code: str = ""  # use `code` and `error_type` instead; empty in records from earlier versions
     noted: tuple[TaskWarning, ...] = ()  # see `warn`
 
     packed_options: bytes = b""  # see `options`
@@ -283,7 +284,12 @@ class Task(Struct, array_like=True, kw_only=True):
         if not self.error:
             return ""
         general = Code.CANCELLED if self.state is TaskState.CANCELLED else Code.FAILED
-        return self.error_code or recognise("error", self.error) or general.value
+        return split_code(self.error_code)[0] or recognise("error", self.error) or general.value
+
+    @property
+    def error_type(self) -> str:
+        """The type of the agent's error, or "" if it reported none."""
+        return split_code(self.error_code)[1]
 
     @property
     def warnings(self) -> list[str]:
@@ -464,7 +470,7 @@ class Task(Struct, array_like=True, kw_only=True):
         """Record that the task has ended, and clear the fields that are needed only to run it again."""
         self.leave(error or self.state.lower(), self.finished_ms or wall_ms)
         self.error = str(error)
-        self.error_code = code_in(error)
+        self.error_code = join_code(error)
         self.ended_ms = wall_ms
         self.revision += 1
         self.prompt = self.turn.whole_prompt if self.turn.conversation_id else ""

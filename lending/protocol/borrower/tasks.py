@@ -911,7 +911,7 @@ class Tasks(Service):
             self._retry_lost(task, result, now, out)
         elif attempt.unfit and self._has_other_lender(task):
             self._retry_elsewhere(task, result, now, out)
-        elif result.error and task.retries > 0 and not task.budget.used_up:
+        elif result.is_retryable and task.retries > 0 and not task.budget.used_up:
             self._retry_failed(task, result, now, out)
         else:
             self._conclude(task, attempt, result, now, out)

@@ -219,6 +219,7 @@ class Lending(Service):
                 "images": list(agent.pool.images),
                 "project": agent.pool.project or None,
                 "commit": self._roster.commit_of(agent.pool) or None,
+                "schema": (self._roster.schema_hash(agent.pool) or b"").hex() or None,
             }
             for agent in self._roster.present()
         ]
@@ -510,13 +511,15 @@ class Lending(Service):
             return
         agent.ready, agent.worked, agent.problem = True, False, ""
         agent.release = notice.release
+        is_new_schema = self._roster.schemas.get(agent.pool.type, b"") != notice.schema
+        self._roster.schemas[agent.pool.type] = notice.schema
         agent.version, agent.dependencies = (
             clipped(notice.version, 64),
             tuple(clipped(one, 128) for one in notice.dependencies),
         )
         if agent.run is not None:
             self._runs.start(agent.run, now, out)
-        if agent.lent is None:
+        if agent.lent is None or is_new_schema:
             self._publish(now, out)
 
     def _agent_gone(self, notice: AgentGone, now: Instant, out: Outbox) -> None:

@@ -138,6 +138,7 @@ class OwnOffers:
             paused=pause.reason if pause else "",
             resumes_ms=pause.resumes_ms if pause else 0,
             commit=self._roster.commit_of(pool),
+            schema=self._roster.schema_hash(pool),
             failing=sum(agent.failing for agent in agents),
         )
 

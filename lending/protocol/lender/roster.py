@@ -8,11 +8,13 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from enum import StrEnum
+from functools import lru_cache
 from typing import NamedTuple
 
-from lending.protocol.agent_io import Pool
+from lending.protocol.agent_io import Mode, Pool
 from lending.protocol.config import config_of
 from lending.protocol.messages import Checkpoint, Lease, TaskMoved, TaskOrder
+from lending.protocol.schemas import hash_schema
 from lending.protocol.spending import NO_USAGE, Allowance, Limits, Usage
 from lending.protocol.transitions import Transitions
 from mesh.protocol.core.context import Context
@@ -27,6 +29,8 @@ from zenmesh import results
 from zenmesh.codes import Code
 
 STOP_GRACE = 60 * SECOND  # for the runtime to kill a run that has timed out, and to pack its files
+
+_hash_schema = lru_cache(maxsize=64)(hash_schema)  # every grant rebuilds the offers for every member
 
 Covers = Callable[[PeerId, str, str], bool]  # selects work by its borrower, task and conversation; "" is unknown
 
@@ -210,6 +214,7 @@ class Roster:
         self.arriving: dict[bytes, Arriving] = {}  # by lease
         self.forwarding: dict[tuple[PeerId, bytes], PeerId] = {}  # (borrower, lease): where its agent has moved
         self.commits: dict[str, str] = {}  # of the pools' projects, by type
+        self.schemas: dict[str, bytes] = {}  # by type: the schema of the agent that was ready last; empty if none
         self._runs_begun = 0
         self.configure(config_of(context).agents, config_of(context).blocked)
 
@@ -217,6 +222,7 @@ class Roster:
         """Apply the configured pools and blocked swarms."""
         self.pools = {pool.type: pool for pool in pools}
         self.blocked = tuple(sorted(set(blocked).union(*(pool.blocked for pool in self.pools.values()))))
+        self.schemas = {type_: schema for type_, schema in self.schemas.items() if type_ in self.pools}
         wanted = {name: pool for pool in self.pools.values() for name in pool.agents()}
         for name, pool in wanted.items():
             self.agents.setdefault(name, Agent(name, pool)).pool = pool
@@ -227,6 +233,12 @@ class Roster:
     def commit_of(self, pool: Pool) -> str:
         """Return the last known commit of a pool's project, or "" if the pool has no project."""
         return self.commits.get(pool.type, "") if pool.project else ""
+
+    def schema_hash(self, pool: Pool) -> bytes | None:
+        """Return a pool's `Offer.schema`."""
+        if pool.mode is not Mode.LINES:
+            return b""
+        return _hash_schema(self.schemas[pool.type]) if pool.type in self.schemas else None
 
     def present(self) -> list[Agent]:
         """Return the configured agents, and retired ones that are still finishing a run."""

@@ -75,7 +75,7 @@ from lending.protocol.senders import Sender, guarded
 from mesh.protocol.commands import Failure, FailureKind, Outcome, Success
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct, Heard, ToBorrowers
-from mesh.protocol.core.names import ambiguity, swarm_named
+from mesh.protocol.core.names import ambiguity, swarm_named, unique_name
 from mesh.protocol.core.sendable import Unsendable, sendable
 from mesh.protocol.core.service import Inbound, OnCommand, OnNotice, Service, reply_immediately
 from mesh.protocol.effects import Instruct, RecordKind
@@ -83,7 +83,7 @@ from mesh.protocol.features import Feature
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
 from mesh.protocol.trace import TraceKind
-from wire.ids import PeerId, sha256
+from wire.ids import PeerId, SwarmId, sha256
 from wire.time import SECOND, Instant
 from wire.types import MessageType
 from zenmesh import results
@@ -316,6 +316,7 @@ class Runs(Service):
             checkpoint=run.checkpoint,
             duration_s=duration_s,
             borrower=swarm.hex(),
+            caller=unique_name(self._context.chain, SwarmId(swarm)),
             raw=order.raw,
             input_files=order.input_files,
             repo=order.repo,
@@ -808,7 +809,8 @@ class Runs(Service):
             result,
             value=ended.value,
             error=str(error),
-            error_code=code_in(error),
+            error_code=code_in(error) or (Code.INVALID_INPUT.value if ended.invalid_input else ""),
+            error_type=ended.error_type,
             lost=ended.lost and not ended.out_of_tokens,
             files=ended.files,
             others_wait=self._wanted_back(run.lent, now),

@@ -72,6 +72,7 @@ from lending.protocol.migration.messages import (
 )
 from lending.protocol.permits import permit_for
 from lending.protocol.request_messages import ReportedReview, RequestAck, RequestCancel, RequestReport, RunCost
+from lending.protocol.schemas import SchemaAnswer, SchemaRequest
 from lending.protocol.spending import Allowance, Usage
 from mesh.protocol.members.fleet.messages import Contact, FleetAnswer, FleetRequest, Pledge
 from mesh.protocol.members.pairing.exchange import PairRequest, PairResponse, PairStatus, Parties
@@ -328,6 +329,8 @@ def _agent_bodies() -> dict[MessageType, list[Struct]]:
         MessageType.LEASE_RENEW: [LeaseRenew(lease, run)],
         MessageType.LEASE_STATE: [LeaseState(lease, True), LeaseState(lease, False, "its time is over")],
         MessageType.LEASE_RELEASE: [LeaseRelease(lease)],
+        MessageType.SCHEMA_REQUEST: [SchemaRequest("billing")],
+        MessageType.SCHEMA: [SchemaAnswer("billing", b'{"description":"Refund.","input":{"type":"integer"}}')],
         MessageType.STANDBY_REQUEST: [StandbyRequest("coder")],
         MessageType.BOOKING_REQUEST: [BookingRequest(_OTHER, "indexer", 1, 7200, 0, 3_600_000, 500, binding=True)],
         MessageType.BOOKING_ANSWER: [
