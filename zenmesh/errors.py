@@ -85,13 +85,17 @@ class TaskFailed(ZenmeshError):
     """A task finished without a result.
 
     Its output, log and files are still available through `Client.task(error.task_id)`. `exit_status` is the program's
-    exit status, or None if there is none.
+    exit status, or None if there is none. `error_type` is the class name of the exception that a Python worker
+    raised, or None if the task failed for another reason.
     """
 
-    def __init__(self, message: str, task_id: str = "", exit_status: int | None = None) -> None:
+    def __init__(
+        self, message: str, task_id: str = "", exit_status: int | None = None, error_type: str | None = None
+    ) -> None:
         super().__init__(message)
         self.task_id = task_id
         self.exit_status = exit_status
+        self.error_type = error_type
 
 
 class TaskCancelled(TaskFailed):

@@ -29,6 +29,7 @@ POOLS: dict[str, dict[str, Any]] = {  # a process that has run an async worker s
     "sync": {"worker": "behaviours:dispatch"},
     "asyncio": {"worker": "behaviours:dispatch"},
     "trio": {"worker": "behaviours:dispatch_in_trio"},
+    "typed": {"worker": "typed_workers:billing"},
     "limited": {"worker": "behaviours:dispatch", "max_duration_s": 2, "count": 2},
 }
 
@@ -79,13 +80,16 @@ class OnNode:
         self._project = project
         self._lent: set[str] = set()
 
-    def submit(self, *call: object, pool: str = "sync", **options: Any) -> zenmesh.Task:
+    def lend(self, pool: str) -> zenmesh.Client:
         if pool not in self._lent:
             # Without the repository on the path, a closed worker's release contains only the project.
             with patch.object(sys, "path", [entry for entry in sys.path if Path(entry).resolve() != ROOT]):
                 self.client.lend(pool, **POOLS[pool], read=self._project / "shared")
             self._lent.add(pool)
-        return self.client.submit(pool, call, **options)
+        return self.client
+
+    def submit(self, *call: object, pool: str = "sync", **options: Any) -> zenmesh.Task:
+        return self.lend(pool).submit(pool, call, **options)
 
     def start(self, *call: object, pool: str = "sync") -> zenmesh.Task:
         """Submit a task, and wait until its worker has said "started"."""

@@ -98,3 +98,8 @@ def test_plain_data_needs_only_the_standard_library():
     done = subprocess.run([sys.executable, "-S", "-c", code], cwd=root, capture_output=True, text=True)
     assert done.stdout == "{'a': [1]}\n"
     assert "requires pydantic 2" in done.stderr
+
+
+def test_sets_have_the_same_order_in_every_process():
+    letters = "abcdefghijklmnop"
+    assert to_json({"a": [set(letters)]}) == {"a": [list(letters)]}

@@ -14,6 +14,9 @@ The return value is the task's result, and an exception or `sys.exit` fails the 
 agent has to move to another node, `progress`, `save`, `check`, `sleep` and `once` raise `Interrupted`. After a move,
 the function is called again and can resume from `task.saved`.
 
+A function with a second parameter is typed: in `def f(task: Task, ticket: Ticket) -> Reply`, the annotations validate
+the input and the result. This requires pydantic.
+
 The function can be `async`. All tasks of a process then share one event loop, asyncio or trio, and a cancellation or
 a move cancels the current `await`.
 
@@ -21,8 +24,8 @@ This package implements the JSON-lines contract, so the pool needs `mode = "line
 library, and the node makes it importable for every agent. docs/reference/stability.md lists the stable names.
 """
 
-from zenmesh.agent.errors import Failed, Interrupted, UnknownOutcome
+from zenmesh.agent.errors import Failed, Interrupted, InvalidInput, UnknownOutcome
 from zenmesh.agent.runner import Agent, agent
 from zenmesh.agent.task import Task
 
-__all__ = ["Agent", "Failed", "Interrupted", "Task", "UnknownOutcome", "agent"]
+__all__ = ["Agent", "Failed", "Interrupted", "InvalidInput", "Task", "UnknownOutcome", "agent"]

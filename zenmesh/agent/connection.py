@@ -14,6 +14,7 @@ from functools import cache
 from typing import Any, BinaryIO
 
 from zenmesh.agent.task import Task
+from zenmesh.agent.values import dump_model
 from zenmesh.agent.waiting import Changes
 
 
@@ -22,7 +23,7 @@ def encode_message(op: str, members: dict[str, object]) -> bytes:
 
     Invalid Unicode characters are replaced, except in a "result" message, where they raise an error.
     """
-    text = json.dumps({"op": op, **members}, allow_nan=False, ensure_ascii=False)
+    text = json.dumps({"op": op, **members}, allow_nan=False, ensure_ascii=False, default=dump_model)
     return text.encode(errors="strict" if op == "result" else "replace")
 
 

@@ -14,6 +14,13 @@ class Failed(Exception):
         self.retry_after_s = retry_after_s
 
 
+class InvalidInput(Failed):
+    """The task's input is invalid, so the task fails without a retry.
+
+    It is raised if the input does not match a typed function's annotation. The function can also raise it.
+    """
+
+
 class UnknownOutcome(Failed):
     """An earlier attempt started a once-only action, and it is not safe to repeat or to skip it."""
 

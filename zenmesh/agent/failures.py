@@ -11,7 +11,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from zenmesh.agent.errors import Failed, Interrupted
+from zenmesh.agent.errors import Failed, Interrupted, InvalidInput
 
 if TYPE_CHECKING:
     from zenmesh.agent.connection import Connection
@@ -128,12 +128,15 @@ def reporting_errors(node: Connection, task: Task) -> Iterator[None]:
             _send_error(node, task, exit_as_failure(first))
         except Exception as problem:  # for example, from a faulty `__str__`
             message = f"{type(first).__name__} (reporting it raised {type(problem).__name__}: {problem})"
-            node.send("error", task=task.id, message=message)
+            node.send("error", task=task.id, message=message, type=type(first).__name__)
 
 
 def _send_error(node: Connection, task: Task, error: BaseException) -> None:
     text = str(error)[:_MAX_MESSAGE]
-    if isinstance(error, Failed):
-        node.send("error", task=task.id, message=text, retry_after_s=error.retry_after_s)
+    name = type(error).__name__
+    if isinstance(error, InvalidInput):
+        node.send("error", task=task.id, message=text, type=name, code="invalid_input")
+    elif isinstance(error, Failed):
+        node.send("error", task=task.id, message=text, type=name, retry_after_s=error.retry_after_s)
     else:
-        node.send("error", task=task.id, message=f"{type(error).__name__}: {text}{advice_for(error, task)}")
+        node.send("error", task=task.id, message=f"{name}: {text}{advice_for(error, task)}", type=name)

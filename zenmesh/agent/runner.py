@@ -13,6 +13,7 @@ from typing import Any, Literal
 from zenmesh.agent.connection import Connection
 from zenmesh.agent.errors import Failed, Interrupted
 from zenmesh.agent.failures import ends_process, on_sigint, reporting_errors, unwrap_group
+from zenmesh.agent.signatures import adapt_function, describe_function
 from zenmesh.agent.task import Task
 from zenmesh.agent.waiting import resolve_awaitable, running_trio, thread_safe
 
@@ -20,9 +21,9 @@ from zenmesh.agent.waiting import resolve_awaitable, running_trio, thread_safe
 class Agent:
     """A function that performs tasks. Create one with the `agent` decorator, and start it with `run`."""
 
-    def __init__(self, work: Callable[[Task], object], ready: dict[str, object], loop: str = "asyncio") -> None:
-        self.work = work
-        """The decorated function."""
+    def __init__(self, work: Callable[..., object], ready: dict[str, object], loop: str = "asyncio") -> None:
+        self.work = adapt_function(work)
+        """The decorated function. It takes only the task, because a typed function is wrapped."""
         self._ready = ready
         self._loop = loop
         self._executor: Any = None  # asyncio's default thread pool, if `run` owns the loop
@@ -76,7 +77,7 @@ class Agent:
 
     def _connect(self) -> Connection:
         node = Connection()
-        node.send("ready", **self._ready)
+        node.send("ready", **self._ready, **describe_function(self.work))
         threading.Thread(target=node.listen, daemon=True).start()
         return node
 
@@ -201,7 +202,7 @@ def agent(
     programs: Sequence[str] = (),
     variables: Sequence[str] = (),
     loop: Literal["asyncio", "trio"] = "asyncio",
-) -> Callable[[Callable[[Task], object]], Agent]:
+) -> Callable[[Callable[[Task], object] | Callable[[Task, Any], object]], Agent]:
     """Turn a function, plain or async, into an `Agent`.
 
     Args:

@@ -37,6 +37,8 @@ class Task:
         """The borrower's `--key`, with a suffix if another borrower of this pool has used the same key."""
         self.input: Any = message["input"]
         """The input, decoded from JSON. Text input is a `str`."""
+        self.caller: str = message.get("caller", "")
+        """The name of the swarm that submitted the task, or its ID if several swarms have used that name."""
         self.dir = Path(message["dir"])
         """The directory with the files that the borrower sent."""
         self.out = Path(message["out"])

@@ -8,11 +8,11 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import lru_cache
 from typing import Any
 
-__all__ = ["InvalidValue", "from_json", "json_schema", "to_json"]
+__all__ = ["InvalidValue", "check_annotation", "dump_model", "from_json", "json_schema", "to_json"]
 
 _MAX_PROBLEMS = 5  # the number of invalid fields that an error message lists
 
@@ -57,12 +57,43 @@ def json_schema(annotation: Any) -> dict[str, Any]:
     return {} if _is_any(annotation) else _converter(annotation).schema()
 
 
+def check_annotation(annotation: Any) -> None:
+    """Raise TypeError if `annotation` is not supported."""
+    if not _is_any(annotation):
+        _converter(annotation)
+
+
+def dump_model(value: object) -> Any:
+    """Return a pydantic model or a dataclass as JSON data. This is a `default` function for `json.dumps`."""
+    if not any(hasattr(type(value), name) for name in ("__pydantic_serializer__", "__dataclass_fields__")):
+        raise TypeError(f"Object of type {type(value).__name__} is not JSON serializable")
+    if not _has_pydantic():
+        import dataclasses
+
+        return dataclasses.asdict(value)  # type: ignore[call-overload]
+    return to_json(value)
+
+
 def _is_any(annotation: Any) -> bool:
     return annotation is Any or annotation is object
 
 
 def _copy(data: object) -> Any:
     return json.loads(json.dumps(data, allow_nan=False))
+
+
+def _sort_sets(data: object, original: object) -> None:
+    """Sort each list in `data` that is a set in `original`.
+
+    The order of a set differs between processes, but a task or step with the same input must have the same hash.
+    """
+    if isinstance(data, dict) and isinstance(original, dict):
+        data, original = list(data.values()), list(original.values())
+    if isinstance(data, list) and isinstance(original, (set, frozenset)):
+        data.sort(key=json.dumps)
+    elif isinstance(data, list) and isinstance(original, (list, tuple)) and len(data) == len(original):
+        for index, item in enumerate(data):
+            _sort_sets(item, original[index])
 
 
 def _has_pydantic() -> bool:
@@ -115,10 +146,13 @@ class _Pydantic:
         with self._naming_fields():
             value = self._adapter.validate_python(value)
         try:
-            return self._adapter.dump_python(value, mode="json", by_alias=True, round_trip=True, warnings="error")
+            data = self._adapter.dump_python(value, mode="json", by_alias=True, round_trip=True, warnings="error")
         except ValueError as error:
             reason = " ".join(str(error).split())
             raise (TypeError if self._is_any else InvalidValue)(f"not JSON serializable: {reason}") from None
+        with suppress(TypeError, ValueError):  # a set of models has no form as Python data
+            _sort_sets(data, self._adapter.dump_python(value, by_alias=True, round_trip=True, warnings=False))
+        return data
 
     def schema(self) -> dict[str, Any]:
         return self._adapter.json_schema()

@@ -313,6 +313,7 @@ class AsyncClient(_Wrapper[Client]):
     reject_review = _call(Client.reject_review)
     send_back = _call(Client.send_back)
     agents = _call(Client.agents)
+    schema = _call(Client.schema)
     lend = _call(Client.lend)
     stop_lending = _call(Client.stop_lending)
     projects = _call(Client.projects)

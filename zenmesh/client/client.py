@@ -33,6 +33,7 @@ from zenmesh.client.submission import (
 from zenmesh.client.target import StrPath, home_named, is_home, open_transport
 from zenmesh.client.task import ENDED, Task, printable
 from zenmesh.client.transport import Transport
+from zenmesh.client.typed_values import check_result_type
 from zenmesh.codes import Coded
 from zenmesh.common.coded_rows import warnings_in
 from zenmesh.common.waiting import Deadline
@@ -145,8 +146,8 @@ class Client:
     ) -> Task:
         """Submit a task to an agent of the given `type`, and return its `Task` once the node has persisted it.
 
-        Specify at most one of `input` (a JSON value), `text` and `data` (bytes or a binary file). `TaskOptions` lists
-        the remaining keyword arguments, such as `repo`, `to` and `max_usd`.
+        Specify at most one of `input` (a JSON value, a pydantic model or a dataclass), `text` and `data` (bytes or a
+        binary file). `TaskOptions` lists the remaining keyword arguments, such as `repo`, `to` and `max_usd`.
 
         - `key`: an idempotency key. Submitting the same key again returns the existing task, unless that task failed.
         - `continues`: the conversation to continue, given as its ID, its last turn or that turn's ID. "last" selects
@@ -327,12 +328,14 @@ class Client:
         as_json: bool = False,
         key: str | None = None,
         timeout: float | None = None,
+        result_type: Any = Any,
         **options: Unpack[TaskOptions],
     ) -> Generator[Any]:
         """Run one task per input, and yield the results in input order.
 
         Strings and bytes are passed to the agent unchanged, unless `as_json` is set. Other values are encoded as
-        JSON. `options` are the same as for `submit`, and apply to every task.
+        JSON. `options` are the same as for `submit`, and apply to every task. `result_type` is the same as for
+        `Task.result`.
 
         If you stop iterating early, the remaining tasks are cancelled, unless you specify a `key`. With a key, the
         remaining tasks keep running, and repeating the call reuses their results.
@@ -340,9 +343,10 @@ class Client:
         Raises `TaskFailed` at the first failed task, and `WaitTimeout` if the whole batch takes longer than `timeout`
         seconds.
         """
+        check_result_type(result_type)
         with closing(self.map_tasks(type, inputs, as_json=as_json, key=key, timeout=timeout, **options)) as tasks:
             for task in tasks:
-                yield task.result()
+                yield task.result(result_type=result_type)
 
     def map_tasks(
         self,
@@ -441,6 +445,18 @@ class Client:
     def agents(self) -> results.Agents:
         """List this node's agents and the agents that other swarms offer to it."""
         return cast("results.Agents", self._session.retry("agents"))
+
+    def schema(self, type: str, *, to: str | None = None, timeout: float | None = None) -> results.AgentSchema:
+        """Return an agent type's description, and the JSON Schemas of its input and result.
+
+        `to` is the lender to ask. By default, this is your own swarm, or else a lender with the most common schema.
+        The lender wrote the text, so treat it as untrusted. A task that may submit subtasks can also call this.
+
+        Waits while the lender is offline or its agent is starting. Raises `UsageError` if nobody lends this type.
+        """
+        deadline = Deadline(timeout, f"the schema of {type} is not available")
+        fields = without_none(type=type, swarm=to)
+        return cast("results.AgentSchema", self._session.retry("agents/schema", fields, deadline))
 
     def lend(
         self,

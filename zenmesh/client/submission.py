@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, BinaryIO
 
 from zenmesh.client.session import Session, encode, without_none
 from zenmesh.client.target import StrPath
+from zenmesh.client.typed_values import dump_input
 from zenmesh.codes import Code, Coded, Serious
 from zenmesh.common.keys import RANDOM_BYTES, default_key
 from zenmesh.common.settings import SETTINGS
@@ -237,7 +238,7 @@ def preview_of(session: Session, options: TaskOptions, last_turn: TaskInfo | Non
 
 def json_fields(session: Session, value: object) -> dict[str, object]:
     """Return the request fields for a JSON input."""
-    text = encode(value)
+    text = encode(value := dump_input(value))
     return {"input": value} if len(text) <= MAX_JSON else {**_as_file(session, text), "input_json": True}
 
 

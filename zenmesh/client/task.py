@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, cast
 from zenmesh.client.session import Session, encode, without_none
 from zenmesh.client.submission import Paths, Patterns, apply_id_of, as_list, attachments, is_rewind, new_key
 from zenmesh.client.target import StrPath
+from zenmesh.client.typed_values import check_result_type, load_result
 from zenmesh.codes import OF_FILES, Code, Coded, Serious, prefixed
 from zenmesh.common.coded_rows import field_code, warnings_in
 from zenmesh.common.consent import CONSENT
@@ -282,12 +283,15 @@ class Task:
                 )
             )
 
-    def result(self, timeout: float | None = None) -> Any:
+    def result(self, timeout: float | None = None, *, result_type: Any = Any) -> Any:
         """Wait for the task to finish, and return its result: a JSON value, or the text that a plain program printed.
 
-        Raises `TaskFailed` if the task failed, and `TaskCancelled` if it was cancelled. Raises `WaitTimeout` after
-        `timeout` seconds, in which case the task keeps running.
+        With `result_type`, such as a pydantic model or `list[int]`, validate the result and convert it to that type.
+
+        Raises `TaskFailed` if the task failed or its result is invalid, and `TaskCancelled` if it was cancelled.
+        Raises `WaitTimeout` after `timeout` seconds, in which case the task keeps running.
         """
+        check_result_type(result_type)
         deadline = self._deadline(timeout)
         info = self._wait(deadline)
         code = field_code(info, "error")
@@ -295,7 +299,7 @@ class Task:
             raise TaskCancelled(Coded(code, f"task {self.id[:8]} was cancelled"), self.id)
         if info["state"] == "FAILED":
             message = f"task {self.id[:8]} failed: {printable(info['error'] or '')}"
-            raise TaskFailed(Coded(code, message), self.id, info.get("exit_status"))
+            raise TaskFailed(Coded(code, message), self.id, info.get("exit_status"), info.get("error_type"))
         value = _value_of(b"".join(self._iter_output(deadline))) if info.get("output_files") else info["result"]
         if isinstance(value, str) and "\ufffd" in value and not info.get("output_exact", True):
             self._session.warn(
@@ -304,7 +308,7 @@ class Task:
                     f"the output of task {self.id[:8]} is not valid UTF-8: use the raw output to get the exact bytes",
                 )
             )
-        return value
+        return load_result(self.id, value, result_type)
 
     def review(self, timeout: float | None = None, *, follow: bool = True) -> Task:
         """Wait until the project's owner has reviewed this task's change, and return the reviewed turn.

@@ -22,6 +22,7 @@ from zenmesh.agent.runner import run_asyncio, run_cancellable
 from zenmesh.agent.task import SAVED_FILE
 from zenmesh.agent.waiting import Changes, running_trio
 from zenmesh.client.session import encode
+from zenmesh.client.typed_values import dump_input
 from zenmesh.common.nesting import check_nesting, check_value_depth
 from zenmesh.common.waiting import pause, resolve, run_in_loop
 from zenmesh.errors import UsageError
@@ -108,6 +109,7 @@ class Submission:
     key: str
     allow: Allowed
     max_steps: int
+    caller: str = "test"
 
 
 class _Entry(NamedTuple):
@@ -205,9 +207,9 @@ class _SimulatedNode:
         self.steps = 0
         self._directory = directory
         submission, task_id = execution.submission, execution.run.task_id
-        message = {"id": task_id, "key": submission.key, "idempotency_key": task_id}
+        message = {"id": task_id, "key": submission.key, "idempotency_key": task_id, "caller": submission.caller}
         message |= {name: str(directory / name) for name in ("dir", "out", "state")}
-        if len(text := encode(submission.input)) > MAX_JSON:
+        if len(text := encode(dump_input(submission.input))) > MAX_JSON:
             raise UsageError(f"a worker accepts at most {MAX_JSON >> 20} MiB of input: send larger input as a file")
         try:
             check_value_depth(decoded := json.loads(text))

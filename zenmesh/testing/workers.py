@@ -24,7 +24,7 @@ MAX_CRASHES = 2_000  # the time is quadratic in the number of saves
 _STOP_S = 5.0  # how long a cancelled worker has to clean up, as on a node
 _SHOWN = 10  # the number of failures that a message lists
 
-Worker = str | Callable[[Task], object] | Agent
+Worker = str | Callable[[Task], object] | Callable[[Task, Any], object] | Agent
 _T = TypeVar("_T")
 
 
@@ -49,6 +49,7 @@ def run_worker(
     key: str = "test",
     allow: Allowed = (),
     max_steps: int = MAX_STEPS,
+    caller: str = "test",
 ) -> WorkerRun:
     """Run a worker on one task in this process, and return what it did.
 
@@ -58,16 +59,17 @@ def run_worker(
 
     Args:
         worker: A plain or async function, an `Agent`, or "module:function".
-        input: The task's input, which must be JSON-serializable.
+        input: The task's input: a JSON value, a pydantic model or a dataclass.
         saved: The value of `task.saved`, as if an earlier attempt had saved it.
         files: The contents of the files in `task.dir`, by relative path.
         after: The value of `task.after`.
         key: The task's key. The task ID and the idempotency keys are derived from it.
         allow: The exception types to return in `WorkerRun.error` instead of raising them.
         max_steps: The most calls of `save` and `sleep` in one attempt. This stops a worker that never finishes.
+        caller: The value of `task.caller`.
     """
     __tracebackhide__ = True
-    return Execution(_submission(worker, input, saved, files, after, key, allow, max_steps)).execute()
+    return Execution(_submission(worker, input, saved, files, after, key, allow, max_steps, caller)).execute()
 
 
 def run_with_crashes(
@@ -82,6 +84,7 @@ def run_with_crashes(
     key: str = "test",
     allow: Allowed = (),
     max_steps: int = MAX_STEPS,
+    caller: str = "test",
 ) -> list[WorkerRun]:
     """Run a worker without a crash, and then once for each possible crash. Return the runs in that order.
 
@@ -100,7 +103,7 @@ def run_with_crashes(
             without a crash fails, its exception is raised unchanged, even if `allow` lists it.
     """
     __tracebackhide__ = True
-    submission = _submission(worker, input, saved, files, after, key, allow, max_steps)
+    submission = _submission(worker, input, saved, files, after, key, allow, max_steps, caller)
     runs: list[WorkerRun] = []
 
     def run_and_check(execution: Execution) -> None:
@@ -186,6 +189,7 @@ def _submission(
     key: str,
     allow: Allowed,
     max_steps: int,
+    caller: str,
 ) -> Submission:
     if isinstance(worker, str) and ":" in worker:
         worker = load(worker)
@@ -205,6 +209,7 @@ def _submission(
         key=key,
         allow=allow,
         max_steps=max_steps,
+        caller=caller,
     )
 
 

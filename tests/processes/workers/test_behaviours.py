@@ -12,6 +12,7 @@ import subprocess
 import sys
 import zipfile
 from contextlib import ExitStack
+from datetime import date
 from functools import cache
 from pathlib import Path
 
@@ -38,7 +39,7 @@ def project(tmp_path_factory: pytest.TempPathFactory):
         patch.syspath_prepend(directory)
         patch.chdir(directory)
         yield directory
-    for name in ("behaviours", "sibling", "package", "namespace", "namespace.part", "zipped"):
+    for name in ("behaviours", "typed_workers", "sibling", "package", "namespace", "namespace.part", "zipped"):
         sys.modules.pop(name, None)
 
 
@@ -120,6 +121,44 @@ def test_a_task_does_not_inherit_the_previous_working_directory(runner, pool: st
 
 def test_output_files_are_returned_except_for_symlinks_that_lead_outside(runner) -> None:
     assert runner.run("copy_files", files={"sent": b"text"}).files == {"sub/copy": b"text", "inside": b"text"}
+
+
+# types
+
+
+def test_a_typed_worker_receives_and_returns_models(node) -> None:
+    from typed_workers import Reply, Ticket
+
+    client = node.lend("typed")
+    reply = client.submit("typed", Ticket(id=7)).result(60, result_type=Reply)
+    assert reply == Reply("#7 from shop", date(2026, 1, 2))
+    replies = client.map("typed", [Ticket(id=1), {"id": "2"}], result_type=Reply, timeout=60)
+    assert [one.text for one in replies] == ["#1 from shop", "#2 from shop"]
+    with pytest.raises(zenmesh.TaskFailed, match="id: ") as caught:
+        client.submit("typed", Ticket(id=7)).result(60, result_type=Ticket)
+    assert caught.value.error_code == "invalid_result"
+
+
+@pytest.mark.parametrize(
+    ("ticket", "retries", "expected"),
+    [({"id": "x"}, 3, ("invalid_input", "InvalidInput", 1)), ({"id": 0}, 0, ("run_failed", "Declined", 1))],
+)
+def test_a_caller_can_tell_errors_apart(node, ticket: dict, retries: int, expected: tuple) -> None:
+    task = node.lend("typed").submit("typed", ticket, retries=retries)
+    with pytest.raises(zenmesh.TaskFailed, match="id: ") as caught:
+        task.result(60)
+    assert (caught.value.error_code, caught.value.error_type, task.info["attempt"]) == expected
+
+
+def test_clients_and_tasks_can_read_a_schema(node) -> None:
+    schema = node.lend("typed").schema("typed", timeout=60)
+    assert (schema["description"], schema["input"]["required"]) == ("Answer a ticket.", ["id"])
+    assert node.outcome(node.submit("read_schema", "typed", subtask_depth=1)) == Outcome(schema)
+    assert "may submit subtasks" in node.outcome(node.submit("read_schema", "typed", memory_prefix="a/")).error
+
+
+def test_a_worker_with_one_parameter_can_return_a_model(runner) -> None:
+    assert runner.run("return_model") == Outcome([{"id": 7}])
 
 
 # exits

@@ -30,6 +30,21 @@ def echo(task, value):
     return value
 
 
+# types
+
+
+def return_model(task):
+    from typed_workers import Ticket
+
+    return [Ticket(id=7)]
+
+
+def read_schema(task, type_):
+    import zenmesh
+
+    return zenmesh.connect().schema(type_)
+
+
 # modules and arguments
 
 

@@ -1,0 +1,117 @@
+"""A worker's second parameter and return annotation define its input, its result and its schema."""
+
+from __future__ import annotations
+
+import inspect
+from dataclasses import dataclass
+from functools import partial, wraps
+from typing import TYPE_CHECKING
+
+import pytest
+from pydantic import BaseModel
+
+from zenmesh.agent import InvalidInput, agent
+from zenmesh.agent.signatures import describe_function
+from zenmesh.agent.values import InvalidValue
+from zenmesh.testing import run_with_crashes, run_worker
+
+if TYPE_CHECKING:
+    from zenmesh.agent import Task
+
+
+@agent()
+def defined_before_its_types(task: Task, ticket: Ticket) -> Reply:
+    """Answer a ticket.
+
+    In detail.
+    """
+    task.save(ticket.id)
+    return Reply(f"#{ticket.id} from {task.caller}")
+
+
+class Ticket(BaseModel):
+    id: int
+
+
+@dataclass
+class Reply:
+    text: str
+
+
+def answer(task: Task, ticket: Ticket, prefix: str = "#") -> Reply:
+    return Reply(f"{prefix}{ticket.id}")
+
+
+async def answer_async(task: Task, ticket: Ticket) -> Reply:
+    return answer(task, ticket)
+
+
+class Answerer:
+    async def __call__(self, task: Task, ticket: Ticket) -> Reply:
+        return answer(task, ticket)
+
+
+def decorate(function, *injected):
+    return wraps(function)(lambda *arguments: function(*arguments, *injected))
+
+
+@pytest.mark.parametrize(
+    "worker",
+    [answer, answer_async, Answerer(), Answerer().__call__, partial(answer, prefix="#"), decorate(answer_async)],
+)
+def test_every_kind_of_callable_can_be_typed(worker):
+    assert run_worker(worker, {"id": "7"}).result == {"text": "#7"}
+
+
+def test_async_function_stays_async():
+    assert inspect.iscoroutinefunction(agent()(answer_async).work)
+
+
+def test_worker_receives_a_model_and_its_caller_in_every_attempt():
+    runs = run_with_crashes(defined_before_its_types, Ticket(id=7), caller="shop")
+    assert {run.result["text"] for run in runs} == {"#7 from shop"}
+
+
+def test_invalid_input_fails_before_the_function_runs():
+    run = run_worker(defined_before_its_types, {"id": "seven"}, allow=InvalidInput)
+    assert str(run.error).startswith("invalid input: id: ")
+    assert run.saves == []
+
+
+def test_result_is_validated():
+    def worker(task, value) -> Reply:
+        return value
+
+    assert run_worker(worker, {"text": "a", "extra": 1}).result == {"text": "a"}
+    with pytest.raises(InvalidValue, match="return annotation: text: "):
+        run_worker(worker, {})
+
+
+def test_schema_has_the_docstring_and_both_types():
+    schema = describe_function(defined_before_its_types.work)["schema"]
+    assert schema["description"] == "Answer a ticket.\n\nIn detail."
+    assert (schema["input"]["required"], schema["output"]["required"]) == (["id"], ["text"])
+
+
+def test_unusable_result_type_fails_before_the_function_runs():
+    def unsupported(task, value) -> Answerer:
+        raise AssertionError
+
+    def undefined(task, value) -> Missing:  # noqa: F821
+        raise AssertionError
+
+    for worker, name in (unsupported, "Answerer"), (undefined, "Missing"):
+        with pytest.raises(TypeError, match=name):
+            run_worker(worker)
+
+
+def test_function_that_requires_only_the_task_is_not_typed():
+    def optional(task: Task, extra: int = 1) -> str:
+        return Ticket(id=extra)
+
+    def injected(task: Task, service: Answerer) -> int:
+        return Ticket(id=1)
+
+    for worker in (optional, decorate(injected, Answerer()), wraps(answer)(lambda task: Ticket(id=1))):
+        assert describe_function(agent()(worker).work) == {}
+        assert run_worker(worker, "text").result == {"id": 1}

@@ -1,0 +1,37 @@
+"""Converts a task's input from a typed value, and its result to one, reporting problems as zenmesh errors."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from zenmesh.agent.values import InvalidValue, check_annotation, from_json, to_json
+from zenmesh.codes import Code, Coded
+from zenmesh.errors import TaskFailed, UsageError
+
+_MAX_PROBLEMS = 1000  # characters; the names of the invalid fields come from another swarm
+
+
+def dump_input(value: object) -> object:
+    """Return a task's input as JSON data. Raises UsageError."""
+    try:
+        return to_json(value)
+    except (TypeError, ValueError, RecursionError) as error:
+        raise UsageError(f"cannot encode the value as JSON: {error}") from None
+
+
+def check_result_type(result_type: Any) -> None:
+    """Raise UsageError if results cannot be converted to this type. Call it before waiting for a task."""
+    try:
+        check_annotation(result_type)
+    except TypeError as error:
+        raise UsageError(f"result_type: {error}") from None
+
+
+def load_result(task_id: str, value: object, result_type: Any) -> Any:
+    """Return a task's result as an instance of `result_type`. Raises TaskFailed."""
+    try:
+        return from_json(value, result_type)
+    except InvalidValue as error:
+        problems = "".join(one if one.isprintable() else "?" for one in str(error)[:_MAX_PROBLEMS])
+        message = f"the result of task {task_id[:8]} does not match result_type: {problems}"
+        raise TaskFailed(Coded(Code.INVALID_RESULT, message), task_id) from None
