@@ -10,22 +10,64 @@ A project's tests may start a server and connect to it at an address such as 127
 NO_PROXY cannot list all such addresses, so these requests are sent to the proxy. If a server inside the sandbox is
 listening at that address, the bridge handles the proxy request itself.
 
-This script runs before every plain program, so it keeps its imports minimal.
+This script runs before every plain program, so it keeps its imports minimal and does not use asyncio. It does not use
+threads either, because they count toward the sandbox's process limit. Each connection is served by generators that
+yield the socket and the event that they are waiting for.
 """
 
 import os
-import select
+import resource
+import selectors
 import signal
 import socket
 import sys
-import threading
+import time
+from collections.abc import Generator
 from contextlib import suppress
+from selectors import EVENT_READ, EVENT_WRITE
+
+_CHUNK = 256 * 1024
+_OPEN_FILES = 65_536  # each connection needs two
+
+_Wait = tuple[socket.socket, int]
+_Job = Generator[_Wait, None, None]
+
+
+class _Loop:
+    """Runs jobs concurrently in one thread."""
+
+    def __init__(self) -> None:
+        self._selector = selectors.DefaultSelector()
+        self._waiting: dict[socket.socket, dict[int, _Job]] = {}
+
+    def advance(self, job: _Job) -> None:
+        """Run `job` until it waits or ends."""
+        with suppress(StopIteration, OSError):
+            sock, event = next(job)
+            self._watch(sock, {**self._waiting.get(sock, {}), event: job})
+
+    def run(self) -> None:
+        """Run until no job is waiting."""
+        while self._waiting:
+            for key, events in self._selector.select():
+                jobs = self._waiting[key.data]
+                self._watch(key.data, {event: job for event, job in jobs.items() if not event & events})
+                for event, job in jobs.items():
+                    if event & events:
+                        self.advance(job)
+
+    def _watch(self, sock: socket.socket, jobs: dict[int, _Job]) -> None:
+        if self._waiting.pop(sock, None):
+            self._selector.unregister(sock)
+        if jobs:
+            self._selector.register(sock, sum(jobs), sock)
+            self._waiting[sock] = jobs
 
 
 def main(port: str, path: str, *command: str) -> None:
     """Listen on the ports, detach the forwarding process, and exec the agent. Forwarding ends with the sandbox."""
     own, *hosts = port.split(",")
-    listeners = {socket.create_server(("127.0.0.1", int(own))): ""}
+    listeners = {socket.create_server(("127.0.0.1", int(own)), backlog=socket.SOMAXCONN): ""}
     for host in hosts:
         name, _, number = host.rpartition(":")
         for address in ("127.0.0.1", "::1") if name.lower() == "localhost" else (name.strip("[]"),):
@@ -51,29 +93,47 @@ def _serve(listeners: dict[socket.socket, str], path: str) -> None:
     nothing = os.open(os.devnull, os.O_RDWR)
     for standard in range(3):  # release the standard pipes, because the node waits until they close
         os.dup2(nothing, standard)
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    with suppress(OSError, ValueError):
+        resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, min(hard, _OPEN_FILES)), hard))
+    loop = _Loop()
+    for listener, host in listeners.items():
+        loop.advance(_accept(loop, listener, path, host))
+    loop.run()
+
+
+def _accept(loop: _Loop, listener: socket.socket, path: str, host: str) -> _Job:
+    listener.setblocking(False)
     while True:
-        for listener in select.select(listeners, (), ())[0]:
-            with suppress(ConnectionError, RuntimeError):  # RuntimeError: the process limit prevents a new thread
-                threading.Thread(target=_connect, args=(listener.accept()[0], path, listeners[listener])).start()
+        yield listener, EVENT_READ
+        try:
+            while True:
+                loop.advance(_connect(loop, listener.accept()[0], path, host))
+        except (BlockingIOError, ConnectionError):
+            pass
+        except OSError:  # too many open files
+            time.sleep(0.01)
 
 
-def _connect(agent: socket.socket, path: str, host: str) -> None:
-    with agent, suppress(OSError):
+def _connect(loop: _Loop, agent: socket.socket, path: str, host: str) -> _Job:
+    with agent:
+        agent.setblocking(False)
         agent.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        begun = b"" if host else agent.recv(256 * 1024)
-        if server := _own_server(begun):
+        begun = b"" if host else (yield from _receive(agent))
+        if server := (yield from _own_server(begun)):
             with server:
                 if begun.startswith(b"CONNECT "):
-                    agent.sendall(b"HTTP/1.1 200 Connection established\r\n\r\n")
-                _join(agent, server, _for_server(begun))
+                    yield from _send(agent, b"HTTP/1.1 200 Connection established\r\n\r\n")
+                _join(loop, agent, server, _for_server(begun))
             return
         with socket.socket(socket.AF_UNIX) as gateway:
-            gateway.connect(path)
-            if not host or _tunnel(gateway, host):
-                _join(agent, gateway, begun)
+            gateway.connect(path)  # this blocks only if the gateway's backlog is full
+            gateway.setblocking(False)
+            if not host or (yield from _tunnel(gateway, host)):
+                _join(loop, agent, gateway, begun)
 
 
-def _own_server(request: bytes) -> socket.socket | None:
+def _own_server(request: bytes) -> Generator[_Wait, None, socket.socket | None]:
     """If a proxy request is addressed to a server inside the sandbox, return a socket connected to that server.
 
     Return None if the address is not local, or if nothing is listening there.
@@ -82,9 +142,17 @@ def _own_server(request: bytes) -> socket.socket | None:
     name, _, port = target.decode("ascii", "replace").lower().rpartition(":")
     if name == socket.gethostname().lower() or name.endswith(".localhost"):
         name = "localhost"
-    if name == "localhost" or name in ("[::]", "[::1]", "0.0.0.0") or _is_loopback_address(name):
-        with suppress(OSError, ValueError, OverflowError):
-            return socket.create_connection((name.strip("[]"), int(port)))
+    if not (name == "localhost" or name in ("[::]", "[::1]", "0.0.0.0") or _is_loopback_address(name)):
+        return None
+    with suppress(OSError, ValueError, OverflowError):
+        for family, kind, _, _, address in socket.getaddrinfo(name.strip("[]"), int(port), type=socket.SOCK_STREAM):
+            with suppress(OSError), socket.socket(family, kind) as server:
+                server.setblocking(False)
+                with suppress(BlockingIOError):
+                    server.connect(address)
+                yield server, EVENT_WRITE
+                if not server.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR):
+                    return server.dup()
     return None
 
 
@@ -108,33 +176,55 @@ def _for_server(request: bytes) -> bytes:
     return b"\r\n".join([line, b"Connection: close", *kept]) + end + body
 
 
-def _join(agent: socket.socket, far: socket.socket, begun: bytes) -> None:
-    answers = threading.Thread(target=_copy, args=(far, agent))
-    answers.start()
-    with suppress(OSError):
-        far.sendall(begun)
-    _copy(agent, far)
-    answers.join()
+def _join(loop: _Loop, agent: socket.socket, far: socket.socket, begun: bytes) -> None:
+    """Take over both sockets, and start relaying data between them. The direction that ends last closes them."""
+    ends = [socket.socket(fileno=sock.detach()) for sock in (agent, far)]
+    directions = [ends, ends[::-1]]
+
+    def relay(direction: list[socket.socket], first: bytes) -> _Job:
+        source, sink = direction
+        with suppress(OSError):
+            yield from _send(sink, first)
+            while part := (yield from _receive(source)):
+                yield from _send(sink, part)
+        with suppress(OSError):
+            sink.shutdown(socket.SHUT_WR)
+        directions.remove(direction)
+        if not directions:
+            source.close()
+            sink.close()
+
+    for sock in ends:
+        sock.setblocking(False)
+    for direction, first in zip(list(directions), (begun, b""), strict=True):
+        loop.advance(relay(direction, first))
 
 
-def _tunnel(gateway: socket.socket, host: str) -> bool:
+def _tunnel(gateway: socket.socket, host: str) -> Generator[_Wait, None, bool]:
     """Request a tunnel to `host` from the gateway, and return True if it was opened.
 
     The response is read byte by byte, because data from the server may follow it immediately.
     """
-    gateway.sendall(f"CONNECT {host} HTTP/1.1\r\nhost: {host}\r\n\r\n".encode())
+    yield from _send(gateway, f"CONNECT {host} HTTP/1.1\r\nhost: {host}\r\n\r\n".encode())
     answer = b""
-    while not answer.endswith(b"\r\n\r\n") and (byte := gateway.recv(1)):
+    while not answer.endswith(b"\r\n\r\n") and (byte := (yield from _receive(gateway, 1))):
         answer += byte
     return answer.startswith(b"HTTP/1.1 200 ")
 
 
-def _copy(source: socket.socket, sink: socket.socket) -> None:
-    with suppress(OSError):
-        while part := source.recv(256 * 1024):
-            sink.sendall(part)
-    with suppress(OSError):
-        sink.shutdown(socket.SHUT_WR)
+def _receive(source: socket.socket, most: int = _CHUNK) -> Generator[_Wait, None, bytes]:
+    while True:
+        yield source, EVENT_READ
+        with suppress(BlockingIOError):
+            return source.recv(most)
+
+
+def _send(sink: socket.socket, data: bytes) -> _Job:
+    while data:
+        try:
+            data = data[sink.send(data) :]
+        except BlockingIOError:
+            yield sink, EVENT_WRITE
 
 
 if __name__ == "__main__":

@@ -110,7 +110,9 @@ def test_a_request_for_the_proxy_reaches_a_server_of_the_sandbox(name):
     with socket.create_server(("127.0.0.1", 0)) as server, socket.create_server(("127.0.0.1", 0)) as proxy:
         host = f"{name}:{server.getsockname()[1]}"
         with socket.create_connection(proxy.getsockname()) as agent:
-            threading.Thread(target=bridge._connect, args=(proxy.accept()[0], "no gateway", ""), daemon=True).start()
+            loop = bridge._Loop()
+            loop.advance(bridge._connect(loop, proxy.accept()[0], "no gateway", ""))
+            threading.Thread(target=loop.run, daemon=True).start()
             agent.sendall(
                 f"GET http://{host}/a?b HTTP/1.1\r\nHost: {host}\r\nConnection: keep-alive\r\n\r\n".encode()
             )
