@@ -96,7 +96,7 @@ def request_url(api: str, url: str, target: str, model: str) -> str:
     path, _, query = target.partition("?")
     is_dated = api == "openai" and bool(server.query)
     if api == "openai" and (azure := _OF_AZURE.fullmatch(base)):
-        if is_dated and path.endswith("/chat/completions"):
+        if is_dated and path.endswith(("/chat/completions", "/embeddings")):
             if not (azure["deployment"] or _DEPLOYMENT.fullmatch(model)):
                 raise ValueError("the model must be the name of an Azure deployment")
             base = f"{azure['root']}/deployments/{azure['deployment'] or model}"

@@ -16,6 +16,7 @@ class Api:
     url: str
     inference: str  # paths that cost tokens
     counting: str  # paths that only count the tokens of a prompt
+    embedding: str = "(?!)"  # paths that cost only input tokens
     key_header: str
     key_prefix: str = ""
     environment: Mapping[str, str]  # points the vendor's libraries at the gateway
@@ -44,6 +45,7 @@ APIS: Mapping[str, Api] = {
         url="https://api.openai.com",
         inference=r"/v1/(?:chat/completions|responses|responses/compact)",
         counting=r"/v1/responses/input_tokens",
+        embedding=r"/v1/embeddings",
         key_header="authorization",
         key_prefix="Bearer ",
         environment={"OPENAI_BASE_URL": "$url/v1", "OPENAI_API_KEY": PLACEHOLDER_KEY},
@@ -52,6 +54,7 @@ APIS: Mapping[str, Api] = {
         url="https://generativelanguage.googleapis.com",
         inference=_GEMINI_MODEL + r":(?:generateContent|streamGenerateContent)",
         counting=_GEMINI_MODEL + r":countTokens",
+        embedding=_GEMINI_MODEL + r":(?:embedContent|batchEmbedContents)",
         key_header="x-goog-api-key",
         environment={"GOOGLE_GEMINI_BASE_URL": "$url", "GEMINI_API_KEY": PLACEHOLDER_KEY},
     ),

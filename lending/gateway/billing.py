@@ -56,7 +56,9 @@ class Billing:
         """
         unseen_s = took_s if cut and not (meter.ending.reason or meter.error) else 0
         usage = meter.usage(min(upstream.size.answer, int(unseen_s * self._pace.tokens_per_s)))
-        if not meter.has_counts:
+        if upstream.is_embedding:  # it has no output, and does not use the prompt cache
+            usage = Usage(usage.input_tokens)
+        elif not meter.has_counts:
             usage = replace(usage, cache_read_tokens=int(usage.input_tokens * self._cached_share))
         elif not unseen_s and usage.total:
             self._cached_share = usage.cache_read_tokens / usage.input_tokens

@@ -55,7 +55,9 @@ class Progress:
             return self._of_helper  # the work may have needed the helper, as for a summary
         return self._of_work
 
-    def begin(self, *, offers_tools: bool, model: str) -> PendingRequest:
+    def begin(self, *, offers_tools: bool, model: str, is_embedding: bool = False) -> PendingRequest:
+        if is_embedding and self._takes_turns:  # an embedding cannot end a coding agent's turn
+            return PendingRequest(False, model, self._failures)
         self._uses_tools |= offers_tools
         return PendingRequest(offers_tools or not self._uses_tools, model, self._failures)
 

@@ -23,6 +23,7 @@ from lending.gateway.reservations import Size, longest_answer, size_of
 from lending.gateway.tiers import premium_tier_in, remove_premium_tiers
 
 MAX_VALUES = 1_000_000  # the maximum number of JSON values in a body; each uses about 100 bytes when decoded
+MAX_SHOWN_PATH = 200  # characters of a refused path that the error message quotes
 
 Json = dict[str, Any]
 OnOmitted = Callable[[Omission, str], None]
@@ -72,6 +73,7 @@ class Upstream:
     tier: dict[str, str] = field(default_factory=dict)
     other_headers: dict[bytes, bytes] | None = None  # like `headers`, but with the API key in the alternative header
     key: str = field(default="", repr=False)  # the API key in `headers`; it may be replaced before the next request
+    is_embedding: bool = False
 
 
 def check_request(
@@ -83,17 +85,22 @@ def check_request(
     api = APIS[access.api]
     path, _, query = request.target.decode().partition("?")
     counting = re.fullmatch(api.counting, path)
-    route = counting or re.fullmatch(api.inference, path)
+    embedding = re.fullmatch(api.embedding, path)
+    route = counting or embedding or re.fullmatch(api.inference, path)
     if request.method != b"POST" or route is None:
         if request.method == b"POST":  # agents use other methods only to probe for features
             on_omitted(Omission.PATH, path)
-        raise Refused(f"only inference requests to the {access.api} API are allowed", 404)
+        refused = f"the gateway does not forward {request.method.decode()} {path[:MAX_SHOWN_PATH]}"
+        raise Refused(f"{refused}: only inference requests to the {access.api} API are allowed", 404)
     body = _decode(content)
     model = route.groupdict().get("model", body.get("model"))
-    if access.preset and access.models and model not in access.models:
+    if embedding:
+        _check_embedding_models(model, body)
+    elif access.preset and access.models and model not in access.models:
         model, path = access.models[0], _with_model(access.models[0], route, body)
     _check_model(model, access)
-    answer = longest_answer(path, body, _check_options(body, access, on_omitted))
+    fields = _check_options(body, access, on_omitted)
+    answer = 0 if embedding else longest_answer(path, body, fields, at_vendor=api.is_vendor(access.url))
     _check_content(body, access, on_omitted)
     if not access.premium_tiers:
         for tier in remove_premium_tiers(body):
@@ -131,6 +138,7 @@ def check_request(
         model=str(model or ""),
         offers_tools=_offers_tools(body),
         key=access.key,
+        is_embedding=bool(embedding),
     )
 
 
@@ -247,6 +255,13 @@ def _check_model(model: object, access: Access) -> None:
         raise Refused("the lender does not offer this model; use " + " or ".join(access.models))
     if not (access.models or access.vendor_tools) and "online" in str(model).split(":")[1:]:  # OpenRouter's search
         raise Refused(_NO_VENDOR_TOOLS)
+
+
+def _check_embedding_models(model: object, body: Json) -> None:
+    """Reject a request that names more than one model. Gemini repeats the model for each input of a batch."""
+    named = {str(fields["model"]).removeprefix("models/") for fields in _objects(body) if "model" in fields}
+    if named - {str(model).removeprefix("models/")}:
+        raise Refused("all inputs of an embedding request must use the same model")
 
 
 def _names_stored(fields: Json) -> bool:

@@ -52,17 +52,20 @@ def size_of(objects: Iterable[Mapping[str, Any]], length: int, answer: int, *, v
     return Size(length, images, unseen, answer)
 
 
-def longest_answer(path: str, body: Mapping[str, Any], options: Mapping[str, Any]) -> int:
+def longest_answer(path: str, body: Mapping[str, Any], options: Mapping[str, Any], *, at_vendor: bool = False) -> int:
     """Return the maximum number of output tokens that a request can produce.
 
     `options` contains the fields of `body` and Gemini's generation options, by normalized name.
 
     Each API has its own field for the token limit. If a request also sets another API's field, the server might honor
     either one, so the highest limit is returned. If the API's own field is missing, its value is taken to be
-    `LONGEST_ANSWER`.
+    `LONGEST_ANSWER`. Set `at_vendor` for the vendor's own server: OpenAI honors `max_completion_tokens`, but some
+    compatible servers ignore it.
     """
     if path.endswith("Content"):
         heeded = config.get("maxOutputTokens") if isinstance(config := body.get("generationConfig"), dict) else None
+    elif at_vendor and path.endswith("/completions"):
+        heeded = body.get("max_completion_tokens") or body.get("max_tokens")
     else:
         heeded = body.get("max_tokens" if path.endswith(("/messages", "/completions")) else "max_output_tokens")
     named = [value for name in _LIMITS if type(value := options.get(name)) is int]

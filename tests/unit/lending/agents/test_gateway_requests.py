@@ -40,8 +40,37 @@ def checked(body, path="/v1/responses", method="POST", **access):
     ],
 )
 def test_only_inference_endpoints_are_allowed(api, method, path):
-    with pytest.raises(Refused):
+    with pytest.raises(Refused) as refused:
         checked({}, path, method, api=api)
+    assert f"{method} {path}" in str(refused.value) or not api
+
+
+@pytest.mark.parametrize(
+    ("api", "url", "path", "sent_to"),
+    [
+        ("openai", "https://api.openai.com", "/v1/embeddings", "/v1/embeddings"),
+        (
+            "openai",
+            "https://a.test?api-version=1",
+            "/v1/embeddings",
+            "/openai/deployments/small/embeddings?api-version=1",
+        ),
+        ("gemini", "http://a.test", "/v1beta/models/small:embedContent", "/v1beta/models/small:embedContent"),
+        ("gemini", "http://a.test", "/v1/models/small:batchEmbedContents", "/v1/models/small:batchEmbedContents"),
+    ],
+)
+def test_embeddings_need_an_offered_model_and_reserve_no_output(api, url, path, sent_to):
+    upstream = checked({"model": "small"}, path, api=api, url=url, models=("big", "small"))
+    assert (upstream.url, upstream.size.answer) == (url.partition("?")[0] + sent_to, 0)
+    with pytest.raises(Refused, match="use big"):
+        checked({"model": "small"}, path, api=api, url=url, models=("big",), preset=True)
+    with pytest.raises(Refused, match="same model"):
+        checked({"model": "small", "requests": [{"model": "models/big"}]}, path, api=api, url=url)
+
+
+@pytest.mark.parametrize(("url", "reserved"), [("https://api.openai.com", 50), ("http://model.test", 128_000)])
+def test_max_completion_tokens_bounds_the_reservation_only_at_openai(url, reserved):
+    assert checked({"max_completion_tokens": 50}, "/v1/chat/completions", url=url).size.answer == reserved
 
 
 def test_only_the_lenders_configured_models_are_allowed():
