@@ -175,6 +175,7 @@ class Gateway:
         allowed: Limits = NO_LIMITS,
         pool: Pool | None = None,
         on_refused_package: Callable[[str], object] = lambda why: None,
+        tag: str = "",
     ) -> None:
         """Create a gateway socket for `run` in `directory`.
 
@@ -184,6 +185,9 @@ class Gateway:
         `model` is the model that the borrower selected, and overrides the pool's default. If `pool` is given, the run
         uses the permissions of that pool rather than those of the gateway's own pool. If the API key is stored in a
         file, changes to the file take effect even while the run is open.
+
+        Runs that are opened with a `tag` in the same `directory` share one socket, and must have the same borrower.
+        Each model request then identifies its run by sending the tag in the `Zenmesh-Task` header.
 
         Raises OSError with a message that is safe to show to the borrower.
         """
@@ -197,6 +201,8 @@ class Gateway:
             quota=quota,
             allowed=allowed,
             learned=self._learned,
+            tag=tag,
+            slots=self._pool.concurrency if tag else 1,
         )
         state = self._runs[run] = _Run(
             on_usage,

@@ -26,13 +26,13 @@ from lending.gateway.model_server import KeyHeader, ModelServer
 from lending.gateway.named_prices import NAME_A_PRICE
 from lending.gateway.omissions import Omission
 from lending.gateway.prices import MAX_NAME, Prices
-from lending.gateway.progress import Progress
+from lending.gateway.progress import PendingRequest, Progress
 from lending.gateway.requests import OnOmitted, Upstream, check_request
 from lending.gateway.waits import Waits
 from lending.protocol.spending import NO_USAGE, Usage
 from lending.protocol.task_events import Wait
 
-MAX_REQUESTS = 8  # the maximum concurrent requests per run; further requests wait
+MAX_REQUESTS = 8  # the maximum concurrent requests for each task that a process can run; further requests wait
 MAX_ANSWER = 128 * 1024 * 1024
 MAX_MODELS = 16  # the most models that are reported for one run
 USUAL_IMAGE = 1600  # tokens
@@ -58,6 +58,7 @@ class Inference:
         on_wait: Callable[[Wait], None] = lambda _: None,
         key_header: KeyHeader | None = None,
         on_omitted: OnOmitted = lambda kind, name: None,
+        under_way: trio.Semaphore | None = None,
     ) -> None:
         self.models: list[str] = []  # the models that the run has spent tokens on
         self.unreported: list[tuple[str, Usage]] = []  # usage per model that has not been reported to the node yet
@@ -69,7 +70,7 @@ class Inference:
         self._prices = Prices(access.url, access.prices)
         self._billing = Billing(self._prices, pace or OutputRate())
         self._server = ModelServer(client, key_header)
-        self._under_way = trio.Semaphore(MAX_REQUESTS)
+        self._under_way = under_way or trio.Semaphore(MAX_REQUESTS)
 
     @property
     def trouble(self) -> UpstreamError | None:
@@ -92,9 +93,14 @@ class Inference:
             if upstream.most_tokens and (failure := self._lacks_price(upstream.model)):
                 raise self._refusal(upstream, failure)
             async with connection.while_awaited():
-                if not await self._budget.reserve(most := self._billing.most(upstream)):
+                if not await self._budget.reserve(most := self._billing.most(upstream), self.waits.for_quota):
                     raise self._refusal(upstream, USED_UP)
                 await self._forward(upstream, most, connection)
+
+    def _begin(self, upstream: Upstream) -> PendingRequest:
+        return self.progress.begin(
+            offers_tools=upstream.offers_tools, model=upstream.model, is_embedding=upstream.is_embedding
+        )
 
     def _refusal(self, upstream: Upstream, failure: UpstreamError) -> Refused:
         """Record an error that no retry can fix, and return the exception to raise.
@@ -102,7 +108,7 @@ class Inference:
         The error ends the run, unless the request was incidental to the agent's work, such as generating a session
         title (see `progress.py`).
         """
-        asked = self.progress.begin(offers_tools=upstream.offers_tools, model=upstream.model)
+        asked = self._begin(upstream)
         self.progress.failed(asked, failure)
         if asked.is_work:
             self.progress.give_up(failure)
@@ -129,7 +135,7 @@ class Inference:
         began, cut, size = trio.current_time(), False, upstream.size
         meter = Meter(size.text_bytes + size.images * USUAL_IMAGE * BYTES_PER_TOKEN, hide_usage=upstream.hide_usage)
         billed = bool(upstream.most_tokens)  # an interrupted request costs tokens, too
-        asked = self.progress.begin(offers_tools=upstream.offers_tools, model=upstream.model)
+        asked = self._begin(upstream)
         failure: UpstreamError | None = None
 
         def note(result: UpstreamError | Ending) -> None:

@@ -10,6 +10,7 @@ from lending.protocol.spending import NO_LIMITS, NO_USAGE, Limits, Quota, Usage
 from lending.protocol.task_events import Wait
 
 SOCKET = "socket"  # the socket's file name in a run's directory
+TASK_HEADER = b"zenmesh-task"  # identifies a request's task if the agent's process runs several
 
 
 class UpstreamError(msgspec.Struct, frozen=True, kw_only=True):
@@ -96,6 +97,8 @@ class Open(msgspec.Struct, frozen=True, kw_only=True, tag=True):
     quota: Quota | None = None
     allowed: Limits = NO_LIMITS
     learned: Learned = Learned()
+    tag: str = ""  # if set, the run shares the socket with other runs, and its requests have this in `TASK_HEADER`
+    slots: int = 1  # the number of runs that can share the socket
 
 
 class Limit(msgspec.Struct, frozen=True, kw_only=True, tag=True):

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from dataclasses import replace
 
 import trio
@@ -15,6 +16,12 @@ NOTICE_S = 60  # the borrower is notified if the model sends nothing for this lo
 
 SLOW = Wait(
     what="model", text="the model server has sent nothing for over a minute; a long prompt can take many minutes"
+)
+QUOTA_RESERVED = Wait(
+    what="rate_limit",
+    text="the rest of the daily quota is reserved for requests in flight. To run more requests concurrently, set"
+    " max_tokens in each request, or have the lender raise the quota with `zenmesh lend TYPE --usd-per-day N` or"
+    " `--tokens-per-day N`",
 )
 
 
@@ -38,6 +45,17 @@ class Waits:
             self._silence = trio.CancelScope()
             if self._under_way:
                 self._set(SLOW)
+
+    @contextmanager
+    def for_quota(self) -> Iterator[None]:
+        """Report that the run is waiting for the quota during this block, unless it is waiting for its model too."""
+        if not self._under_way:
+            self._set(QUOTA_RESERVED)
+        try:
+            yield
+        finally:
+            if self._wait == QUOTA_RESERVED:
+                self._set(None)
 
     def begin(self) -> None:
         self._under_way += 1

@@ -767,6 +767,8 @@ class RunUsage(msgspec.Struct, frozen=True, kw_only=True):
     hosts: tuple[str, ...] = ()  # hosts that the run connected to, as HOST:PORT
     refused_hosts: tuple[str, ...] = ()
     by_model: tuple[tuple[str, Usage], ...] = ()  # usage since the previous report
+    # The usage, since the previous report, of requests from the run's process that did not identify their task.
+    untagged: tuple[tuple[str, Usage], ...] = ()
 
     @property
     def usage(self) -> Usage:

@@ -21,21 +21,27 @@ class Run:
     """A run that is open at the gateway. `http` sends requests to the gateway as an agent would."""
 
     def __init__(self, portal: BlockingPortal, gateway: Gateway, directory: Path, **options: Any) -> None:
+        name = directory.name + options.get("tag", "")
         self.gateway = gateway
         self.usage = (0, 0)
-        self.spent = RunUsage(run=directory.name, input_tokens=0, output_tokens=0)
+        self.spent = RunUsage(run=name, input_tokens=0, output_tokens=0)
+        self.untagged_tokens = 0
         self.ended_by: list[UpstreamError] = []
         self.socket = str(directory / SOCKET)
         transport = httpx.HTTPTransport(uds=self.socket, verify=False)
         self.http = httpx.Client(transport=transport, base_url="http://gateway", timeout=30, trust_env=False)
-        self.close = partial(portal.call, gateway.close, directory.name)
-        self.limit = partial(portal.call, gateway.limit, directory.name)
+        self.close = partial(portal.call, gateway.close, name)
+        self.limit = partial(portal.call, gateway.limit, name)
         options |= {
             "on_usage": self._on_usage,
-            "on_spent": partial(setattr, self, "spent"),
+            "on_spent": self._on_spent,
             "on_trouble": self.ended_by.append,
         }
-        portal.call(partial(gateway.open, directory.name, directory, **options))
+        portal.call(partial(gateway.open, name, directory, **options))
+
+    def _on_spent(self, report: RunUsage) -> None:
+        self.spent = report
+        self.untagged_tokens += sum(usage.total for _, usage in report.untagged)
 
     def _on_usage(self, input_tokens: int, output_tokens: int) -> None:
         self.usage = input_tokens, output_tokens
@@ -48,6 +54,8 @@ def gateway(**fields: Any) -> Iterator[Any]:
         made = Gateway(Pool(type="test", command=("true",), **fields))
         serving = portal.start_task_soon(made.serve)
         try:
-            yield lambda **options: Run(portal, made, Path(tempfile.mkdtemp(dir=scratch)), **options)
+            yield lambda directory=None, **options: Run(
+                portal, made, directory or Path(tempfile.mkdtemp(dir=scratch)), **options
+            )
         finally:
             serving.cancel()

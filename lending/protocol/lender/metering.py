@@ -18,6 +18,7 @@ from lending.protocol.usage import Ledger
 from mesh.protocol.core.context import Context
 from mesh.protocol.effects import Instruct
 from mesh.protocol.outbox import Outbox
+from wire.ids import PeerId
 from wire.time import Instant
 
 SHARED_PAUSE_S = 15
@@ -70,7 +71,7 @@ class Metering:
         quota = self._availability.quota(run.borrower, run.lent.agent.pool, now)
         self._meters[run.name] = _Meter(run, quota)
         if quota is not None:  # update the other runs too, so that none restores the previous day's quota
-            self.share(now, out)
+            self.share(now, out, run)
         return quota
 
     def record_usage(self, report: RunUsage, now: Instant, out: Outbox) -> Run | None:
@@ -83,18 +84,32 @@ class Metering:
         run.spent += more
         limits = Limits() if quota is None else quota.limits
         self._ledger.lent(run.borrower, meter.pool.type, more, limits, now, out, report.by_model)
-        self.share(now, out)
+        for model, usage in report.untagged:  # the borrower pays for these, but none of its tasks does
+            self._ledger.lent(run.borrower, meter.pool.type, usage, limits, now, out, ((model, usage),))
+        self.share(now, out, run)
         return run
 
     def close(self, name: str, now: Instant, out: Outbox) -> None:
         self._meters.pop(name, None)
 
-    def share(self, now: Instant, out: Outbox) -> None:
-        """Send the runtime an updated quota for each run whose borrower's quota has changed."""
+    def share(self, now: Instant, out: Outbox, source: Run | None = None) -> None:
+        """Send the runtime an updated quota for each run whose borrower's quota has changed.
+
+        `source` is the run that caused the update. A pool's runs share an account at its gateway, so in a pool with
+        `concurrency`, the other runs are not told if only the amount spent has changed. Otherwise, each model request
+        would cause hundreds of messages.
+        """
+        quotas: dict[tuple[PeerId, int], Quota | None] = {}
         for meter in self._meters.values():
-            quota = self._availability.quota(meter.run.borrower, meter.pool, now)
-            if quota is not None and quota != meter.quota:
-                meter.quota = quota
+            run, before = meter.run, meter.quota
+            if (key := (run.borrower, id(meter.pool))) not in quotas:
+                quotas[key] = self._availability.quota(run.borrower, meter.pool, now)
+            if (quota := quotas[key]) is None or quota == before:
+                continue
+            meter.quota = quota
+            is_neighbour = source is not None and run is not source and run.pool is source.pool
+            only_spent = before is not None and replace(before, spent=quota.spent) == quota
+            if not (is_neighbour and only_spent and run.pool.concurrency > 1):
                 meter.tell(out)
 
     def allow(self, run: Run, allowance: Allowance, out: Outbox) -> None:

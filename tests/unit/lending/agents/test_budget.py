@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import random
 from collections import defaultdict, deque
+from contextlib import nullcontext
 
 import pytest
 import trio
 from trio.testing import wait_all_tasks_blocked
 
-from lending.gateway.budget import ALLOWANCE_WAIT_S, Account, Budget
+from lending.gateway.budget import ALLOWANCE_WAIT_S, Account, Budget, ProcessRequests
 from lending.protocol.spending import NO_USAGE, Limits, Quota, Usage
 
 LARGEST = 40  # the largest request, in tokens and in millionths of a dollar
@@ -147,3 +148,19 @@ async def test_request_beyond_the_allowance_waits_briefly_for_more(autojump_cloc
     async with trio.open_nursery() as nursery:
         nursery.start_soon(allow_more)
         assert await budget.reserve(amount(1))
+
+
+async def test_a_hundred_tasks_of_one_process_exceed_the_quota_by_less_than_one_request():
+    account, process, waited = Account(), ProcessRequests(), set()
+    account.update(Quota("alice", 1, Limits(tokens=10 * LARGEST + 1), NO_USAGE))
+
+    async def request(task):
+        budget = Budget(Limits(), NO_USAGE, lambda _: None, account, process)
+        if await budget.reserve(amount(LARGEST), lambda: nullcontext(waited.add(task))):
+            await wait_all_tasks_blocked()
+            budget.settle(amount(LARGEST), amount(LARGEST))
+
+    async with trio.open_nursery() as nursery:
+        for task in range(100):
+            nursery.start_soon(request, task)
+    assert (account.spent.total, len(waited)) == (11 * LARGEST, 89)

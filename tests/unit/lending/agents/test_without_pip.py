@@ -9,11 +9,8 @@ import msgspec
 import pytest
 
 from lending.gateway import server
-from lending.gateway.billing import OutputRate
-from lending.gateway.budget import Account
 from lending.gateway.messages import Access, Open, Opened
 from lending.gateway.mirrors.names import NPM, PYPI, mirror_problem, pypi_files, replaced_by
-from lending.gateway.model_server import KeyHeader
 from lending.gateway.own_settings import own_indexes, own_proxy
 
 
@@ -41,8 +38,8 @@ def test_other_pools_and_the_lenders_settings_do_not_need_pip(monkeypatch):
     assert "reinstall zenmesh" in mirror_problem(["pypi=https://own.test/"])
 
 
-async def test_pool_with_a_pypi_mirror_refuses_the_run_without_pip(tmp_path, capfd, caplog):
+async def test_pool_with_a_pypi_mirror_refuses_the_run_without_pip(tmp_path, capfd, caplog, nursery):
     order = Open(run="one", directory=bytes(tmp_path), access=Access(mirrors={"pypi": "https://own.test/"}))
-    await server._serve_run(server._Run(order, Account()), OutputRate(), KeyHeader())
+    await server._Server(nursery).execute(order)
     assert msgspec.json.decode(capfd.readouterr().out, type=Opened).error
     assert "does not provide it" in caplog.text

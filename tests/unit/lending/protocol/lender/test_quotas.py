@@ -12,7 +12,7 @@ from lending.protocol.agent_io import (
     RunUsage,
 )
 from lending.protocol.commands import Drain, TaskStop
-from lending.protocol.spending import Limits, micro_usd
+from lending.protocol.spending import Limits, Usage, micro_usd
 from lending.protocol.usage import DAY_MS, GetUsage
 from mesh.protocol.effects import RecordKind
 from tests.support.lenders import (
@@ -53,6 +53,15 @@ def test_the_gateway_learns_what_all_runs_of_a_borrower_have_spent() -> None:
     assert (other.account != first.account, other.spent.total) == (True, 0)
     tell(sim, "beta", PoolsChanged(pools=(replace(METERED, usd_per_day=2),)))
     assert [run.order.quota.limits for run in agents.runs] == [Limits(1000, 2_000_000)] * 3
+
+
+def test_untagged_usage_counts_toward_the_quota_but_not_toward_a_task() -> None:
+    sim, agents = lenders(beta=METERED)
+    task = submit(sim)
+    untagged = (("small", Usage(300, 20)),)
+    tell(sim, "beta", RunUsage(run=agents.runs[0].order.run, input_tokens=4, output_tokens=1, untagged=untagged))
+    assert agents.runs[0].order.quota.spent.total == 325
+    assert ended(sim, task)["usage"] == {"input_tokens": 4, "output_tokens": 1}
 
 
 @pytest.mark.long
