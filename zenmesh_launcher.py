@@ -10,6 +10,8 @@ initially imports only built-in modules.
 import os
 import sys
 
+_PACKAGES = ("bootstrap", "chaos", "consensus", "crdt", "frontends", "lending", "mesh", "wire", "zenmesh")
+
 
 def prefer_own_packages() -> None:
     """Search $PYTHONPATH last, so that it can add libraries but not replace them. Agents receive it unchanged."""
@@ -19,6 +21,19 @@ def prefer_own_packages() -> None:
     sys.path.sort(key=foreign.__contains__)
     if root not in sys.path:
         sys.path.insert(0, root)
+    _pin_packages(root)
+
+
+def _pin_packages(root: str) -> None:
+    """Import zenmesh's packages only from `root`, even if a project in the same environment uses their names."""
+    from importlib.machinery import ModuleSpec, PathFinder
+
+    class Finder:
+        @staticmethod
+        def find_spec(name: str, path: object = None, target: object = None) -> ModuleSpec | None:
+            return PathFinder.find_spec(name, [root]) if name in _PACKAGES else None
+
+    sys.meta_path.insert(sys.meta_path.index(PathFinder), Finder)
 
 
 def reset_signals() -> None:

@@ -18,5 +18,8 @@ This package is internal. docs/reference/stability.md says which names keep work
 """
 
 import zenmesh._renamed  # noqa: F401  it keeps the imports of earlier releases working
+from zenmesh.common.shadowed import import_shadowed
 
 IS_ZENMESH = True  # tells `zenmesh._renamed` that this is not a user's package of the same name
+
+import_shadowed(__name__)

@@ -32,7 +32,8 @@ _BRIDGE = _LENDING / "gateway" / "bridge.py"
 # Python runs isolated: the working directory and the home hold the borrower's files.
 _PYTHON = (os.path.realpath(sys.executable), "-I", "-S")
 _ADAPTER = (
-    "import sys; sys.path += {!r}; from lending.coding.acp.vendor import preload; preloaded = preload(); "
+    "import sys; root, *libraries = {!r}; sys.path.append(root); import lending; sys.path += libraries; "
+    "from lending.coding.acp.vendor import preload; preloaded = preload(); "
     "from lending.coding.acp.library import import_acp_lean; import_acp_lean(); "
     "from lending.coding.acp.adapter import main; main(preloaded)"
 )

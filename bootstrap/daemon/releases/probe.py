@@ -3,7 +3,7 @@
     python -P probe.py REQUEST
 
 The request and the output are JSON objects; `contents.Imports` describes the output. This script runs in the user's
-interpreter, and may therefore import only the standard library.
+interpreter, and can therefore rely only on the standard library.
 """
 
 from __future__ import annotations
@@ -38,8 +38,18 @@ def _find(name: str) -> ModuleSpec | None:
     if parent and not ((spec := _find(parent)) and spec.origin is None):
         return None
     with suppress(Exception):  # an import hook may raise anything
-        return util.find_spec(name)
+        spec = util.find_spec(name)
+        if name == "lending" and spec is not None and _is_part_of_zenmesh(spec):
+            from zenmesh.common.shadowed import find_shadowed  # installed next to that package
+
+            return find_shadowed(name)
+        return spec
     return None
+
+
+def _is_part_of_zenmesh(spec: ModuleSpec) -> bool:
+    package = os.path.dirname(spec.origin or "")
+    return os.path.basename(package) == spec.name and os.path.isfile(f"{package}/../zenmesh_launcher.py")
 
 
 def _local_project_names() -> Iterator[str]:
