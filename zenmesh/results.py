@@ -722,6 +722,30 @@ class TaskEvents(TypedDict):
     """The task's current state."""
 
 
+class StreamItem(TypedDict):
+    """A value in a task's stream, or a marker."""
+
+    kind: Literal["value", "restart", "gap"]
+    """`restart` means that a new attempt wrote the following values. `gap` means that earlier values are missing."""
+    value: Any
+    """The text fragment or JSON value that the agent wrote; null in a marker."""
+    cursor: str
+    """The position after this item, to pass as `after`."""
+
+
+class StreamPage(TypedDict):
+    """A part of a task's stream."""
+
+    id: str
+    """The task ID."""
+    items: list[StreamItem]
+    """The next items, oldest first."""
+    ended: bool
+    """Whether the task has ended and no more items follow."""
+    state: str
+    """The task's state. The stream is complete only if it ends in the state `DONE`."""
+
+
 class CancelledBatch(TypedDict):
     """The result of cancelling a batch."""
 
@@ -2713,6 +2737,7 @@ RESULTS: dict[str, tuple[type, ...]] = {
     "task/logs": (TaskLog,),
     "task/events": (TaskEvents,),
     "task/output": (TaskOutput,),
+    "task/stream": (StreamPage,),
     "task/submit-many": (TaskList,),
     "task/wait-many": (TaskList,),
     "task/standby": (StandbyAsked,),

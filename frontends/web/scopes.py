@@ -50,6 +50,7 @@ SCOPES: Mapping[str, Scope] = {
     "markdown": Scope.READ,
     "task/events": Scope.READ,
     "task/output": Scope.READ,
+    "task/stream": Scope.READ,
     "task/wait-many": Scope.READ,
     "conversation/list": Scope.READ,
     "conversation/show": Scope.READ,

@@ -19,6 +19,7 @@ from msgspec import Meta
 
 from lending.protocol.agent_options import NO_OPTIONS, AgentOptions, Subdirectory
 from lending.protocol.spending import NO_LIMITS, Limits, Quota, Usage
+from lending.protocol.streams import Written
 from lending.protocol.task_events import Name
 from zenmesh.presets import PRESETS, declared_by
 from zenmesh.presets.preset import Ability as Ability
@@ -729,6 +730,7 @@ class RunOutput(msgspec.Struct, frozen=True, kw_only=True):
 
     run: str
     lines: tuple[tuple[str, str], ...]
+    written: Written | None = None  # the next lines of its stream
 
 
 class BasePacked(msgspec.Struct, frozen=True, kw_only=True):
@@ -859,3 +861,4 @@ class RunEnded(msgspec.Struct, frozen=True, kw_only=True):
     never_passes: bool = False  # the lender-side error will persist until the lender fixes it
     commit: str = ""  # commit of the `knows` project when the run started
     interrupted: bool = False  # with `lost`: other tasks of its shared process are the cause, so it uses no retry
+    written: Written | None = None  # its whole stream

@@ -30,6 +30,7 @@ PRIORITIES = tuple(Priority)  # ascending
 Type = Annotated[str, Meta(min_length=1, max_length=64)]
 Cost = Annotated[float, Meta(ge=0, le=1e9)]
 Wait = Annotated[int, Meta(ge=0, le=MAX_WAIT_S)]
+_NO_CURSOR = "must be the cursor of an item in the task's stream"
 _NO_ID = "{json} is not a valid ID or ID prefix: expected hexadecimal digits (0-9, a-f)"
 Root = Annotated[str, rule(_NO_ID, pattern=r"^[0-9a-f]{64}\Z")]
 Id = Annotated[str, rule(_NO_ID, pattern=r"^[0-9a-f]{1,32}\Z")]
@@ -396,6 +397,22 @@ class TaskWait(ServiceOperation):
     """The timeout, in seconds."""
     peek: bool = False
     """Do not mark the result as fetched."""
+
+    def patience_s(self) -> float:
+        return float(self.wait_s)
+
+
+@operation("task/stream")
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TaskStream(ServiceOperation):
+    """Return the values that a task's agent has written after a cursor."""
+
+    task: Id
+    """The task ID, or a prefix of it."""
+    after: Annotated[str, rule(_NO_CURSOR, pattern=r"^(?:[0-9a-f]{1,16}(?:-[0-9]{1,9})?)?\Z")] = ""
+    """The `cursor` of the last item that was received, or an empty string to start from the beginning."""
+    wait_s: Wait = 0
+    """How long to wait for an item or for the end of the task, in seconds."""
 
     def patience_s(self) -> float:
         return float(self.wait_s)

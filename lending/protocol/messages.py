@@ -49,6 +49,7 @@ from lending.protocol.error_types import MAX_ERROR_TYPE
 from lending.protocol.packed_options import Packed, features_for, unpack
 from lending.protocol.schemas import HASH_BYTES
 from lending.protocol.spending import NO_USAGE, Allowance, MicroUsd, Tokens, Usage
+from lending.protocol.streams import StreamData, Written
 from lending.protocol.task_events import MAX_EVENT
 from lending.protocol.task_events import Name as RemarkId
 from mesh.protocol.features import Feature
@@ -591,6 +592,7 @@ class TaskResult(Struct, frozen=True, array_like=True):
     error_code: ErrorCode = ""
     release: Release = ""
     error_type: Annotated[str, Meta(max_length=MAX_ERROR_TYPE)] = ""  # such as the name of an exception class
+    written: Written | None = None  # the run's whole stream at this lender
 
     EARLIER_FIELDS = 16
 
@@ -740,6 +742,10 @@ class TaskOutput(Struct, frozen=True, array_like=True):
     stream: Natural
     first: Natural
     lines: Annotated[tuple[OutputLine, ...], Meta(max_length=MAX_LINES)]
+    # If set, the message carries lines of a `Written` instead. `stream` is its ID, and `first` counts bytes.
+    written: StreamData | None = None
+
+    EARLIER_FIELDS = 4
 
 
 class OutputAck(Struct, frozen=True, array_like=True):

@@ -211,6 +211,7 @@ def borrower_services(
         borrowing,
         *of_agents,
         *of_tasks,
+        reports.streams,
         StandbyRequests(context, direct, offers, borrowing, answers),
         schemas,
         calls,

@@ -234,6 +234,7 @@ KINDS: Mapping[str, type[Event]] = {
     "asked": Asked,
 }
 LINES = ("text", "thought", "tool", "stdout", "stderr")
+STREAM = "stream"  # not an event: see `lending.protocol.borrower.stream_log`
 TALK = ("said", "question", "plan", "answered")
 OF_AGENTS = (*LINES, "tool_start", "tool_output", "tool_end", "diff", "todos", "partial", *TALK)
 OF_LENDERS = (*OF_AGENTS, "wait")  # the kinds that a lender may send; only the borrower creates the rest
@@ -289,7 +290,7 @@ def as_line(kind: str, text: str) -> Pair | None:
             return "tool", f"failed: {title}"
         case Asked(project=project, state=state):
             return "tool", f"question to {project}: {state}"
-    return None if kind in KINDS else (kind, text)
+    return None if kind in KINDS or kind == STREAM else (kind, text)
 
 
 def subject(kind: str, text: str) -> str:

@@ -117,10 +117,11 @@ class Worker:
         """Send a report to the node. Live output is dropped during congestion, so it cannot delay the result."""
         if isinstance(report, RunOutput):
             was_left_out, self._left_out = self._left_out, self._channel.congested
-            if self._left_out and was_left_out:
+            if self._left_out and was_left_out and report.written is None:
                 return
             if self._left_out:
-                report = RunOutput(run=report.run, lines=(("stderr", TOO_FAST),))
+                lines = () if was_left_out else (("stderr", TOO_FAST),)
+                report = RunOutput(run=report.run, lines=lines, written=report.written)
         self._channel.send(report)
 
     def _take(self, message: msgspec.Struct) -> None:

@@ -101,6 +101,7 @@ class Feature(StrEnum):
         "0.9",
         "continuing a conversation with a Python or JSON-lines agent on another lender",
     )
+    STREAMS = "streams", "0.9", "`task.write` and `task.stream()`"
 
 
 FEATURES = tuple(feature.value for feature in Feature)  # the features that this node supports

@@ -13,6 +13,8 @@ from typing import TYPE_CHECKING, Any
 
 from zenmesh.agent.errors import Failed, Interrupted, UnknownOutcome
 from zenmesh.agent.failures import exit_as_failure
+from zenmesh.agent.stream import exceeded_limit
+from zenmesh.agent.values import to_json
 from zenmesh.agent.waiting import resolve_awaitable
 
 if TYPE_CHECKING:
@@ -51,6 +53,7 @@ class Task:
         self._idempotency_key: str = message.get("idempotency_key", "")
         self._socket: str | None = message.get("socket") or os.environ.get("ZENMESH_SOCKET")
         self._after_file: str | None = message.get("after") or os.environ.get("ZENMESH_AFTER")
+        self._written, self._writing = 0, threading.Lock()  # the bytes in its stream
         self._changes = node.changes  # guards the fields below
         self._interrupted = False
         self._ended = False
@@ -106,6 +109,24 @@ class Task:
     def say(self, text: str, *, kind: str = "text") -> None:
         """Send a line of live output to the borrower. `kind` is `"text"`, `"thought"` or `"tool"`."""
         self._node.send("output", task=self.id, kind=kind, text=text)
+
+    def write(self, value: object) -> None:
+        """Append a text fragment or another value to the task's stream, which clients read with `task.stream()`.
+
+        The value arrives exactly as written, after conversion to JSON. This does not wait for the reader.
+
+        Raises:
+            Failed: The value exceeds 256 KiB as JSON, or this attempt's stream would exceed 1 MiB.
+            TypeError: The value has no JSON form.
+            ValueError: The value contains NaN, an infinity or invalid Unicode.
+        """
+        data = value if isinstance(value, str) else to_json(value)
+        size = len(json.dumps(data, ensure_ascii=False).encode())
+        with self._writing:
+            if error := exceeded_limit(size, self._written):
+                raise Failed(error)
+            self._written += size + 1
+        self._node.send("write", task=self.id, value=data)
 
     def event(self, kind: str, **fields: object) -> None:
         """Send a typed event, such as a tool call, a diff or a to-do list. See "Events" in the manual."""

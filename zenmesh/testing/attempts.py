@@ -23,6 +23,7 @@ from zenmesh.agent.task import SAVED_FILE
 from zenmesh.agent.waiting import Changes, running_trio
 from zenmesh.client.session import encode
 from zenmesh.client.typed_values import dump_input
+from zenmesh.client.stream_markers import StreamRestart
 from zenmesh.common.nesting import check_nesting, check_value_depth
 from zenmesh.common.waiting import pause, resolve, run_in_loop
 from zenmesh.errors import UsageError
@@ -95,6 +96,8 @@ class WorkerRun:
     """The crash that interrupted the first attempt, or None if there was none."""
     resumed_from: Any = None
     """The value of `task.saved` when the last attempt started."""
+    stream: list[Any] = field(default_factory=list)
+    """What `task.stream()` would yield: each value of `task.write`, and a `StreamRestart` where a retry begins."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -151,7 +154,10 @@ class Execution:
         checkpoint = self._attempt(self.initial)
         if checkpoint is not None and self.crash is not None:
             self.run.crash = self.crash
+            self.run.stream.append(StreamRestart())
             self._attempt(self.initial if self.crash.state_lost else checkpoint)
+        if self.run.stream == [StreamRestart()]:  # no attempt wrote anything
+            self.run.stream.clear()
         return self.run
 
     def _attempt(self, checkpoint: _Tree) -> _Tree | None:
@@ -231,6 +237,8 @@ class _SimulatedNode:
                 run.progress.append((message["value"], message["note"]))
             case "output":
                 run.output.append(message["text"])
+            case "write":
+                run.stream.append(message["value"])
             case "event":
                 run.events.append((message["kind"], message["value"]))
             case "effect":

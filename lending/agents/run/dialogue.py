@@ -6,6 +6,7 @@
     agent → {"op": "progress", "task": "t1", "value": 0.4, "note": "…"}  value from 0 to 1
     agent → {"op": "output", "task": "t1", "kind": "tool", "text": "…"}  shown to the borrower immediately
     agent → {"op": "event", "task": "t1", "kind": "todos", "value": {…}} see `lending.protocol.task_events`
+    agent → {"op": "write", "task": "t1", "value": "Hel"}                any JSON value, for the task's stream
     agent → {"op": "effect", "key": "mail-17"}                           requests a once-only effect
     node  → {"op": "effect", "key": "mail-17", "granted": true}          else "before": "done" or "unknown"
     agent → {"op": "done", "key": "mail-17"}                             or "release" if the action failed
@@ -101,7 +102,7 @@ class _Line(msgspec.Struct):
 
 _ONE_LINE = bytes.maketrans(b"\r\n", b"  ")  # in JSON, line ends occur only between tokens
 _MESSAGE = re.compile(rb'\{\s*"op"\s*:')
-_ANSWER = re.compile(rb"""["']op["']\s*:\s*["'](result|error)["']""")  # also as Python prints a dictionary
+_ANSWER = re.compile(rb"""["']op["']\s*:\s*["'](result|error|write)["']""")  # also as Python prints a dictionary
 _NO_JSON = "is not valid JSON: it must be UTF-8 on a single line, without NaN or single-quoted strings"
 _decoder = msgspec.json.Decoder(_Line)
 
@@ -124,9 +125,9 @@ def _parse_line(line: bytes) -> tuple[bytes, _Line | None]:
 
 
 def _broken_answer(line: bytes) -> str:
-    """Detect a malformed `result` or `error` message in a line that is not valid JSON.
+    """Detect a malformed `result`, `error` or `write` message in a line that is not valid JSON.
 
-    Return the message type ("result" or "error"), or "" if the line looks like neither. This also detects a message
+    Return the message type, or "" if the line looks like none of these. This also detects a message
     that the agent pretty-printed across several lines.
     """
     found = _ANSWER.search(line)
@@ -186,6 +187,7 @@ class Dialogue:
         """Send a task to the agent. `value` is the task's input as JSON text."""
         self._last_task = self._given.order.task if self._given else None
         self._given, self._reported_at, self.asked, self._dones_left = run, 0.0, [], MAX_ASKED
+        run.live.stream.restart()
         order, view = run.order, self._context.view
         paths = {"dir": str(view.task), "out": str(view.out), "state": str(view.state)}
         one_line = msgspec.Raw(value.translate(_ONE_LINE))
@@ -296,8 +298,16 @@ class Dialogue:
                 texts = []
                 HANDLERS[said.op](self, said)
             elif said is None and self._run is not None and (meant := _broken_answer(line)):
-                self._run.fail(f"the agent's {meant} message {_NO_JSON}")
+                self._on_broken(self._run, meant)
         self._log("stdout", b"".join(texts))
+
+    def _on_broken(self, run: Run, op: str) -> None:
+        error = f"the agent's {op} message {_NO_JSON}"
+        if op == "write":  # the agent is still working
+            run.live.stream.error = run.live.stream.error or error
+            run.stop(error)
+        else:
+            run.fail(error)
 
     def _log(self, kind: str, data: bytes) -> None:
         if data:
@@ -351,6 +361,12 @@ class Dialogue:
         if self._run is not None and said.task in ("", self._run.order.task):
             text = _text(said.text).removesuffix("\n")
             self._log(said.kind if said.kind in KINDS else "text", f"{text}\n".encode())
+
+    def _on_write(self, said: _Line) -> None:
+        if (run := self._run) is not None and said.task in ("", run.order.task):
+            run.live.write_value(bytes(said.value))
+            if run.live.stream.error:
+                run.stop(run.live.stream.error)
 
     def _on_event(self, said: _Line) -> None:
         if self._run is None or said.task not in ("", self._run.order.task):
@@ -478,6 +494,7 @@ HANDLERS: Mapping[str, Callable[[Dialogue, _Line], None]] = {
     "progress": Dialogue._on_progress,
     "output": Dialogue._on_output,
     "event": Dialogue._on_event,
+    "write": Dialogue._on_write,
     "planning": Dialogue._on_planning,
     "effect": Dialogue._on_effect,
     "done": Dialogue._on_done,

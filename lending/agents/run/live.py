@@ -17,6 +17,7 @@ from contextlib import contextmanager
 
 import trio
 
+from lending.agents.run.stream import RunStream
 from lending.common.log import LINE_BYTES, plain
 from lending.protocol.agent_io import RunOutput
 from lending.protocol.task_events import Awaited, Event, Talk, Wait, encode
@@ -32,6 +33,7 @@ class LiveOutput:
     """Batches an agent's output and events for the node. Lines beyond the limits are dropped and counted."""
 
     def __init__(self, run: str, report: Callable[[RunOutput], None]) -> None:
+        self.stream = RunStream()
         self._run = run
         self._report = report
         self._begun: dict[str, bytes] = {}  # by kind: an incomplete line
@@ -77,6 +79,11 @@ class LiveOutput:
             for start in range(0, len(text) or 1, LINE_BYTES):
                 self._add(kind, text[start : start + LINE_BYTES])
 
+    def write_value(self, value: bytes) -> None:
+        """Append one line of JSON to the task's stream. It is never dropped, unless `stream.error` is set."""
+        self.stream.write(value)
+        self._more.set()
+
     async def send(self) -> None:
         """Send buffered output lines to the node in batches, until cancelled.
 
@@ -111,6 +118,8 @@ class LiveOutput:
             self._lines.append(
                 ("stderr", f"[zenmesh] {self._left_out} lines were dropped because the output was too fast")
             )
-        if self._lines:
-            self._report(RunOutput(run=self._run, lines=tuple(self._lines)))
-            self._lines, self._chars, self._left_out, self._more = [], 0, 0, trio.Event()
+        if (written := self.stream.take_new()) or self._lines:
+            self._report(RunOutput(run=self._run, lines=tuple(self._lines), written=written))
+            self._lines, self._chars, self._left_out = [], 0, 0
+        if self._more.is_set():
+            self._more = trio.Event()

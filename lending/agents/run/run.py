@@ -424,7 +424,9 @@ class Run:
         """
         await self.close()
         assert self.outcome is not None, "the run's outcome must be set before the run finishes"
-        ended = replace(self.outcome, commit=self._commit)
+        ended = replace(self.outcome, commit=self._commit, written=self.live.stream.whole())
+        if self.live.stream.error:  # the agent may have sent its result before it could be stopped
+            ended = replace(ended, value=None, error=self.live.stream.error, lost=False)
         # A run that has moved here may load its baseline only later.
         untouched = self._context.workspace.untouched() if self.order.checkpoint is None else None
         if (failure := self._upstream_error) is not None:  # some agents report a refusal of their model as success

@@ -13,6 +13,8 @@ from dataclasses import dataclass, field
 from msgspec import Struct, to_builtins
 
 from lending.protocol import task_events
+from lending.protocol.borrower.stream_log import StreamLog
+from lending.protocol.borrower.stream_text import StreamText
 from lending.protocol.borrower.task import SUMMARY, Line
 from lending.protocol.messages import MAX_REMARKS, TaskOutput
 from lending.protocol.task_events import KINDS, TALK, Event, Restart, as_line, checked, decode, encode, subject
@@ -58,6 +60,8 @@ class Live:
     _next: dict[tuple[str, int], int] = field(default_factory=dict)
     warning: str = field(default="", kw_only=True)  # about the running attempt
     asked: dict[str, str] = field(default_factory=dict, kw_only=True)  # summaries of the agent's questions, by ID
+    stream: StreamLog = field(default_factory=StreamLog, kw_only=True)
+    _stream_text: StreamText = field(default_factory=StreamText, kw_only=True)
 
     def take(self, output: TaskOutput) -> None:
         """Add the valid lines from `output`, skipping duplicates.
@@ -87,8 +91,20 @@ class Live:
         notice = [Line(self._dropped, NOTICE, "[earlier lines dropped]")] if self._dropped else []
         return *notice, *self._lines.values()
 
-    def saved(self, task: str, after: int) -> SavedOutput:
-        return SavedOutput(task, tuple(line for line in self.lines() if line.seq > after), tuple(self._next.items()))
+    def show_stream(self, *, final: bool = False) -> None:
+        """Add the new part of the task's stream to its events."""
+        for kind, text in self._stream_text.take(self.stream, final=final):
+            self._add(Line(self.seq + 1, kind, text))
+
+    def final_lines(self) -> tuple[Line, ...]:
+        """Return the stream and the events, to store in the record of a task that is ending."""
+        if self.stream:
+            self.show_stream(final=True)
+        return *self.stream.lines(), *self.lines()
+
+    def saved(self, task: str, after: int, stream: tuple[Line, ...] = ()) -> SavedOutput:
+        lines = (line for line in self.lines() if line.seq > after)
+        return SavedOutput(task, (*stream, *lines), tuple(self._next.items()))
 
     def restore(self, saved: SavedOutput) -> None:
         for line in saved.lines:
@@ -96,6 +112,11 @@ class Live:
                 self._add(line)
         if saved.lines and saved.lines[-1].seq == self.seq:
             self._next = dict(saved.streams)
+        self.stream.restore(saved.lines)
+        if self.stream:
+            last = next((one for one in reversed(self._lines.values()) if one.kind in ("text", "partial")), None)
+            begun = last and decode(last.kind, last.text)
+            self._stream_text.skip(self.stream, begun.text if isinstance(begun, task_events.Partial) else "")
         self.in_plan_mode = None  # the task's own record stores the plan mode
 
     def _follow_dialogue(self, line: Line) -> bool:
@@ -166,7 +187,7 @@ def event_rows(lines: Iterable[Line]) -> Iterator[results.TaskEvent]:
 
 def next_line(output: TaskOutput) -> int:
     """Return the line number that follows the last line of `output`, capped at the wire format's largest integer."""
-    return min((1 << 63) - 1, output.first + len(output.lines))
+    return min((1 << 63) - 1, output.first + len(output.written or output.lines))
 
 
 def missing_commands(lines: Iterable[Line]) -> list[str]:

@@ -23,6 +23,7 @@ from lending.protocol.borrower.live import next_line
 from lending.protocol.borrower.notices import TaskAsks
 from lending.protocol.borrower.resolutions import Resolutions
 from lending.protocol.borrower.store import TaskStore
+from lending.protocol.borrower.streams import Streams
 from lending.protocol.borrower.task import Task
 from lending.protocol.borrower.tasks import Tasks
 from lending.protocol.chunk_io import UnresolvedFound
@@ -73,6 +74,7 @@ class Reports(Service):
         self._tasks = tasks
         self._checkpoints = Checkpoints(files, store, tasks)
         self._resolutions = Resolutions()
+        self.streams = Streams(context, direct, store, tasks)
         self._grants = Grants(direct, store, tasks)
 
     def notices(self) -> Mapping[type[msgspec.Struct], OnNotice]:
@@ -212,6 +214,8 @@ class Reports(Service):
         task = self._store.active(task_of(output.run))
         if task is None:
             self._acknowledge_output(peer, output, now, out)
+        elif output.written is not None:
+            self.streams.on_output(task, peer, output, now, out)
         else:
             self._store.save_output(task, output, now, partial(self._acknowledge_output, peer, output))
             if any(line.kind in TALK for line in output.lines):
@@ -323,7 +327,7 @@ class Reports(Service):
     def _take(self, task: Task, attempt: Attempt, result: TaskResult, now: Instant, out: Outbox) -> None:
         self._store.live(task).fetching = []
         lease, acknowledge = task.on, partial(self._acknowledge, PeerId(attempt.lender), result)
-        self._tasks.finish(task, attempt, result, now, out)
+        self._tasks.finish(task, attempt, self.streams.on_result(task, attempt, result, now, out), now, out)
         self._check_lease(task, "the lease has ended", now, out)
         self._limit_tokens(task, now, out)
         if self._tasks.borrowing.find(lease) is None and not self._tasks.queue:

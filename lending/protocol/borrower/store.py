@@ -112,6 +112,7 @@ class TaskStore(Service):
         # pending journal writes
         self._unsaved: dict[str, Task] = {}
         self._unsaved_lines: dict[str, int] = {}  # by task: the last line that is saved
+        self._unsaved_streams: dict[str, tuple[Line, ...]] = {}
         self._when_saved: list[Call] = []
         # pending archive writes
         self._unarchived: dict[str, Task] = {}
@@ -130,7 +131,7 @@ class TaskStore(Service):
     def restore(self, kind: RecordKind, body: bytes) -> bool:
         match kind:
             case RecordKind.TASK:
-                task = cbor.decode_as(body, Task)
+                task = cbor.decode_as(body, Task, len(body))
                 self._tasks[task.id] = task
             case RecordKind.EFFECT:
                 effect = cbor.decode_as(body, Effect)
@@ -150,7 +151,7 @@ class TaskStore(Service):
         for effect in self._effects.values():
             yield RecordKind.EFFECT, cbor.encode_struct(effect)
         for id_, live in self._live.items():
-            yield RecordKind.OUTPUT, cbor.encode_struct(live.saved(id_, 0))
+            yield RecordKind.OUTPUT, cbor.encode_struct(live.saved(id_, 0, live.stream.lines()))
 
     def begin(self, now: Instant, out: Outbox) -> None:
         for task in sorted(self._tasks.values(), key=lambda task: task.number):
@@ -396,6 +397,13 @@ class TaskStore(Service):
             self._unsaved_lines.setdefault(task.id, self.live(task).seq)
             self.live(task).add_event(event)
 
+    def save_stream(self, task: Task) -> None:
+        """Write the new part of an active task's stream, and the events that show it, with the next commit."""
+        live = self.live(task)
+        self._unsaved_lines.setdefault(task.id, live.seq)
+        live.show_stream()
+        self._unsaved_streams[task.id] = (*self._unsaved_streams.get(task.id, ()), *live.stream.take_unsaved())
+
     def commit_soon(self, now: Instant, then: Call | None) -> None:
         """Schedule a commit within `SAVE_WITHIN`, and call `then` after it."""
         if self._context.timers.when("save tasks") is None:
@@ -409,8 +417,9 @@ class TaskStore(Service):
         for task in self._unsaved.values():
             out.persist(RecordKind.TASK, cbor.encode_struct(task))
         for id_, after in self._unsaved_lines.items():
-            if id_ in self._live and self._live[id_].seq > after:
-                out.persist(RecordKind.OUTPUT, cbor.encode_struct(self._live[id_].saved(id_, after)))
+            stream = self._unsaved_streams.pop(id_, ())
+            if id_ in self._live and (stream or self._live[id_].seq > after):
+                out.persist(RecordKind.OUTPUT, cbor.encode_struct(self._live[id_].saved(id_, after, stream)))
         calls, self._when_saved, self._unsaved, self._unsaved_lines = self._when_saved, [], {}, {}
         for call in calls:
             call(now, out)

@@ -1144,7 +1144,7 @@ class Tasks(Service):
     def _keep_progress(self, task: Task, state: TaskState) -> None:
         """Copy the in-memory progress of a task that ends in `state` into its record."""
         live = self._store.live(task)
-        task.lines = live.lines()
+        task.lines = live.final_lines()
         task.permille = live.permille
         task.note = live.note
         if state is not TaskState.DONE:  # for a DONE task, the result lists the delivered steering messages

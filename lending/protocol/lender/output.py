@@ -17,6 +17,7 @@ from dataclasses import dataclass, field
 from functools import partial
 
 from lending.protocol.lender.roster import Run, run_name
+from lending.protocol.lender.streams import SentStreams
 from lending.protocol.messages import MAX_LINE, MAX_LINES, OutputAck, OutputLine, TaskOutput
 from lending.protocol.task_events import as_line, subject
 from mesh.protocol.core.context import Context
@@ -77,6 +78,7 @@ class LiveOutput:
         self._direct = direct
         self._open: dict[str, _Stream] = {}
         self._ended: list[_Stream] = []
+        self.written = SentStreams(context, direct)
 
     def write(self, run: Run, lines: Iterable[tuple[str, str]], now: Instant, out: Outbox) -> None:
         """Buffer the lines that an agent wrote, and send them unless a message is in flight."""
@@ -93,6 +95,7 @@ class LiveOutput:
 
     def close(self, run: Run, now: Instant, out: Outbox) -> None:
         """Send the last lines immediately, so that they arrive before the result."""
+        self.written.close(run, now, out)
         stream = self._open.pop(run.name, None)
         if stream is None or not stream.lines:
             return
@@ -110,7 +113,7 @@ class LiveOutput:
 
         Does nothing if the run's output stream is still in memory, because that stream sends the output itself.
         """
-        if not self.has(run_name(peer, saved.run)):
+        if not self._streams_of(run_name(peer, saved.run)):
             self._end(stream := _Stream(peer, saved.run, saved.stream, deque(saved.lines), saved.first))
             self._send(stream, now, out)
 
@@ -121,15 +124,17 @@ class LiveOutput:
 
     def linked(self, peer: PeerId, now: Instant, out: Outbox) -> None:
         """Resend the unacknowledged lines to a reconnected borrower, in case the old connection lost them."""
+        self.written.linked(peer, now, out)
         for stream in (*self._ended, *self._open.values()):
             if stream.borrower == peer:
                 self._send(stream, now, out)
 
     def has(self, name: str) -> bool:
-        return bool(self._streams_of(name))
+        return self.written.has(name) or bool(self._streams_of(name))
 
     def on_ack(self, peer: PeerId, ack: OutputAck, now: Instant, out: Outbox) -> None:
         """Drop the acknowledged lines, and send the newer ones."""
+        self.written.on_ack(peer, ack, now, out)
         for stream in self._streams_of(run_name(peer, ack.run)):
             if stream.id == ack.stream:
                 stream.drop_before(ack.next)
@@ -138,7 +143,8 @@ class LiveOutput:
         self._ended = [stream for stream in self._ended if stream.lines]
 
     def _streams_of(self, name: str) -> list[_Stream]:
-        return [one for one in (*self._ended, *self._open.values()) if run_name(one.borrower, one.run) == name]
+        ended = [one for one in self._ended if run_name(one.borrower, one.run) == name]
+        return [*ended, self._open[name]] if name in self._open else ended
 
     def _send(self, stream: _Stream, now: Instant, out: Outbox) -> None:
         self._context.timers.cancel(("output", stream.id))

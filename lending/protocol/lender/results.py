@@ -10,6 +10,7 @@ from collections import Counter
 from collections.abc import Iterable
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from lending.protocol.files import Files
 from lending.protocol.lender.roster import Covers, run_name, task_in
@@ -17,6 +18,7 @@ from lending.protocol.messages import RESULT_S, TaskAck, TaskMoved, TaskOutput, 
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct
 from mesh.protocol.effects import RecordKind
+from mesh.protocol.features import Feature
 from mesh.protocol.messages import Natural
 from mesh.protocol.outbox import Outbox
 from wire import cbor
@@ -115,6 +117,7 @@ class Results:
         name = run_name(peer, result.run)
         size = len(result.value or b"") + len(result.output or b"") + len(result.log)
         size += files_size if result.files or result.output_files or result.checkpoint else 0
+        size += len(result.written.data) if result.written else 0
         if lines is not None:
             size += sum(len(line.text) for line in lines.lines)
         self._put(name, kept := KeptResult(peer, self._context.wall_ms(now), result, moved, type_, size, lines))
@@ -155,7 +158,10 @@ class Results:
         """Resend the result of the run `name`. Return False if no result is stored for it."""
         kept = self._kept.get(name)
         if kept is not None:
-            self._direct.send(kept.peer, MessageType.TASK_RESULT, kept.result, now, out)
+            result = kept.result
+            if result.written and not self._direct.knows(kept.peer, Feature.STREAMS):
+                result = replace(result, written=None)  # older borrowers have a lower size limit
+            self._direct.send(kept.peer, MessageType.TASK_RESULT, result, now, out)
         return kept is not None
 
     def on_ack(self, peer: PeerId, ack: TaskAck, now: Instant, out: Outbox) -> None:

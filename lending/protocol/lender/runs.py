@@ -650,6 +650,10 @@ class Runs(Service):
         self._direct.send(run.borrower, MessageType.TASK_PROGRESS, progress, now, out)
 
     def _run_output(self, run: Run, notice: RunOutput, now: Instant, out: Outbox) -> None:
+        if notice.written is not None:
+            self._output.written.write(run, notice.written, now, out)
+        if not notice.lines:
+            return
         self._lender.history.record_events(run, notice.lines, out)
         if not self._is_revision(run):
             self._output.write(run, notice.lines, now, out)
@@ -725,7 +729,7 @@ class Runs(Service):
         counted = turn.counted or self._lender.metering.has(turn.name)
         is_booked = (turn.why_code or recognise("cause", turn.why)) == Code.AGENT_BOOKED
         result = replace(result, uncounted=not counted, trouble=is_booked)
-        result = replace(result, ended_ms=self._context.wall_ms(now))
+        result = replace(result, ended_ms=self._context.wall_ms(now), written=ended.written)
         if ended.value is not None or (turn.expired and ended.error and not ended.lost):
             result = replace(result, value=ended.value, error=ended.error, lost=False, trouble=False)
             result = replace(result, check=ended.check)
@@ -752,7 +756,8 @@ class Runs(Service):
         """End a run: store its result until the borrower acknowledges it, and start the next task in the backlog."""
         if stopped := self._why_stopped(run.borrower, run.order.task):
             ended = replace(ended, value=None, error=stopped, lost=False, trouble=False, out_of_tokens=False)
-        lent, result = run.lent, _fitting(replace(self._result(run, ended, now), release=run.release))
+        result = replace(self._result(run, ended, now), release=run.release, written=ended.written)
+        lent, result = run.lent, _fitting(result)
         outcome = "stopped" if stopped else "lost" if result.lost else "failed" if result.error else "done"
         self._roster.vacate(run, outcome, out)
         if (turn := self._unfinished.get(run.name)) is not None:

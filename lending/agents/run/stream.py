@@ -1,0 +1,44 @@
+"""Collects the values that an agent writes to its task's stream (see `lending.protocol.streams`)."""
+
+from __future__ import annotations
+
+import secrets
+
+from lending.protocol.streams import MAX_STREAM, Written, check_lines
+from zenmesh.agent.stream import exceeded_limit
+
+
+class RunStream:
+    """One run's stream. After a value has been refused, `error` is set and the run must fail."""
+
+    def __init__(self) -> None:
+        self.error = ""
+        self._id = 0
+        self._data = bytearray()
+        self._reported = 0
+
+    def write(self, value: bytes) -> None:
+        """Append a value, given as one line of JSON, or set `error`."""
+        self.error = self.error or exceeded_limit(len(value), len(self._data))
+        if self.error:
+            return
+        try:
+            check_lines(line := value + b"\n")
+        except ValueError as error:
+            self.error = f"the agent streamed a value that is not valid JSON: {error}"
+        else:
+            self._id = self._id or 1 + secrets.randbits(47)
+            self._data += line
+
+    def restart(self) -> None:
+        """Mark that the agent starts the task again, if it has written anything."""
+        if 0 < len(self._data) < MAX_STREAM:
+            self._data += b"\n"
+
+    def take_new(self) -> Written | None:
+        """Return the lines that were added since the last call, or None."""
+        start, self._reported = self._reported, len(self._data)
+        return Written(self._id, bytes(self._data[start:])) if start < len(self._data) else None
+
+    def whole(self) -> Written | None:
+        return Written(self._id, bytes(self._data)) if self._data else None

@@ -1,0 +1,138 @@
+"""Receives the streams of this node's tasks, and serves them to readers."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from itertools import islice
+
+from msgspec import Raw
+from msgspec.structs import replace
+
+from lending.protocol.borrower.answers import Answers, Refused, refusable
+from lending.protocol.borrower.attempt import Attempt
+from lending.protocol.borrower.store import TaskStore
+from lending.protocol.borrower.stream_log import Item, StreamLog
+from lending.protocol.borrower.task import Task
+from lending.protocol.borrower.tasks import Tasks
+from lending.protocol.commands import TaskState, TaskStream
+from lending.protocol.messages import OutputAck, TaskOutput, TaskResult
+from lending.protocol.streams import MAX_WRITE
+from mesh.protocol.commands import FailureKind, Success
+from mesh.protocol.core.context import Context
+from mesh.protocol.core.direct import Direct
+from mesh.protocol.core.service import OnCommand, Service
+from mesh.protocol.effects import Reply
+from mesh.protocol.outbox import Outbox
+from wire.ids import PeerId
+from wire.time import SECOND, Instant, seconds
+from wire.types import MessageType
+from zenmesh import results
+
+SAVE_WITHIN = seconds(0.25)  # readers do not wait for this, because the lender can send the same lines again
+PAGE_ITEMS = 2000
+
+
+class Streams(Service):
+    """Handles `task/stream`, and the parts of TASK_OUTPUT and TASK_RESULT that contain a stream."""
+
+    def __init__(self, context: Context, direct: Direct, store: TaskStore, tasks: Tasks) -> None:
+        self._context = context
+        self._direct = direct
+        self._store = store
+        self._tasks = tasks
+        self._answers = Answers(store, tasks)
+        self._unsaved: dict[str, None] = {}
+
+    def commands(self) -> Mapping[type, OnCommand]:
+        return {TaskStream: refusable(self._read)}
+
+    def stop(self, now: Instant, out: Outbox) -> None:
+        self._save(now, out)
+
+    def on_output(self, task: Task, peer: PeerId, output: TaskOutput, now: Instant, out: Outbox) -> None:
+        """Take lines of a stream from a lender that was assigned the run."""
+        attempt = max(index for index, one in enumerate(task.attempts) if (one.run, one.lender) == (output.run, peer))
+        log = self._store.live(task).stream
+        try:
+            offset = log.receive(output.stream, attempt, output.first, output.written or b"")
+        except ValueError as error:
+            if output.run == task.run:
+                self._tasks.terminate(task, TaskState.FAILED, _invalid(error), now, out)
+            return
+        self._changed(task, now, out)
+        self._direct.send(peer, MessageType.OUTPUT_ACK, OutputAck(output.run, output.stream, offset), now, out)
+        self._tasks.waiters.changed(task, now, out)
+
+    def on_result(self, task: Task, attempt: Attempt, result: TaskResult, now: Instant, out: Outbox) -> TaskResult:
+        """Complete the stream from a result that is about to be accepted. Return the result to accept."""
+        log, written = self._store.live(task).stream, result.written
+        if not (log or written) or not (result.is_good or result.run == task.run):
+            return result
+        index = next(index for index, one in enumerate(task.attempts) if one is attempt)
+        try:
+            if written is not None:
+                log.complete(written.id, index, written.data)
+            elif not result.lost:
+                log.complete(None, index, b"")
+        except ValueError as error:
+            return replace(result, value=None, output=None, lost=False, error=_invalid(error))
+        self._changed(task, now, out)
+        self._save(now, out)  # the lender forgets the stream when the result is acknowledged
+        return result
+
+    def _changed(self, task: Task, now: Instant, out: Outbox) -> None:
+        self._unsaved[task.id] = None
+        if self._store.live(task).stream.has_unsaved_restart:  # after a crash, its cursors would look like a gap
+            self._save(now, out)
+        elif self._context.timers.when("save streams") is None:
+            self._context.timers.set("save streams", now + SAVE_WITHIN, self._save)
+
+    def _save(self, now: Instant, out: Outbox) -> None:
+        self._context.timers.cancel("save streams")
+        tasks, self._unsaved = list(filter(None, map(self._store.active, self._unsaved))), {}
+        for task in tasks:
+            self._store.save_stream(task)
+        if tasks:
+            self._store.commit(now, out)
+        for task in tasks:
+            self._tasks.waiters.changed(task, now, out)
+
+    def _read(self, request_id: int, operation: TaskStream, now: Instant, out: Outbox) -> None:
+        task = self._answers.whole(self._answers.find(operation.task))
+        if task.comparison:
+            raise Refused(FailureKind.REJECTED, "a best-of task has no stream: read the stream of one of its attempts")
+
+        def has_news() -> bool:
+            try:
+                return any(self._store.live(task).stream.read(operation.after))
+            except ValueError:
+                return True
+
+        def answer(request_id: int, operation: TaskStream, then: Instant, late: Outbox) -> None:
+            page = self._page(task, operation.after)
+            if task.ended:
+                self._store.commit(then, late)
+            late.add(Reply(request_id=request_id, outcome=Success(result=page)))
+
+        def reply(then: Instant, late: Outbox) -> None:
+            refusable(answer)(request_id, operation, then, late)
+
+        self._tasks.waiters.add(request_id, [task], now + operation.wait_s * SECOND, reply, now, out, has_news)
+
+    def _page(self, task: Task, after: str) -> results.StreamPage:
+        log = StreamLog(task.lines) if task.ended else self._store.live(task).stream
+        items = iter([Item("gap", "")]) if task.ended and after and not log else log.read(after)
+        rows: list[results.StreamItem] = []
+        size = 0
+        try:
+            for item in islice(items, PAGE_ITEMS):
+                rows.append({"kind": item.kind, "value": Raw(item.json), "cursor": item.cursor})
+                if (size := size + len(item.json)) > MAX_WRITE:
+                    break
+        except ValueError as error:
+            raise Refused(FailureKind.USAGE, f"{after} is not a cursor of this stream: {error}") from None
+        return {"id": task.id, "items": rows, "ended": task.ended and not any(items), "state": task.state.value}
+
+
+def _invalid(error: ValueError) -> str:
+    return f"the lender sent an invalid stream: {error}"

@@ -1,0 +1,98 @@
+"""Sends the streams of runs (`lending.protocol.streams`) to their borrowers, in TASK_OUTPUT messages.
+
+One message per stream is in flight, so messages grow instead of multiplying when the borrower is busy. The borrower
+acknowledges before it saves. If it then crashes, its next acknowledgement names an earlier offset, and the lender
+continues from there.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from functools import partial
+
+from lending.protocol.lender.roster import Run, run_name
+from lending.protocol.messages import OutputAck, TaskOutput
+from lending.protocol.streams import MAX_WRITE, Written
+from mesh.protocol.core.context import Context
+from mesh.protocol.core.direct import Direct
+from mesh.protocol.features import Feature
+from mesh.protocol.outbox import Outbox
+from wire.ids import PeerId
+from wire.time import Instant, seconds
+from wire.types import MessageType
+
+MAX_ENDED = 32  # ended runs whose streams are not fully acknowledged; only a run that has moved has no result
+AGAIN = seconds(2)
+
+
+@dataclass(slots=True, eq=False)
+class _Stream:
+    borrower: PeerId
+    run: str
+    id: int
+    data: bytearray = field(default_factory=bytearray)
+    acknowledged: int = 0
+    in_flight: int | None = None  # the size of the unacknowledged message
+
+    @property
+    def is_delivered(self) -> bool:
+        return self.acknowledged == len(self.data)
+
+
+class SentStreams:
+    """The streams of this lender's runs, by run name."""
+
+    def __init__(self, context: Context, direct: Direct) -> None:
+        self._context = context
+        self._direct = direct
+        self._open: dict[str, _Stream] = {}
+        self._ended: dict[str, _Stream] = {}
+
+    def write(self, run: Run, written: Written, now: Instant, out: Outbox) -> None:
+        if (stream := self._open.get(run.name)) is None or stream.id != written.id:
+            stream = self._open[run.name] = _Stream(run.borrower, run.order.run, written.id)
+        stream.data += written.data
+        if stream.in_flight is None:
+            self._send(stream, now, out)
+
+    def close(self, run: Run, now: Instant, out: Outbox) -> None:
+        """Send the rest of a run's stream immediately, so that it arrives before the run continues elsewhere."""
+        stream = self._open.pop(run.name, None)
+        if stream is not None and not stream.is_delivered:
+            self._ended[run.name] = stream
+            if len(self._ended) > MAX_ENDED:
+                del self._ended[next(iter(self._ended))]
+            if stream.acknowledged + (stream.in_flight or 0) < len(stream.data):
+                self._send(stream, now, out)
+
+    def has(self, name: str) -> bool:
+        return name in self._open or name in self._ended
+
+    def linked(self, peer: PeerId, now: Instant, out: Outbox) -> None:
+        """Ask a reconnected borrower how much it has of each stream."""
+        for stream in (*self._ended.values(), *self._open.values()):
+            if stream.borrower == peer:
+                self._send(stream, now, out)
+
+    def on_ack(self, peer: PeerId, ack: OutputAck, now: Instant, out: Outbox) -> None:
+        name = run_name(peer, ack.run)
+        for stream in filter(None, (self._ended.get(name), self._open.get(name))):
+            if stream.id != ack.stream or (stream.in_flight and ack.next == stream.acknowledged):
+                continue  # acting on a duplicate would put a second message in flight
+            stream.acknowledged, stream.in_flight = min(ack.next, len(stream.data)), None
+            self._context.timers.cancel(("stream", stream.id))
+            if not stream.is_delivered:
+                self._send(stream, now, out)
+            elif self._ended.get(name) is stream:
+                del self._ended[name]
+
+    def _send(self, stream: _Stream, now: Instant, out: Outbox) -> None:
+        name, start = run_name(stream.borrower, stream.run), stream.acknowledged
+        is_kept = stream in (self._open.get(name), self._ended.get(name))
+        if not (is_kept and self._direct.knows(stream.borrower, Feature.STREAMS)):
+            return
+        data = bytes(stream.data[start : stream.data.rfind(b"\n", start, start + MAX_WRITE + 1) + 1])
+        stream.in_flight = len(data)
+        message = TaskOutput(stream.run, stream.id, start, (), data)
+        self._direct.send(stream.borrower, MessageType.TASK_OUTPUT, message, now, out)
+        self._context.timers.set(("stream", stream.id), now + AGAIN, partial(self._send, stream))

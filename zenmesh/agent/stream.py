@@ -1,0 +1,15 @@
+"""The limits on what a task can write to its stream. The worker and the lender's node both enforce them."""
+
+from __future__ import annotations
+
+MAX_WRITE = 256 << 10  # bytes of JSON in one value
+MAX_STREAM = 1 << 20  # bytes of JSON in one attempt, including a newline after each value
+
+
+def exceeded_limit(size: int, written: int) -> str:
+    """Return the error for adding a value of `size` bytes to a stream of `written` bytes, or "" if it fits."""
+    if size > MAX_WRITE:
+        return f"a streamed value of {size:,} bytes exceeds the limit of {MAX_WRITE >> 10} KiB: write it in parts"
+    if written + size + 1 > MAX_STREAM:
+        return f"the task's stream exceeds the limit of {MAX_STREAM >> 20} MiB: return large output as files instead"
+    return ""
