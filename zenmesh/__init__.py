@@ -37,6 +37,7 @@ __all__ = [
     "AsyncLocalFederation",
     "AsyncMemory",
     "AsyncPlan",
+    "AsyncStream",
     "AsyncSubscription",
     "AsyncTask",
     "Busy",
@@ -54,6 +55,9 @@ __all__ = [
     "Plan",
     "Rejected",
     "StorageError",
+    "Stream",
+    "StreamGap",
+    "StreamRestart",
     "Subscription",
     "Task",
     "TaskCancelled",
@@ -74,6 +78,7 @@ _DEFINED_IN = {
     "AsyncClient": "client.async_client",
     "AsyncMemory": "client.async_client",
     "AsyncPlan": "client.async_client",
+    "AsyncStream": "client.async_client",
     "AsyncSubscription": "client.async_client",
     "AsyncTask": "client.async_client",
     "Client": "client.client",
@@ -82,6 +87,7 @@ _DEFINED_IN = {
     "Event": "client.task",
     "Memory": "client.memory",
     "Message": "client.messages",
+    **dict.fromkeys(("Stream", "StreamGap", "StreamRestart"), "client.stream"),
     "Subscription": "client.messages",
     "Task": "client.task",
     "TaskOptions": "client.submission",
@@ -91,10 +97,18 @@ _DEFINED_IN = {
 }
 
 if TYPE_CHECKING:
-    from zenmesh.client.async_client import AsyncClient, AsyncMemory, AsyncPlan, AsyncSubscription, AsyncTask
+    from zenmesh.client.async_client import (
+        AsyncClient,
+        AsyncMemory,
+        AsyncPlan,
+        AsyncStream,
+        AsyncSubscription,
+        AsyncTask,
+    )
     from zenmesh.client.client import Client, connect
     from zenmesh.client.memory import Memory
     from zenmesh.client.messages import Message, Subscription
+    from zenmesh.client.stream import Stream, StreamGap, StreamRestart
     from zenmesh.client.submission import TaskOptions
     from zenmesh.client.task import Event, Task
     from zenmesh.client.transport import Transport

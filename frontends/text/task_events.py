@@ -48,16 +48,18 @@ class EventView:
     """Consumes one task's events in order, and returns the rows to print.
 
     If `styled` is true, the rows are formatted for a terminal. If `live` is true, a tool call's rows are returned
-    only when the call ends. Use `running` to get the rows of unfinished calls.
+    only when the call ends. Use `running` to get the rows of unfinished calls and, if `partials` is true, the
+    incomplete line of the reply.
     """
 
-    def __init__(self, *, styled: bool, live: bool = False) -> None:
-        self._styled, self._live = styled, live
+    def __init__(self, *, styled: bool, live: bool = False, partials: bool = False) -> None:
+        self._styled, self._live, self._partials = styled, live, partials
         self._calls: dict[str, _Call] = {}
         self._waits: dict[str, str] = {}
         self._activity: deque[str] = deque(maxlen=OUTPUT_LINES)  # the latest thoughts, or output during a wait
         self._block: object = None  # what the last row belongs to
         self._cost: list[str] = []
+        self._partial = ""  # the incomplete last line of the reply
 
     def take(self, event: TaskEvent) -> list[Row]:
         rows = list(self._rows(event))
@@ -73,6 +75,7 @@ class EventView:
                 rows += [*self._head(name, call, "yellow"), *self._below(_output(call.output, OUTPUT_LINES))]
         self._calls.clear()
         self._waits.clear()
+        self._partial = ""
         return rows
 
     def running(self) -> list[Row]:
@@ -80,6 +83,8 @@ class EventView:
         rows: list[Row] = []
         for call in list(self._calls.values())[-RUNNING_CALLS:]:
             rows += [(), (("● ", "dim"), (call.title, "bold")), *self._below(_output(call.output, OUTPUT_LINES))]
+        if self._partial:
+            rows.append(((f"  {self._partial}", ""),))
         return [*rows, *(((f"  {line}", "dim italic"),) for line in self._activity)]
 
     def status(self) -> list[str]:
@@ -92,6 +97,8 @@ class EventView:
 
     def _rows(self, event: TaskEvent) -> Iterator[Row]:
         text = event["text"]
+        if event["kind"] in ("partial", "text", "thought", "restart"):
+            self._partial = text if event["kind"] == "partial" and not event["thought"] and self._partials else ""
         match event["kind"]:
             case "text":
                 begins = self._block != "text"

@@ -22,7 +22,7 @@ StreamData = Annotated[bytes, Meta(max_length=MAX_STREAM)]
 class Written(msgspec.Struct, frozen=True, array_like=True):
     """Whole lines of a run's stream. `id` is random, and changes when the run moves to another lender."""
 
-    id: Annotated[int, Meta(ge=0, lt=1 << 48)]
+    id: Annotated[int, Meta(ge=0, le=(1 << 48) - 1)]
     data: StreamData
 
 

@@ -41,6 +41,7 @@ from consensus.governance import proposals
 from crdt import batch, ops
 from crdt.sync import messages as sync
 from lending.protocol import agent_io, permits, request_messages, schemas, spending
+from lending.protocol import agent_io, permits, request_messages, spending, streams
 from lending.protocol import messages as work_messages
 from lending.protocol.backups import messages as backup_messages
 from lending.protocol.directory import catalog
@@ -98,6 +99,7 @@ STRUCTS |= {
     name: getattr(agent_io, name)
     for name in ("Project", "Service", "Check", "CheckedTree", "Reply", "After", "Earlier", "Chat")
 }
+STRUCTS["Written"] = streams.Written
 STRUCTS["Words"] = agent_io.SteeringMessage
 
 _BLOCK = re.compile(r"^<!-- (table) (\S+) -->\n(.*?)^<!-- end -->$", re.MULTILINE | re.DOTALL)

@@ -24,6 +24,7 @@ from zenmesh.client.client import Client
 from zenmesh.client.memory import Memory
 from zenmesh.client.messages import Message, Subscription
 from zenmesh.client.session import RECONNECT_S, Restrictions
+from zenmesh.client.stream import Stream
 from zenmesh.client.target import StrPath
 from zenmesh.client.task import Task
 from zenmesh.client.transport import Transport
@@ -101,6 +102,29 @@ def _async_task(method: Callable[P, Task]) -> Callable[P, AsyncTask]:
     return wrapped
 
 
+class AsyncStream(_Wrapper[Stream]):
+    """The asynchronous version of `Stream`. Use it with `async for`. Cancelling a wait never loses an item."""
+
+    @property
+    def cursor(self) -> str:
+        """The position after the last item that was returned. Pass it to `stream` as `after` to resume there."""
+        return self._sync.cursor
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> Any:
+        sync = self._sync
+        await anyio.lowlevel.checkpoint()
+        while sync._needs_page():
+            sync._store(await self._fetch())
+        if not sync._items:
+            raise StopAsyncIteration
+        return sync._take()
+
+    _fetch = _call(Stream._fetch)
+
+
 class AsyncTask(_Wrapper[Task]):
     """The asynchronous version of `Task`, with the same methods.
 
@@ -119,6 +143,10 @@ class AsyncTask(_Wrapper[Task]):
 
     def __repr__(self) -> str:
         return repr(self._sync)
+
+    def stream(self, timeout: float | None = None, *, after: str | None = None) -> AsyncStream:
+        """Like `Task.stream`. Use the result with `async for`."""
+        return AsyncStream(self._sync.stream(timeout, after=after))
 
     refresh = _call(Task.refresh)
     wait = _call(Task.wait)

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
 from zenmesh.client.session import Session, encode, without_none
+from zenmesh.client.stream import Stream
 from zenmesh.client.submission import Paths, Patterns, apply_id_of, as_list, attachments, is_rewind, new_key
 from zenmesh.client.target import StrPath
 from zenmesh.client.typed_values import check_result_type, load_result
@@ -118,6 +119,17 @@ class Task:
         """
         for event in self._events({}, after, self._deadline(timeout), on_change):
             yield Event(event["seq"], event["kind"], event["text"])
+
+    def stream(self, timeout: float | None = None, *, after: str | None = None) -> Stream:
+        """Iterate over the values that the agent writes with `task.write`, from the start until the task finishes.
+
+        A `StreamRestart` precedes the values of a new attempt, and a `StreamGap` stands for missing values. To
+        resume, pass the iterator's `cursor` as `after`, even in another process or after the task has finished.
+
+        After the last value, the iterator raises `TaskFailed` or `TaskCancelled` unless the task succeeded. It raises
+        `WaitTimeout` after `timeout` seconds.
+        """
+        return Stream(self._session, self.id, after or "", self._deadline(timeout), self.result)
 
     def typed_events(
         self,

@@ -106,7 +106,7 @@ def follow(task: Task, quiet: bool, silent_s: float, attached: bool = False) -> 
     last_reason: str | None = ""
     is_late, terminal = silent_s <= 0, sys.stderr.isatty()
     last_words = LatestResponse()
-    view = EventView(styled=terminal, live=terminal)
+    view = EventView(styled=terminal, live=terminal, partials=terminal)
 
     def changed(row: Result) -> None:
         nonlocal last_reason

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from base64 import b64encode
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from functools import partial
 
 from msgspec.structs import replace
 
@@ -12,6 +13,7 @@ from lending.protocol.borrower.answers import Answers, Refused, output_of, refus
 from lending.protocol.borrower.live import event_rows, plain_lines
 from lending.protocol.borrower.notices import Attached
 from lending.protocol.borrower.store import TaskStore
+from lending.protocol.borrower.stream_reading import read_stream
 from lending.protocol.borrower.task import Line, Task
 from lending.protocol.borrower.tasks import Tasks
 from lending.protocol.borrower.waiters import GRACE_S
@@ -24,6 +26,7 @@ from lending.protocol.commands import (
     TaskShow,
     TaskState,
     TaskStop,
+    TaskStream,
     TaskWait,
     TaskWaitMany,
 )
@@ -69,6 +72,7 @@ class TaskOperations(Service):
             TaskList: self.list_page,
             TaskLogs: self._logs,
             TaskEvents: self._events,
+            TaskStream: partial(read_stream, self._store, self._tasks, self._answers),
             TaskGetOutput: self._output,
             TaskStop: self._cancel,
             CancelBatch: self._cancel_batch,

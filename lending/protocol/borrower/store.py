@@ -233,7 +233,9 @@ class TaskStore(Service):
         """
         if task.ended or not task.attempt:
             return Live(task.permille, task.note)
-        return self._live.setdefault(task.id, Live())
+        if task.id not in self._live:
+            self._live[task.id] = Live()
+        return self._live[task.id]
 
     def question(self, task: Task) -> Question | Plan | None:
         """Return the question or plan that is waiting for an answer."""

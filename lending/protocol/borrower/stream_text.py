@@ -1,4 +1,4 @@
-"""Converts a task's stream to `text` and `partial` events, so that every front end shows it with the task's output."""
+"""Converts a task's stream to `text` and `partial` events, so that front ends show it with the task's output."""
 
 from __future__ import annotations
 

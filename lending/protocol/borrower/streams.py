@@ -1,50 +1,35 @@
-"""Receives the streams of this node's tasks, and serves them to readers."""
+"""Receives the streams of this node's tasks."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from itertools import islice
-
-from msgspec import Raw
 from msgspec.structs import replace
 
-from lending.protocol.borrower.answers import Answers, Refused, refusable
 from lending.protocol.borrower.attempt import Attempt
 from lending.protocol.borrower.store import TaskStore
-from lending.protocol.borrower.stream_log import Item, StreamLog
 from lending.protocol.borrower.task import Task
 from lending.protocol.borrower.tasks import Tasks
-from lending.protocol.commands import TaskState, TaskStream
+from lending.protocol.commands import TaskState
 from lending.protocol.messages import OutputAck, TaskOutput, TaskResult
-from lending.protocol.streams import MAX_WRITE
-from mesh.protocol.commands import FailureKind, Success
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct
-from mesh.protocol.core.service import OnCommand, Service
-from mesh.protocol.effects import Reply
+from mesh.protocol.core.service import Service
 from mesh.protocol.outbox import Outbox
 from wire.ids import PeerId
-from wire.time import SECOND, Instant, seconds
+from wire.time import Instant, seconds
 from wire.types import MessageType
-from zenmesh import results
 
 SAVE_WITHIN = seconds(0.25)  # readers do not wait for this, because the lender can send the same lines again
-PAGE_ITEMS = 2000
 
 
 class Streams(Service):
-    """Handles `task/stream`, and the parts of TASK_OUTPUT and TASK_RESULT that contain a stream."""
+    """Handles the parts of TASK_OUTPUT and TASK_RESULT that contain a stream."""
 
     def __init__(self, context: Context, direct: Direct, store: TaskStore, tasks: Tasks) -> None:
         self._context = context
         self._direct = direct
         self._store = store
         self._tasks = tasks
-        self._answers = Answers(store, tasks)
         self._unsaved: dict[str, None] = {}
-
-    def commands(self) -> Mapping[type, OnCommand]:
-        return {TaskStream: refusable(self._read)}
 
     def stop(self, now: Instant, out: Outbox) -> None:
         self._save(now, out)
@@ -96,42 +81,6 @@ class Streams(Service):
             self._store.commit(now, out)
         for task in tasks:
             self._tasks.waiters.changed(task, now, out)
-
-    def _read(self, request_id: int, operation: TaskStream, now: Instant, out: Outbox) -> None:
-        task = self._answers.whole(self._answers.find(operation.task))
-        if task.comparison:
-            raise Refused(FailureKind.REJECTED, "a best-of task has no stream: read the stream of one of its attempts")
-
-        def has_news() -> bool:
-            try:
-                return any(self._store.live(task).stream.read(operation.after))
-            except ValueError:
-                return True
-
-        def answer(request_id: int, operation: TaskStream, then: Instant, late: Outbox) -> None:
-            page = self._page(task, operation.after)
-            if task.ended:
-                self._store.commit(then, late)
-            late.add(Reply(request_id=request_id, outcome=Success(result=page)))
-
-        def reply(then: Instant, late: Outbox) -> None:
-            refusable(answer)(request_id, operation, then, late)
-
-        self._tasks.waiters.add(request_id, [task], now + operation.wait_s * SECOND, reply, now, out, has_news)
-
-    def _page(self, task: Task, after: str) -> results.StreamPage:
-        log = StreamLog(task.lines) if task.ended else self._store.live(task).stream
-        items = iter([Item("gap", "")]) if task.ended and after and not log else log.read(after)
-        rows: list[results.StreamItem] = []
-        size = 0
-        try:
-            for item in islice(items, PAGE_ITEMS):
-                rows.append({"kind": item.kind, "value": Raw(item.json), "cursor": item.cursor})
-                if (size := size + len(item.json)) > MAX_WRITE:
-                    break
-        except ValueError as error:
-            raise Refused(FailureKind.USAGE, f"{after} is not a cursor of this stream: {error}") from None
-        return {"id": task.id, "items": rows, "ended": task.ended and not any(items), "state": task.state.value}
 
 
 def _invalid(error: ValueError) -> str:

@@ -21,6 +21,7 @@ import pytest
 
 import zenmesh
 from tests.support.worker_runners import InProcess, OnNode, Outcome, start_runner
+from zenmesh.testing import run_worker
 
 pytestmark = pytest.mark.processes
 
@@ -280,3 +281,52 @@ def test_a_task_outlives_a_cancelled_wait_and_a_killed_client(node: OnNode, proj
     finish.touch()
     assert node.outcome(task) == Outcome("finished")
     assert node.client.status()["pid"] == pid
+
+
+# streams
+
+WRITTEN = ["Hel", "", "lo \x1b[2J", "\r\n", "é\u2028😀", {"a": [1.5, None]}, None, 0]
+
+
+def read_stream(runner, *call: object) -> list:
+    if isinstance(runner, InProcess):
+        return run_worker("behaviours:dispatch", call).stream
+    return list(runner.submit(*call).stream(60))
+
+
+def test_a_stream_carries_exact_values(runner) -> None:
+    assert read_stream(runner, "write_all", WRITTEN) == WRITTEN
+
+
+def test_a_stream_of_the_maximum_size_arrives_whole(runner) -> None:
+    size = (256 << 10) - 3  # with its quotes and its newline, a quarter of the limit
+    assert read_stream(runner, "write_large", size, 4) == ["x" * size] * 4
+
+
+def test_a_stream_past_a_limit_fails_the_task(runner) -> None:
+    assert_failed_once(runner.run("write_large", 256 << 10, 1), "256 KiB")
+    assert_failed_once(runner.run("write_large", 200_000, 6), "1 MiB")
+
+
+def test_the_stream_of_a_failed_task_raises_after_its_values(node) -> None:
+    stream = node.submit("write_all", ["a", "b"], "no luck").stream(60)
+    assert [next(stream), next(stream)] == ["a", "b"]
+    with pytest.raises(zenmesh.TaskFailed, match="no luck"):
+        next(stream)
+
+
+def test_another_client_resumes_the_stream_of_a_running_task(node, project: Path) -> None:
+    path = project / f"shared/resume-{node.closed}"
+    task = node.submit("write_and_wait", str(path))
+    first = task.stream(60)
+    assert next(first) == "before"
+
+    async def resume() -> list:
+        async with zenmesh.AsyncClient(node.home) as client:
+            stream = (await client.task(task.id)).stream(60, after=first.cursor)
+            with anyio.move_on_after(0.01):
+                await anext(stream)
+            path.touch()
+            return [item async for item in stream]
+
+    assert anyio.run(resume) == ["after"]

@@ -31,6 +31,7 @@ from lending.protocol.commands import (
     TaskShow,
     TaskState,
     TaskStop,
+    TaskStream,
     TaskSubmit,
     TaskSubmitMany,
     TaskWait,
@@ -179,7 +180,7 @@ class Calls(Service):
             case TaskWaitMany():
                 self._check_subtasks(task, *operation.tasks)
                 self._operations.wait_many(request_id, operation, now, out, MAX_VALUE // 2)
-            case TaskShow() | TaskWait() | TaskLogs() | TaskEvents() | TaskGetOutput() | TaskStop():
+            case TaskShow() | TaskWait() | TaskLogs() | TaskEvents() | TaskGetOutput() | TaskStop() | TaskStream():
                 self._check_subtasks(task, operation.task)
                 self._on_tasks[type(operation)](request_id, operation, now, out)
             case TaskList():

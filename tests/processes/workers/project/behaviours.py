@@ -248,3 +248,24 @@ def wait_for_file(task, path):
     while not os.path.exists(path):
         task.sleep(0.02)
     return "finished"
+
+
+# streams
+
+
+def write_all(task, values, error=""):
+    for value in values:
+        task.write(value)
+    if error:
+        raise RuntimeError(error)
+
+
+def write_large(task, size, count):
+    for _ in range(count):
+        task.write("x" * size)
+
+
+def write_and_wait(task, path):
+    task.write("before")
+    wait_for_file(task, path)
+    task.write("after")

@@ -1,0 +1,186 @@
+"""A task's stream reaches its readers exactly and resumably, whatever happens to the nodes."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+
+from lending.agents.run.stream import RunStream
+from lending.protocol.agent_io import RunEnded, RunOutput
+from lending.protocol.borrower.stream_log import StreamLog
+from lending.protocol.commands import TaskEvents, TaskLogs, TaskStop, TaskStream
+from lending.protocol.messages import TaskOutput, TaskResult
+from lending.protocol.streams import Written
+from mesh.protocol.discovery import handshake
+from mesh.protocol.features import FEATURES
+from tests.support.borrower import pool, refused, restart, running, says, show, sim_of
+from tests.support.lenders import Tap, ask, tell
+from wire.time import SECOND
+from wire.types import MessageType
+
+RESTART, GAP = ("restart",), ("gap",)
+
+
+def lines(*values):
+    return b"".join(json.dumps(value).encode() + b"\n" for value in values)
+
+
+class Streaming:
+    """A task of alpha that runs at beta, and a reader that remembers its cursor."""
+
+    def __init__(self, **fields):
+        self.sim, self.agents = sim_of({"beta": (pool(),)})
+        self.task, self.run = running(self.sim, self.agents, **fields)
+        self.cursor, self.data = "", b""
+
+    def write(self, *values):
+        self.data += lines(*values)
+        written = Written(len(self.agents.runs), lines(*values))
+        tell(self.sim, "beta", RunOutput(run=self.agents.runs[-1].order.run, lines=(), written=written))
+
+    def end(self, *unsent, **fields):
+        data, self.data = self.data + lines(*unsent), b""
+        written = Written(len(self.agents.runs), data) if data else None
+        ended = RunEnded(run=self.agents.runs[-1].order.run, written=written, **(fields or {"value": b"1"}))
+        tell(self.sim, "beta", ended)
+
+    def read(self, after=None):
+        """Return the next page's items, followed by the task's state if the stream has ended."""
+        page = ask(self.sim, "alpha", TaskStream(task=self.task["id"], after=self.cursor if after is None else after))
+        self.cursor = page["items"][-1]["cursor"] if page["items"] else self.cursor
+        items = [one["value"] if one["kind"] == "value" else (one["kind"],) for one in page["items"]]
+        return items + [page["state"]] * page["ended"]
+
+
+def test_the_result_completes_the_stream_and_the_archive_keeps_it():
+    one = Streaming()
+    one.write("a", {"b": 1})
+    assert one.read() == ["a", {"b": 1}]
+    middle = one.cursor
+    one.end("never sent by itself")
+    assert one.read() == ["never sent by itself", "DONE"]
+    one.sim.world.run(2 * SECOND)
+    restart(one.sim)
+    assert one.read(middle) == ["never sent by itself", "DONE"]
+    assert one.read("") == ["a", {"b": 1}, "never sent by itself", "DONE"]
+    assert one.read("abc-5")[:2] == [GAP, "a"]
+    assert "cursor" in refused(one.sim, "alpha", TaskStream(task=one.task["id"], after="1-2")).message
+
+
+def test_a_cursor_survives_a_crash_that_loses_acknowledged_values():
+    one = Streaming()
+    one.write("saved")
+    one.sim.world.run(SECOND)
+    says(one.sim, "beta", MessageType.TASK_OUTPUT, TaskOutput(one.run, 1, len(one.data), (), lines("unsaved")))
+    assert one.read() == ["saved", "unsaved"]
+    one.sim.world.crash(one.sim["alpha"])
+    one.write("unsaved", "while offline")
+    one.sim.world.start(one.sim["alpha"])
+    one.sim.world.run(5 * SECOND)
+    assert one.read() == ["while offline"]
+    assert one.read("") == ["saved", "unsaved", "while offline"]
+
+
+@pytest.mark.parametrize("again", [["second"], []])
+def test_a_retry_is_announced_even_if_it_writes_nothing(again):
+    one = Streaming(takes_s=3, retries=1)
+    one.write("first")
+    one.end(error="no luck")
+    assert one.read() == ["first"]
+    one.sim.world.run_until(lambda: len(one.agents.runs) == 2)
+    one.end(*again)
+    assert one.read() == [RESTART, *again, "DONE"]
+
+
+def test_a_cancelled_task_keeps_its_values():
+    one = Streaming()
+    one.write("a")
+    ask(one.sim, "alpha", TaskStop(task=one.task["id"]))
+    assert one.read() == ["a", "CANCELLED"]
+
+
+def test_front_ends_see_the_stream_as_escaped_lines():
+    one = Streaming()
+
+    def events():
+        found = ask(one.sim, "alpha", TaskEvents(task=one.task["id"], typed=True))["events"]
+        return [(event["kind"], event["text"]) for event in found]
+
+    one.write("Hel", "lo\n\x1b[2J", "wor")
+    one.sim.world.run(SECOND)
+    assert events() == [("text", "Hello"), ("partial", "\\x1b[2Jwor")]
+    restart(one.sim)
+    one.end("ld", [1])
+    one.sim.world.run(5 * SECOND)
+    assert ask(one.sim, "alpha", TaskLogs(task=one.task["id"]))["log"] == "Hello\n\\x1b[2Jworld\n[1]\n"
+
+
+@pytest.mark.parametrize("data", [b"1", b'1,"x":2\n', b'"\xff"\n', b"[" * 500 + b"]" * 500 + b"\n"])
+def test_an_invalid_stream_from_a_lender_fails_the_task(data):
+    for kind in (MessageType.TASK_OUTPUT, MessageType.TASK_RESULT):
+        one = Streaming()
+        output, result = TaskOutput(one.run, 1, 0, (), data), TaskResult(one.run, b"1", written=Written(1, data))
+        says(one.sim, "beta", kind, output if kind is MessageType.TASK_OUTPUT else result)
+        assert one.read() == ["FAILED"]
+        assert "invalid stream" in show(one.sim, one.task)["error"]
+
+
+def test_an_older_borrower_gets_only_the_result(monkeypatch):
+    one = Streaming()
+    monkeypatch.setattr(handshake, "FEATURES", tuple(set(FEATURES) - {"streams"}))
+    restart(one.sim)
+    one.sim.world.run(5 * SECOND)
+    tap = Tap(one.sim)
+    one.write("a")
+    one.end()
+    assert not tap.to("alpha", MessageType.TASK_OUTPUT, TaskOutput)
+    assert {(one.value, one.written) for one in tap.to("alpha", MessageType.TASK_RESULT, TaskResult)} == {
+        (b"1", None)
+    }
+
+
+def items(log, after=""):
+    return [json.loads(one.json) if one.kind == "value" else (one.kind,) for one in log.read(after)]
+
+
+def test_an_abandoned_attempt_that_wins_is_repeated_whole():
+    log = StreamLog()
+    log.receive(1, 0, 0, lines("a"))
+    log.receive(2, 1, 0, lines("x"))
+    log.receive(1, 0, 4, lines("b"))
+    log.complete(1, 0, lines("a", "b", "c"))
+    assert items(log) == items(StreamLog(log.lines())) == ["a", RESTART, "x", RESTART, "a", "b", "c"]
+
+
+def test_an_evicted_attempt_is_a_gap():
+    log, large = StreamLog(), ["x" * 200_000] * 3
+    log.receive(1, 0, 0, lines(*large))
+    saved, inside = log.take_unsaved(), next(log.read("")).cursor
+    log.receive(2, 1, 0, lines(*large))
+    restored = StreamLog(2 * (saved + log.take_unsaved()))
+    for one in (log, restored, StreamLog(log.lines())):
+        assert items(one) == items(one, inside) == [GAP, RESTART, *large]
+        assert items(one, next(one.read("")).cursor) == [RESTART, *large]
+
+
+def test_a_run_that_resumes_at_the_same_lender_is_a_restart():
+    stream, log = RunStream(), StreamLog()
+    for value in (b"1", b"2"):
+        stream.restart()
+        stream.write(value)
+    log.complete(5, 0, stream.whole().data)
+    assert items(log) == [1, RESTART, 2]
+
+
+@pytest.mark.parametrize(
+    ("values", "error"),
+    [([b"1" + b" " * (256 << 10)], "256 KiB"), ([b"1" + b" " * 250_000] * 5, "1 MiB"), ([b"1e999"], "JSON")],
+    ids=["value", "stream", "number"],
+)
+def test_a_lender_accepts_nothing_after_a_refused_value(values, error):
+    stream = RunStream()
+    for value in (b"0", *values, b"2"):
+        stream.write(value)
+    assert error in stream.error
+    assert not stream.whole().data.endswith(b"2\n")
