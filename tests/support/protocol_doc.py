@@ -40,8 +40,7 @@ from consensus.fields import Sealed
 from consensus.governance import proposals
 from crdt import batch, ops
 from crdt.sync import messages as sync
-from lending.protocol import agent_io, permits, request_messages, schemas, spending
-from lending.protocol import agent_io, permits, request_messages, spending, streams
+from lending.protocol import agent_io, permits, request_messages, schemas, spending, streams
 from lending.protocol import messages as work_messages
 from lending.protocol.backups import messages as backup_messages
 from lending.protocol.directory import catalog

@@ -22,9 +22,8 @@ from zenmesh.agent.runner import run_asyncio, run_cancellable
 from zenmesh.agent.task import SAVED_FILE
 from zenmesh.agent.waiting import Changes, running_trio
 from zenmesh.client.session import encode
-from zenmesh.client.typed_values import dump_input
-from zenmesh.client.stream_markers import StreamRestart
 from zenmesh.client.stream import StreamRestart
+from zenmesh.client.typed_values import dump_input
 from zenmesh.common.nesting import check_nesting, check_value_depth
 from zenmesh.common.waiting import pause, resolve, run_in_loop
 from zenmesh.errors import UsageError
