@@ -127,6 +127,8 @@ class MessageType(IntEnum):
     REQUEST_REPORT = 150
     REQUEST_ACK = 151
     REQUEST_CANCEL = 152
+    STEP = 160
+    STEP_ANSWER = 161
 
 
 class ContentType(StrEnum):
@@ -256,6 +258,8 @@ REGISTRY: dict[MessageType, Spec] = {
     MessageType.OUTPUT_ACK: Spec((Channel.MESH,), 1 * KIB, _LINK, work=True),
     MessageType.TASK_CALL: Spec((Channel.MESH,), 1 * MIB + 4 * KIB, _LINK, work=True),
     MessageType.CALL_ANSWER: Spec((Channel.MESH,), 1 * MIB + 4 * KIB, _LINK, work=True),
+    MessageType.STEP: Spec((Channel.MESH,), 1 * MIB + 4 * KIB, _LINK, work=True),
+    MessageType.STEP_ANSWER: Spec((Channel.MESH,), 1 * MIB + 4 * KIB, _LINK, work=True),
     MessageType.TASK_MOVED: Spec((Channel.MESH,), 4 * KIB, _LINK),
     MessageType.MOVE_OFFERS: Spec((Channel.MESH,), 300 * KIB, _LINK, work=True),
     MessageType.TASK_STEER: Spec((Channel.MESH,), 260 * KIB, _LINK, work=True),

@@ -52,6 +52,7 @@ from lending.protocol.agent_io import (
     AllowWarm,
     AnswerCall,
     AnswerEffect,
+    AnswerStep,
     CheckDependencies,
     CopyRun,
     DeleteKept,
@@ -97,7 +98,9 @@ OUTDATED = "the lender's node was upgraded and must be restarted"
 RETIRED = "it starts again with new settings"
 _LOG = re.compile(r".+-\d+\.log(\.1)?")  # matches any agent's log file, including those of removed pools
 
-RunOrder = StopRun | LimitRun | TellRun | AnswerCall | AnswerEffect | CopyRun | FreezeRun | ThawRun | DropRun
+RunOrder = (
+    StopRun | LimitRun | TellRun | AnswerCall | AnswerEffect | AnswerStep | CopyRun | FreezeRun | ThawRun | DropRun
+)
 
 
 @dataclass(slots=True, eq=False)
@@ -153,7 +156,18 @@ class Agents:
     @property
     def workers(self) -> Mapping[type[msgspec.Struct], Callable[[Any], None]]:
         """The handlers for the node's orders, keyed by order type. The handlers never block."""
-        of_runs = (StopRun, LimitRun, TellRun, AnswerCall, AnswerEffect, CopyRun, FreezeRun, ThawRun, DropRun)
+        of_runs = (
+            StopRun,
+            LimitRun,
+            TellRun,
+            AnswerCall,
+            AnswerEffect,
+            AnswerStep,
+            CopyRun,
+            FreezeRun,
+            ThawRun,
+            DropRun,
+        )
         return {
             ReportAgents: self._report_agents,
             CheckDependencies: self._check_dependencies,
@@ -567,6 +581,10 @@ class Agents:
                 run.tell(order)
             case AnswerEffect() | CopyRun() | FreezeRun() | ThawRun() | DropRun() if isinstance(agent, RayAgent):
                 agent.steer(order)
+            case AnswerStep() if isinstance(agent, RayAgent):
+                agent.steer(order)
+            case AnswerStep() if run:
+                run.steps.answer(order)
             case AnswerEffect() if mover:
                 mover.answer(order)
             case CopyRun() if mover:

@@ -41,6 +41,7 @@ _SHELLS = ("sh", "bash", "dash", "zsh")
 MAX_CHECK_OUTPUT = 8000  # characters kept from the end of a check's output
 MAX_CHECK_ROUNDS = 20
 MAX_RECORDED = 500  # maximum number of commands, and of changed files, that the lender records per run
+MAX_STEP_VALUE = 1024 * 1024  # bytes of JSON in the result of one step
 
 Command = Annotated[str, Meta(max_length=4096, pattern=r"^[^\x00]*\Z")]
 Patterns = Annotated[tuple[Annotated[str, Meta(min_length=1, max_length=256)], ...], Meta(max_length=64)]
@@ -633,6 +634,32 @@ class AnswerEffect(msgspec.Struct, frozen=True, kw_only=True):
     before: str = ""
 
 
+StepArguments = Annotated[str, Meta(max_length=64)]
+StepKind = Annotated[str, Meta(max_length=16)]
+StepDuration = Annotated[int, Meta(ge=0, le=1 << 40)]
+
+
+class StepResult(msgspec.Struct, frozen=True, array_like=True):
+    """The result of a step, as its agent reports it."""
+
+    value: Annotated[bytes, Meta(max_length=MAX_STEP_VALUE)]  # JSON text
+    arguments: StepArguments = ""  # a hash that the agent compares in a later attempt
+    kind: StepKind = "step"  # or "call" for a subtask, or "ask" for a question
+    failed: bool = False  # `value` describes a failure
+    duration_ms: StepDuration = 0
+
+
+class AnswerStep(msgspec.Struct, frozen=True, kw_only=True):
+    """The response to `StepAsked`. See `lending.protocol.step_messages.StepAnswer`."""
+
+    run: str
+    call: int
+    result: StepResult | None = None
+    index: int = 0
+    count: int = 0
+    error: str = ""
+
+
 class AnswerCall(msgspec.Struct, frozen=True, kw_only=True):
     """The response to `RunCall`: a JSON result, or a `FailureKind` name and an error message."""
 
@@ -808,6 +835,16 @@ class EffectAsked(msgspec.Struct, frozen=True, kw_only=True):
     key: str
     timeout_ms: int = 0  # kill the agent if the action takes longer; 0: no limit
     polls: bool = False  # the agent understands all values of `Before`
+
+
+class StepAsked(msgspec.Struct, frozen=True, kw_only=True):
+    """The agent stores the result of a step, or looks it up if `result` is None. It waits for `AnswerStep`."""
+
+    run: str
+    call: int  # unique in the run
+    name: str
+    once: bool = False
+    result: StepResult | None = None
 
 
 class EffectDone(msgspec.Struct, frozen=True, kw_only=True):

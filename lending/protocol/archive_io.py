@@ -12,6 +12,8 @@ from typing import Literal, NamedTuple, Protocol
 
 from msgspec import Struct, field
 
+STEP_PREFIX = "\x1estep:"  # starts the key of an effect that only holds the result of a repeatable step
+
 
 class Retention(IntEnum):
     """The order in which tasks are evicted from a full archive. The numbers are stored on disk."""
@@ -43,7 +45,8 @@ class ArchivedTask(NamedTuple):
 class ArchivedEffect(NamedTuple):
     """An archived at-most-once side effect.
 
-    The record is removed when it expires or when the user runs `task rm`. It is never evicted to free space.
+    The record is removed when it expires or when the user runs `task rm`. It is never evicted to free space,
+    unless it is a repeatable step. Such a step counts towards its task's size, and is evicted with the task.
     """
 
     task_key: str
@@ -84,7 +87,7 @@ class WriteArchive(Struct, frozen=True, kw_only=True):
     effects: tuple[ArchivedEffect, ...] = ()
     fetched: tuple[str, ...] = ()
     remove: tuple[Search, ...] = ()
-    busy_keys: tuple[str, ...] = ()  # keys reused by unfinished tasks, whose effects must be kept
+    busy_keys: tuple[str, ...] = ()  # keys of unfinished tasks, whose effects must be kept
     oldest_ms: int = 0
     max_bytes: int
     erase: bool = False  # also erase all traces of removed tasks from the files
@@ -111,7 +114,13 @@ class TaskArchive(Protocol):
 
     def effect(self, task_key: str, key: str) -> bytes | None: ...
 
-    def effects(self, task_key: str) -> list[bytes]: ...
+    def effects(self, task_key: str) -> list[bytes]:
+        """Return the once-only effects of a task key, without its repeatable steps."""
+        ...
+
+    def effect_sizes(self, task_key: str) -> dict[str, int]:
+        """Return the size in bytes of each effect and step of a task key, without reading the records."""
+        ...
 
     def roots(self, since_ms: int, last_since_ms: int | None = None) -> list[bytes]:
         """Return the root hashes of the file trees used by tasks that ended at or after `since_ms`.

@@ -67,6 +67,8 @@ SENDERS: Mapping[MessageType, Sender] = {
     MessageType.OUTPUT_ACK: Sender.RUN_BORROWER,
     MessageType.TASK_CALL: Sender.RUN_LENDER,
     MessageType.CALL_ANSWER: Sender.RUN_BORROWER,
+    MessageType.STEP: Sender.RUN_LENDER,
+    MessageType.STEP_ANSWER: Sender.RUN_BORROWER,
     MessageType.TASK_MOVED: Sender.PERMITTED,
     MessageType.REVIEW_DECISION: Sender.REVIEW_LENDER,
     MessageType.REVIEW_ACK: Sender.REVIEW_BORROWER,

@@ -24,6 +24,7 @@ from lending.protocol.borrower.coding.standby import StandbyRequests
 from lending.protocol.borrower.coding.steering import Steering
 from lending.protocol.borrower.conversations.listing import ConversationList
 from lending.protocol.borrower.conversations.rewinding import Rewinding
+from lending.protocol.borrower.durable_steps import Steps
 from lending.protocol.borrower.negotiation.orders import BookingOrders
 from lending.protocol.borrower.negotiation.waiting import WaitingTasks
 from lending.protocol.borrower.notifications import Notifications
@@ -171,6 +172,7 @@ def borrower_services(
     steering = Steering(context, direct, files, store, offers, tasks, answers, submission, consents)
     operations = TaskOperations(context, store, tasks, answers, sent.cancel)
     reports = Reports(context, direct, files, ledger, store, tasks)
+    steps = Steps(context, direct, store)
     deadlocks = Deadlocks(context, offers, tasks)
     asking = Asking(context, store, offers, tasks, answers, submission, projects, deadlocks, consents)
     requesting = Requesting(store, offers, tasks, answers, submission, projects, consents)
@@ -215,6 +217,7 @@ def borrower_services(
         StandbyRequests(context, direct, offers, borrowing, answers),
         schemas,
         calls,
+        steps,
         asking,
         requesting,
         sent,

@@ -24,6 +24,7 @@ from lending.protocol.agent_io import (
     AgentGone,
     AgentReady,
     AnswerEffect,
+    AnswerStep,
     CheckDependencies,
     CopyRun,
     DeleteKept,
@@ -40,6 +41,7 @@ from lending.protocol.agent_io import (
     RunProgress,
     RunSaved,
     RunTask,
+    StepAsked,
     ThawRun,
 )
 from lending.ray.channel import Channel
@@ -96,7 +98,7 @@ class RayAgent:
         self._runs.append(order.run)
         self._channel.send(order)
 
-    def steer(self, order: AnswerEffect | CopyRun | FreezeRun | ThawRun | DropRun) -> None:
+    def steer(self, order: AnswerEffect | AnswerStep | CopyRun | FreezeRun | ThawRun | DropRun) -> None:
         """Forward an order about the current run to the worker."""
         match order, self._move:
             case FreezeRun(), Move.NONE:
@@ -283,7 +285,7 @@ class RayAgent:
                 return report.agent == self.context.name
             case DependenciesChecked():
                 return report.check in self._checks
-            case EffectAsked() | EffectDone() | EffectReleased():
+            case EffectAsked() | EffectDone() | EffectReleased() | StepAsked():
                 return report.run in self._runs
             case RunProgress() | RunOutput() | RunCopied() | RunEnded() | RunSaved():
                 return report.run in self._runs

@@ -17,7 +17,15 @@ from functools import cached_property
 from pathlib import Path
 from typing import Any
 
-from lending.protocol.archive_io import ArchivedTask, ArchiveWritten, Retention, Search, Totals, WriteArchive
+from lending.protocol.archive_io import (
+    STEP_PREFIX,
+    ArchivedTask,
+    ArchiveWritten,
+    Retention,
+    Search,
+    Totals,
+    WriteArchive,
+)
 from mesh.storage.files import FILE_MODE, POSIX, disk_errors
 from wire.errors import CorruptLog, StoreError
 
@@ -75,13 +83,16 @@ END;
 COMMIT;
 """
 
-_PUT_TASK = """
+_IS_STEP = f"effects.key GLOB '{STEP_PREFIX}*'"
+_SIZE = f":size + (SELECT coalesce(sum(length(record)), 0) FROM effects WHERE task_key = :key AND {_IS_STEP})"
+
+_PUT_TASK = f"""
 INSERT INTO tasks VALUES (
-    NULL, :id, :number, :key, :type, :state, :swarm, :parent, :conversation, :ended_ms, :retention, :roots, :size,
+    NULL, :id, :number, :key, :type, :state, :swarm, :parent, :conversation, :ended_ms, :retention, :roots, {_SIZE},
     :head
 ) ON CONFLICT (id) DO UPDATE SET
-    state = :state, swarm = :swarm, conversation = :conversation, ended_ms = :ended_ms, roots = :roots, size = :size,
-    head = :head, number = :number
+    state = :state, swarm = :swarm, conversation = :conversation, ended_ms = :ended_ms, roots = :roots,
+    size = {_SIZE}, head = :head, number = :number
 """
 
 _CONDITIONS = {
@@ -190,7 +201,13 @@ class SqliteArchive:
         return found[0] if found else None
 
     def effects(self, task_key: str) -> list[bytes]:
-        return self._checked("SELECT task_key, record FROM effects WHERE task_key = ?", (task_key,))
+        query = f"SELECT task_key, record FROM effects WHERE task_key = ? AND NOT {_IS_STEP}"
+        return self._checked(query, (task_key,))
+
+    def effect_sizes(self, task_key: str) -> dict[str, int]:
+        query = "SELECT key, length(record) FROM effects WHERE task_key = ?"
+        with self._errors():
+            return dict(self._reader.execute(query, (task_key,)))
 
     def roots(self, since_ms: int, last_since_ms: int | None = None) -> list[bytes]:
         query = """
@@ -310,6 +327,10 @@ def _columns(task: ArchivedTask) -> dict[str, object]:
 
 
 def _add(database: sqlite3.Connection, order: WriteArchive) -> None:
+    database.executemany(
+        "REPLACE INTO effects VALUES (?, ?, ?, ?)",
+        (effect._replace(record=_with_checksum(effect.record)) for effect in order.effects),
+    )
     database.executemany(_PUT_TASK, map(_columns, order.tasks))
     database.executemany(
         "REPLACE INTO bodies SELECT row, ? FROM tasks WHERE id = ?",
@@ -317,10 +338,6 @@ def _add(database: sqlite3.Connection, order: WriteArchive) -> None:
     )
     database.executemany(
         "REPLACE INTO origins VALUES (?, ?)", ((task.number, task.origin) for task in order.tasks if task.origin)
-    )
-    database.executemany(
-        "REPLACE INTO effects VALUES (?, ?, ?, ?)",
-        (effect._replace(record=_with_checksum(effect.record)) for effect in order.effects),
     )
     database.executemany(
         f"UPDATE tasks SET retention = {Retention.FETCHED} WHERE id = ? AND retention != {Retention.FETCHED}",
@@ -347,12 +364,14 @@ def _expire(database: sqlite3.Connection, order: WriteArchive) -> None:
     _forget_effects(database, keys.difference(order.busy_keys))
 
 
-def _forget_effects(database: sqlite3.Connection, keys: set[str]) -> None:
-    """Delete the records of once-only side effects for the task keys in `keys`.
+def _forget_effects(database: sqlite3.Connection, keys: set[str], which: str = "TRUE") -> None:
+    """Delete the records of once-only side effects and steps for the task keys in `keys`.
 
     Several tasks can share a key. A key's records are kept as long as any task in the archive still has that key.
     """
-    query = "DELETE FROM effects WHERE task_key = :key AND NOT EXISTS (SELECT 1 FROM tasks WHERE key = :key)"
+    query = f"""
+        DELETE FROM effects WHERE task_key = :key AND {which} AND NOT EXISTS (SELECT 1 FROM tasks WHERE key = :key)
+    """
     database.executemany(query, ({"key": key} for key in sorted(keys)))
 
 
@@ -364,13 +383,18 @@ def _evict(database: sqlite3.Connection, order: WriteArchive) -> int:
     excess = sum(_totals(database).sizes) - order.max_bytes
     new = {task.id for task in order.tasks}  # spare these: no client could fetch them yet
     victims: dict[str, int] = {}
-    query = f"SELECT id, retention, size FROM tasks WHERE retention < {Retention.BATCH} ORDER BY retention, ended_ms"
+    keys = set()
+    query = f"""
+        SELECT id, key, retention, size FROM tasks WHERE retention < {Retention.BATCH} ORDER BY retention, ended_ms
+    """
     with closing(database.execute(query)) as rows:
-        for id_, retention, size in rows:
+        for id_, key, retention, size in rows:
             if excess <= 0:
                 break
             if retention == Retention.FETCHED or id_ not in new:
                 victims[id_] = retention
+                keys.add(key)
                 excess -= size
     database.executemany("DELETE FROM tasks WHERE id = ?", zip(victims))
+    _forget_effects(database, keys.difference(order.busy_keys), _IS_STEP)
     return sum(retention == Retention.UNFETCHED for retention in victims.values())

@@ -96,6 +96,7 @@ class Feature(StrEnum):
         " accepted changes",
     )
     SCHEMAS = "schemas", "0.9", "reading the schema of a typed agent"
+    STEPS = "steps", "0.9", "`task.step` and `task.call`"
     SAVED_STATE = (
         "saved-state",
         "0.9",
@@ -109,6 +110,7 @@ FEATURES = tuple(feature.value for feature in Feature)  # the features that this
 NEEDS = {  # unsolicited messages, and the feature that the receiver must support
     MessageType.TASK_OUTPUT: Feature.LIVE_OUTPUT,
     MessageType.TASK_CALL: Feature.CALLS,
+    MessageType.STEP: Feature.STEPS,
     MessageType.TASK_STEER: Feature.STEERING,
     MessageType.REVIEW_DECISION: Feature.REVIEWS,
     MessageType.REQUEST_REPORT: Feature.REQUESTS,

@@ -31,6 +31,7 @@ from lending.protocol.backups.messages import WorkCopied, WorkCopy
 from lending.protocol.messages import MoveOffers
 from lending.protocol.migration import messages as migration_messages
 from lending.protocol.schemas import SchemaAnswer, SchemaRequest
+from lending.protocol.step_messages import StepAnswer, StepRequest
 from mesh.protocol import messages
 from mesh.protocol.members.fleet.messages import FleetAnswer, FleetRequest
 from mesh.protocol.members.pairing.exchange import PairRequest, PairResponse
@@ -123,6 +124,8 @@ BODIES: dict[int, type[msgspec.Struct]] = {
     MessageType.MOVE_ABORT: migration_messages.MoveAbort,
     MessageType.TASK_OUTPUT: work_messages.TaskOutput,
     MessageType.OUTPUT_ACK: work_messages.OutputAck,
+    MessageType.STEP: StepRequest,
+    MessageType.STEP_ANSWER: StepAnswer,
     MessageType.TASK_CALL: work_messages.TaskCall,
     MessageType.CALL_ANSWER: work_messages.CallAnswer,
     MessageType.TASK_MOVED: work_messages.TaskMoved,

@@ -40,7 +40,7 @@ from consensus.fields import Sealed
 from consensus.governance import proposals
 from crdt import batch, ops
 from crdt.sync import messages as sync
-from lending.protocol import agent_io, permits, request_messages, schemas, spending, streams
+from lending.protocol import agent_io, permits, request_messages, schemas, spending, step_messages, streams
 from lending.protocol import messages as work_messages
 from lending.protocol.backups import messages as backup_messages
 from lending.protocol.directory import catalog
@@ -68,6 +68,7 @@ _SPOKEN = (
     exchange,
     request_messages,
     schemas,
+    step_messages,
     fleet_messages,
     delta,
     *(messages, work_messages, migration_messages, manifest, sync, admission, blocks, certificates, genesis),
@@ -96,7 +97,7 @@ STRUCTS: dict[str, type[msgspec.Struct]] = {
 } | {"Usage": spending.Usage, "Allowance": spending.Allowance}
 STRUCTS |= {
     name: getattr(agent_io, name)
-    for name in ("Project", "Service", "Check", "CheckedTree", "Reply", "After", "Earlier", "Chat")
+    for name in ("Project", "Service", "Check", "CheckedTree", "Reply", "After", "Earlier", "Chat", "StepResult")
 }
 STRUCTS["Written"] = streams.Written
 STRUCTS["Words"] = agent_io.SteeringMessage

@@ -117,6 +117,8 @@ _LAYOUTS: dict[str, dict[MessageType, str]] = {  # grouped by the page that desc
         MessageType.MOVE_ABORT: "MoveAbort",
         MessageType.TASK_OUTPUT: "TaskOutput",
         MessageType.OUTPUT_ACK: "OutputAck",
+        MessageType.STEP: "StepRequest",
+        MessageType.STEP_ANSWER: "StepAnswer",
         MessageType.TASK_CALL: "TaskCall",
         MessageType.CALL_ANSWER: "CallAnswer",
         MessageType.TASK_MOVED: "TaskMoved",

@@ -68,6 +68,8 @@ def deliver(task: Task, message: dict[str, Any]) -> None:
     op = message["op"]
     if op == "effect":
         task._on_answer(message)
+    elif op == "step":
+        task._steps.on_answer(message)
     elif op == "cancel":
         task._interrupt()
 

@@ -40,7 +40,7 @@ def adapt_function(function: Callable[..., object]) -> Callable[[Task], object]:
         __tracebackhide__ = True
         return await resolve_awaitable(call(task))
 
-    is_async = inspect.iscoroutinefunction(function) or inspect.iscoroutinefunction(_definition(function))
+    is_async = inspect.iscoroutinefunction(function) or inspect.iscoroutinefunction(find_definition(function))
     adapted = wraps(function, updated=())(call_async if is_async else call)
     setattr(adapted, _TYPES, types)
     return adapted
@@ -64,10 +64,10 @@ class _Types:
     @cached_property
     def _hints(self) -> dict[str, Any]:
         # Only these two are evaluated: `Task` may have been imported only for the type checker.
-        signature = _signature(self._function)
+        signature = read_signature(self._function)
         found = {"input": _required(signature)[1].annotation, "output": signature.return_annotation}
         found = {name: Any if hint is signature.empty else hint for name, hint in found.items()}
-        namespace = getattr(_definition(self._function), "__globals__", {})
+        namespace = getattr(find_definition(self._function), "__globals__", {})
         try:
             return get_type_hints(SimpleNamespace(__annotations__=found), namespace, include_extras=True)
         except NameError as error:
@@ -79,7 +79,7 @@ class _Types:
     @cached_property
     def schema(self) -> dict[str, object]:
         schemas = {name: json_schema(hint) for name, hint in self._hints.items()}
-        return {"description": inspect.cleandoc(_definition(self._function).__doc__ or ""), **schemas}
+        return {"description": inspect.cleandoc(find_definition(self._function).__doc__ or ""), **schemas}
 
     def load_input(self, data: object) -> object:
         self.schema  # noqa: B018  an unsupported result type must fail before the function runs
@@ -98,7 +98,7 @@ class _Types:
 def _takes_input(function: Callable[..., object]) -> bool:
     """Return True if the function requires exactly two positional arguments."""
     try:
-        outer, inner = _signature(function, follow_wrapped=False), _signature(function)
+        outer, inner = read_signature(function, follow_wrapped=False), read_signature(function)
     except (TypeError, ValueError):  # some built-in functions have no signature
         return False
     if len(_required(inner)) != 2:
@@ -114,7 +114,8 @@ def _takes_input(function: Callable[..., object]) -> bool:
         return False
 
 
-def _signature(function: Callable[..., object], **options: Any) -> inspect.Signature:
+def read_signature(function: Callable[..., object], **options: Any) -> inspect.Signature:
+    """Like `inspect.signature`, but tolerates annotations that refer to undefined names."""
     if sys.version_info >= (3, 14):
         from annotationlib import Format
 
@@ -130,9 +131,9 @@ def _required(signature: inspect.Signature) -> list[inspect.Parameter]:
     ]
 
 
-def _definition(function: Any) -> Any:
+def find_definition(function: Any) -> Any:
     """Return the function that a decorator, a `partial` or a callable object stands for."""
     function = inspect.unwrap(function)
     if isinstance(function, partial):
-        return _definition(function.func)
+        return find_definition(function.func)
     return function if inspect.isroutine(function) else inspect.unwrap(type(function).__call__)

@@ -6,13 +6,16 @@ import inspect
 import json
 import os
 import threading
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from contextlib import AbstractContextManager, contextmanager
+from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeVar, cast, overload
 
 from zenmesh.agent.errors import Failed, Interrupted, UnknownOutcome
 from zenmesh.agent.failures import exit_as_failure
+from zenmesh.agent.step_signatures import INFER
+from zenmesh.agent.steps import Runner, Step, Steps
 from zenmesh.agent.stream import exceeded_limit
 from zenmesh.agent.values import to_json
 from zenmesh.agent.waiting import resolve_awaitable
@@ -25,8 +28,10 @@ _MAX_KEY = 256  # characters in the key of a once-only action
 _MAX_KEY_BYTES = 900  # in UTF-8; the request to the borrower must fit in 1 KiB
 _MAX_TIMEOUT_S = 24 * 3600
 _POLL_S = 1.0  # the interval between requests while an earlier attempt may still be running an action
-_NEEDS_AWAIT = "task.once cannot await its action or happened callback: use `await task.once_async(...)`"
+_NEEDS_AWAIT = "task.{0} cannot await its action or happened callback: use `await task.{0}_async(...)`"
 _WATCHDOG_S = 1.0  # the process exits this long after an action's timeout, if the node has not killed it by then
+
+T = TypeVar("T")
 
 
 class Task:
@@ -64,6 +69,7 @@ class Task:
         self._calls: set[str] = set()  # the keys of the `once` calls in progress
         self._answers: dict[str, dict[str, Any] | None] = {}  # by key; None until the node has answered
         self._granted: set[str] = set()  # the keys of the actions that only this task may run now
+        self._steps = Steps(self, is_supported=message.get("steps", False))
 
     @property
     def after(self) -> list[dict[str, Any]]:
@@ -195,16 +201,9 @@ class Task:
             ValueError: `key` or `timeout` is invalid.
         """
         if inspect.iscoroutinefunction(action) or inspect.iscoroutinefunction(happened):
-            raise TypeError(_NEEDS_AWAIT)
-
-        async def wait(is_ready: Callable[[], object], seconds: float | None = None) -> None:
-            self._changes.wait(is_ready, seconds)
-
-        try:
-            self._once(key, action, happened, timeout, wait, _refuse_awaitable).send(None)
-        except StopIteration as stop:
-            return bool(stop.value)
-        raise AssertionError("unreachable: the blocking version of once() must never await")
+            raise TypeError(_NEEDS_AWAIT.format("once"))
+        resolve = partial(_refuse_awaitable, "once")
+        return run_blocking(self._once(key, action, happened, timeout, self._wait_blocking, resolve))
 
     async def once_async(
         self,
@@ -221,6 +220,104 @@ class Task:
         """
         return await self._once(key, action, happened, timeout, self._changes.wait_async, resolve_awaitable)
 
+    def step(
+        self,
+        name: str,
+        function: Callable[..., T],
+        *args: object,
+        once: bool = False,
+        happened: Callable[..., object] | None = None,
+        timeout: float | None = None,
+        result_type: Any = INFER,
+    ) -> T:
+        """Call `function(*args)`, store its result at the borrower, and return the result.
+
+        A later attempt at this task returns the stored result without calling `function`. If `function` raises an
+        exception, nothing is stored. The result is converted to JSON and back in the first attempt too, so every
+        attempt receives the same value.
+
+        Args:
+            name: The name of the step, 1 to 256 characters. It must be unique within the task.
+            function: The function to run. Use `functools.partial` to pass keyword arguments.
+            *args: The function's arguments. Their data must be the same in every attempt.
+            once: Run `function` at most once, like `Task.once`. Otherwise, a crash before the result has been
+                stored repeats the call.
+            happened: Used with `once`, if an earlier attempt started `function` but stored no result. It receives
+                `args`, unless it has no parameters. It returns the result, or `None` or `False` if the action has not
+                taken effect.
+            timeout: The time limit in seconds. With `once`, the agent is killed when it expires, as in `Task.once`.
+                Without `once`, it requires `step_async`, which cancels `function` and raises `TimeoutError`.
+            result_type: The type of the result. Defaults to the return annotation of `function`. If there is none,
+                the result is plain JSON data.
+
+        Raises:
+            Failed: The result exceeds a limit, the borrower's node is too old, or an earlier attempt stored this
+                step with different arguments.
+            UnknownOutcome: See `Task.once`.
+            TypeError: The result has no JSON form, or `function` is async. Use `step_async` for async functions.
+            ValueError: `name` is invalid or already used, or the result does not match its type.
+        """
+        if inspect.iscoroutinefunction(function) or inspect.iscoroutinefunction(happened):
+            raise TypeError(_NEEDS_AWAIT.format("step"))
+        if timeout is not None and not once:
+            raise ValueError("a blocking function cannot be cancelled, so `timeout` requires step_async or once=True")
+        runner = Runner(self._wait_blocking, partial(_refuse_awaitable, "step"))
+        step = Step(name, function, args, once, happened, timeout, result_type)
+        return cast("T", run_blocking(self._step(step, runner)))
+
+    @overload
+    async def step_async(
+        self,
+        name: str,
+        function: Callable[..., Awaitable[T]],
+        *args: object,
+        once: bool = False,
+        happened: Callable[..., object] | None = None,
+        timeout: float | None = None,  # noqa: ASYNC109
+        result_type: Any = INFER,
+    ) -> T: ...
+
+    @overload
+    async def step_async(
+        self,
+        name: str,
+        function: Callable[..., T],
+        *args: object,
+        once: bool = False,
+        happened: Callable[..., object] | None = None,
+        timeout: float | None = None,  # noqa: ASYNC109
+        result_type: Any = INFER,
+    ) -> T: ...
+
+    async def step_async(
+        self,
+        name: str,
+        function: Callable[..., object],
+        *args: object,
+        once: bool = False,
+        happened: Callable[..., object] | None = None,
+        timeout: float | None = None,  # noqa: ASYNC109  with `once`, the node enforces it
+        result_type: Any = INFER,
+    ) -> Any:
+        """Like `step`, but without blocking the event loop. `function` and `happened` may return awaitables.
+
+        Steps can run concurrently. If the task is cancelled or moves, `function` is cancelled, unless `once` is set.
+        """
+        step = Step(name, function, args, once, happened, timeout, result_type)
+        return await self._step(step, Runner(self._changes.wait_async, resolve_awaitable))
+
+    async def _step(self, step: Step, runner: Runner) -> Any:
+        validate_key(step.name, "the name of a step")
+        _validate_timeout(step.timeout)
+        return await self._steps.run(step, runner)
+
+    def _call_step(self, step: Step) -> object:
+        """Call a step's function. `zenmesh.testing` overrides this."""
+        return step.function(*step.args)
+
+    async def _wait_blocking(self, is_ready: Callable[[], object], seconds: float | None = None) -> None:
+        self._changes.wait(is_ready, seconds)
+
     async def _once(
         self,
         key: str,
@@ -229,14 +326,15 @@ class Task:
         limit: float | None,
         wait: Callable[..., Awaitable[None]],
         resolve: Callable[[object], Awaitable[object]],
+        report_done: Callable[[], None] | None = None,
     ) -> bool:
-        """Implement both `once` and `once_async`.
+        """Implement `once`, `once_async` and once-only steps. A step reports its result in `report_done`.
 
         This coroutine suspends only inside the `wait` and `resolve` callbacks.
         """
-        _validate_key(key)
-        if limit is not None and not 0 < limit <= _MAX_TIMEOUT_S:
-            raise ValueError(f"timeout must be greater than 0 and at most {_MAX_TIMEOUT_S} seconds")
+        validate_key(key, "the key of a once-only action")
+        _validate_timeout(limit)
+        report_done = report_done or partial(self._report, "done", key)
         await wait(lambda: self._claim(key))
         try:
             while True:
@@ -247,11 +345,11 @@ class Task:
                     return False
                 with self._enforce(limit if key in self._granted else None):
                     if before and happened is not None and await resolve(happened()):
-                        self._report("done", key)
+                        report_done()
                         return False
                     if not before or (before == "unknown" and happened is not None):
                         await resolve(action())
-                        self._report("done", key)
+                        report_done()
                         return True
                 if before != "running":
                     raise UnknownOutcome(_explain_unknown(key, before))
@@ -303,6 +401,10 @@ class Task:
     def _report(self, op: str, key: str) -> None:
         with self._changes:
             self._node.send(op, key=key)
+            self._end_action(key)
+
+    def _end_action(self, key: str) -> None:
+        with self._changes:
             self._granted.discard(key)
             self._cancel_soon()
 
@@ -354,26 +456,38 @@ class Task:
             self._ended = True
 
 
-def _validate_key(key: object) -> None:
+def run_blocking(coroutine: Coroutine[Any, Any, T]) -> T:
+    """Run a coroutine that blocks its thread instead of suspending."""
+    try:
+        coroutine.send(None)
+    except StopIteration as stop:
+        return cast("T", stop.value)
+    raise AssertionError("unreachable: the blocking version of a method must never await")
+
+
+def _validate_timeout(timeout: float | None) -> None:
+    if timeout is not None and not 0 < timeout <= _MAX_TIMEOUT_S:
+        raise ValueError(f"timeout must be greater than 0 and at most {_MAX_TIMEOUT_S} seconds")
+
+
+def validate_key(key: object, what: str) -> None:
     """Reject a key that would not reach the borrower unchanged, because the response would never match it."""
     if not isinstance(key, str):
-        raise TypeError(f"the key of a once-only action must be a string, not {type(key).__name__}")
+        raise TypeError(f"{what} must be a string, not {type(key).__name__}")
     try:
         size = len(key.encode())
     except UnicodeEncodeError:
-        raise ValueError(f"the key of a once-only action must be valid Unicode, got {key!r}") from None
+        raise ValueError(f"{what} must be valid Unicode, got {key!r}") from None
     if not 0 < len(key) <= _MAX_KEY or size > _MAX_KEY_BYTES:
-        raise ValueError(
-            f"the key of a once-only action must have 1 to {_MAX_KEY} characters, and at most {_MAX_KEY_BYTES} bytes"
-        )
+        raise ValueError(f"{what} must have 1 to {_MAX_KEY} characters, and at most {_MAX_KEY_BYTES} bytes")
 
 
-async def _refuse_awaitable(value: object) -> object:
+async def _refuse_awaitable(method: str, value: object) -> object:
     if not inspect.isawaitable(value):
         return value
     if stop := getattr(value, "close", None) or getattr(value, "cancel", None):
         stop()
-    raise TypeError(_NEEDS_AWAIT)
+    raise TypeError(_NEEDS_AWAIT.format(method))
 
 
 def _explain_unknown(key: str, before: str) -> str:

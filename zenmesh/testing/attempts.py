@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 import hashlib
 import inspect
 import json
@@ -19,6 +20,7 @@ from zenmesh.agent import Agent, Failed, Task
 from zenmesh.agent.connection import Connection, encode_message
 from zenmesh.agent.failures import advice_for, ends_process, exit_as_failure, unwrap_group
 from zenmesh.agent.runner import run_asyncio, run_cancellable
+from zenmesh.agent.steps import Step
 from zenmesh.agent.task import SAVED_FILE
 from zenmesh.agent.waiting import Changes, running_trio
 from zenmesh.client.session import encode
@@ -29,7 +31,16 @@ from zenmesh.common.waiting import pause, resolve, run_in_loop
 from zenmesh.errors import UsageError
 from zenmesh.testing.process_state import as_on_a_node
 
-Point = Literal["before_save", "after_save", "before_action", "after_action", "after_once", "before_result"]
+Point = Literal[
+    "before_save",
+    "after_save",
+    "before_action",
+    "after_action",
+    "after_once",
+    "before_result",
+    "before_step",
+    "after_step",
+]
 Allowed = type[Exception] | tuple[type[Exception], ...]
 
 MAX_JSON = 16 << 20  # the most bytes that a node accepts as the input or the result of a worker
@@ -43,6 +54,8 @@ _DESCRIPTIONS = {
     "before_action": "in once({!r}), before its action",
     "after_action": "in once({!r}), after its action",
     "after_once": "after once({!r})",
+    "before_step": "in step({!r}), before its result is stored",
+    "after_step": "after step({!r})",
     "before_result": "before the result is delivered",
 }
 
@@ -52,9 +65,10 @@ class Crash(NamedTuple):
 
     point: Point
     """The kind of moment. "after_action" is before the node learns that the action has finished, and "after_once"
-    is after that."""
+    is after that. "before_step" is after a step's function has returned and before its result is stored. A once-only
+    step has the points of an action."""
     name: int | str
-    """The number of the `save` call, starting at 1, or the key of the once-only action.
+    """The number of the `save` call, starting at 1, the key of the once-only action, or the name of the step.
     It is empty for "before_result"."""
     state_lost: bool = False
     """Whether the retry starts without the crashed attempt's state, as it does if no checkpoint was delivered."""
@@ -98,6 +112,10 @@ class WorkerRun:
     """The value of `task.saved` when the last attempt started."""
     stream: list[Any] = field(default_factory=list)
     """What `task.stream()` would yield: each value of `task.write`, and a `StreamRestart` where a retry begins."""
+    steps: dict[str, Any] = field(default_factory=dict)
+    """The stored result of each step as JSON data, by name."""
+    step_calls: list[str] = field(default_factory=list)
+    """The name of a step, for each time that its function was called."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -141,6 +159,7 @@ class Execution:
         self.run = WorkerRun(task_id=hashlib.sha256(submission.key.encode()).hexdigest()[:32])
         self.possible_crashes: list[Crash] = []
         self.permits: dict[str, str] = {}  # the borrower's record of each once-only action: "unknown" or "done"
+        self.steps: dict[tuple[bool, str], dict[str, Any]] = {}  # the borrower's steps, by `once` and name
         self.initial = (
             {} if submission.saved is None else {f"state/{SAVED_FILE}": _file(json.dumps(submission.saved))}
         )
@@ -185,8 +204,8 @@ class Execution:
                 node.task._end()
             if node.steps > self.submission.max_steps:
                 raise AssertionError(
-                    f"the worker did not finish within {self.submission.max_steps} calls of save and sleep: it may"
-                    " be in an infinite loop. If the worker needs more calls, increase max_steps"
+                    f"the worker did not finish within {self.submission.max_steps} calls of save, sleep and step: it"
+                    " may be in an infinite loop. If the worker needs more calls, increase max_steps"
                 )
             self.run.saved, self.run.files = node.task.saved, _read_files(node.task.out)
             return node.checkpoint
@@ -221,7 +240,7 @@ class _SimulatedNode:
             check_value_depth(decoded := json.loads(text))
         except ValueError as error:
             raise UsageError(f"a node would reject the input: {error}") from None
-        self.task = _ObservedTask(self, {**message, "input": decoded}, resumed=resumed)
+        self.task = _ObservedTask(self, {**message, "input": decoded, "steps": True}, resumed=resumed)
 
     def send(self, op: str, **members: object) -> None:
         """Process one message of the JSON-lines contract. A killed attempt's messages are dropped."""
@@ -252,6 +271,25 @@ class _SimulatedNode:
                 self.reach("after_action", key)
                 permits[key] = "done"
                 self.reach("after_once", key)
+            case "get_step" | "put_step":
+                self.task._steps.on_answer({"id": message["id"], **self._answer_step(message)})
+
+    def _answer_step(self, message: dict[str, Any]) -> dict[str, Any]:
+        """Look up or store a step, as the borrower does, and return the fields of the answer."""
+        execution, name, once = self.execution, message["name"], message.get("once", False)
+        count = sum(not is_once for is_once, _ in execution.steps)
+        if (stored := execution.steps.get((once, name))) is not None:
+            return {**copy.deepcopy(stored), "id": message["id"], "found": True, "count": count}
+        if message["op"] == "get_step":
+            return {"found": False, "count": count}
+        self.count_step()
+        self.reach("after_action" if once else "before_step", name)
+        execution.steps[once, name] = {**message, "index": count}
+        execution.run.steps[name] = copy.deepcopy(message["value"])
+        if once:
+            execution.permits[name] = "done"
+        self.reach("after_once" if once else "after_step", name)
+        return {"found": False, "count": count + (not once)}
 
     def reach(self, point: Point, name: int | str) -> None:
         """Handle a point in the worker's execution at which a crash can be simulated.
@@ -268,7 +306,7 @@ class _SimulatedNode:
             self._kill()
 
     def count_step(self) -> None:
-        """Count a call of `save` or `sleep`. Raises if the attempt was killed, or has exceeded `max_steps`."""
+        """Count a `save`, `sleep` or new step. Raises if the attempt was killed, or has exceeded `max_steps`."""
         if self.checkpoint is not None:
             raise _Killed
         self.steps += 1
@@ -329,6 +367,10 @@ class _ObservedTask(Task):
             return action()
 
         return await super()._once(key, record_and_run, *rest, **named)
+
+    def _call_step(self, step: Step) -> object:
+        self._run.step_calls.append(step.name)
+        return super()._call_step(step)
 
     def _enforce(self, timeout: float | None) -> AbstractContextManager[None]:
         return nullcontext()  # the real watchdog would end the test process, for example at a breakpoint

@@ -65,7 +65,7 @@ def run_worker(
         after: The value of `task.after`.
         key: The task's key. The task ID and the idempotency keys are derived from it.
         allow: The exception types to return in `WorkerRun.error` instead of raising them.
-        max_steps: The most calls of `save` and `sleep` in one attempt. This stops a worker that never finishes.
+        max_steps: The most calls of `save`, `sleep` and `step` in one attempt. This stops an endless worker.
         caller: The value of `task.caller`.
     """
     __tracebackhide__ = True
@@ -88,10 +88,10 @@ def run_with_crashes(
 ) -> list[WorkerRun]:
     """Run a worker without a crash, and then once for each possible crash. Return the runs in that order.
 
-    A crash is simulated before and after each `save`, before and after each once-only action, and before the result
-    is delivered. Each crashed attempt is retried from its saved state. Because a checkpoint can be lost, an attempt
-    that saved state is also retried without that state, in a separate run. The other arguments are those of
-    `run_worker`.
+    A crash is simulated before and after each `save`, before and after each step's result is stored, before and after
+    each once-only action, and before the result is delivered. Each crashed attempt is retried with its stored steps
+    and its saved state. Because a checkpoint can be lost, an attempt that saved state is also retried without that
+    state, in a separate run. The other arguments are those of `run_worker`.
 
     Args:
         reset: Called before each run, to restore whatever the worker changes, such as a fake payment service.
@@ -99,8 +99,8 @@ def run_with_crashes(
             than None. By default, a run must have the same result, files and actions as the run without a crash.
 
     Raises:
-        CrashTestFailed: A run with a crash failed, or the worker called neither `save` nor `once`. If the run
-            without a crash fails, its exception is raised unchanged, even if `allow` lists it.
+        CrashTestFailed: A run with a crash failed, or the worker never called `step`, `save` or `once`. If the
+            run without a crash fails, its exception is raised unchanged, even if `allow` lists it.
     """
     __tracebackhide__ = True
     submission = _submission(worker, input, saved, files, after, key, allow, max_steps, caller)
@@ -123,7 +123,9 @@ def run_with_crashes(
     run_and_check(first := Execution(replace(submission, allow=())))
     crashes = list(dict.fromkeys(first.possible_crashes))
     if all(crash.point == "before_result" for crash in crashes):
-        raise CrashTestFailed("no crash was tested, because the worker called neither task.save nor task.once", {})
+        raise CrashTestFailed(
+            "no crash was tested, because the worker never called task.step, task.save or task.once", {}
+        )
     if len(crashes) > MAX_CRASHES:
         raise UsageError(
             f"there are {len(crashes)} possible crash points, and the limit is {MAX_CRASHES}: use a smaller input"

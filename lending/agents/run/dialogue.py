@@ -15,6 +15,8 @@
     node  → {"op": "cancel", "task": "t1"}                               end this task soon
     node  → {"op": "drain", "within_s": 10}                              write what you need, exit with 0
 
+`durable_steps.py` adds the messages for steps.
+
 For a coding agent, `task` also contains the borrower's options, and there are two more messages (see `talk.py`):
 
     node  → {"op": "tell", "task": "t1", "words": {…}}                   or "reply", or "attended"
@@ -97,6 +99,12 @@ class _Line(msgspec.Struct):
     schema: msgspec.Raw = msgspec.Raw(b"null")
     timeout_s: Any = None
     poll: Any = False
+    id: Any = None  # this field and the next five belong to steps
+    name: Any = None
+    once: Any = None
+    arguments: Any = None
+    failed: Any = None
+    duration_ms: Any = None
     granted: Any = None  # only the node sets this, so it marks an echo of the node's line
 
 
@@ -192,6 +200,7 @@ class Dialogue:
         paths = {"dir": str(view.task), "out": str(view.out), "state": str(view.state)}
         one_line = msgspec.Raw(value.translate(_ONE_LINE))
         more: dict[str, object] = {**paths, "idempotency_key": order.idempotency_key, "caller": order.caller}
+        more["steps"] = True
         if self._context.pool.coding_agent:
             if services := run.services:
                 more |= {"services": services, "untouched": run.is_untouched}
@@ -449,6 +458,12 @@ class Dialogue:
             report = EffectDone if said.op == "done" else EffectReleased
             self._context.report(report(run=self._run.order.run, key=key))
 
+    def _on_step(self, said: _Line) -> None:
+        if self._run is not None and said.task == self._run.order.task:
+            fields = {name: getattr(said, name) for name in ("name", "once", "arguments", "failed", "duration_ms")}
+            value = bytes(said.value) if said.op == "put_step" else None
+            self._run.steps.request(said.id, {**fields, "kind": said.kind or None}, value, self.say)
+
     def _on_result(self, said: _Line) -> None:
         if (run := self._ended_by(said)) is None:
             return
@@ -499,6 +514,8 @@ HANDLERS: Mapping[str, Callable[[Dialogue, _Line], None]] = {
     "effect": Dialogue._on_effect,
     "done": Dialogue._on_done,
     "release": Dialogue._on_done,
+    "get_step": Dialogue._on_step,
+    "put_step": Dialogue._on_step,
     "result": Dialogue._on_result,
     "error": Dialogue._on_error,
 }

@@ -23,6 +23,7 @@ from lending.agents.calls import TaskSocket
 from lending.agents.context import LOGGER, MAX_ERROR, MAX_VALUE, STOP_S, AgentContext, first_error
 from lending.agents.run import earlier, steps
 from lending.agents.run.causes import cause_of
+from lending.agents.run.durable_steps import DurableSteps
 from lending.agents.run.git_steps import ASKED, ONE_COMMIT, REVIEWED, GitSteps
 from lending.agents.run.image import enter_image
 from lending.agents.run.live import LiveOutput
@@ -81,6 +82,7 @@ class Run:
         self.is_command = False  # the prompt is a coding agent's slash command, which may not need the model
         self.live = LiveOutput(order.run, place.report)
         self.talk = BorrowerInput(order, place)
+        self.steps = DurableSteps(order, place.report)
         self.socket: TaskSocket | None = None
         if order.calls and place.host.call_server is not None:
             self.socket = TaskSocket(order.run, place.host.call_server, place.report)

@@ -2,13 +2,14 @@
 
 The first parcel contains a snapshot of the borrower's services. Later parcels contain the records written since then,
 and a new snapshot whenever those records exceed the size of the last snapshot. The parcels also carry a paginated
-list of the archived tasks, and any ended tasks that the backup requests. Only one part of a parcel is in flight at a
-time.
+list of the archived tasks, any ended tasks that the backup requests, and the archived steps of those tasks and of the
+open tasks. Only one part of a parcel is in flight at a time.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections import deque
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 
 from lending.protocol.archive_io import Search
@@ -31,6 +32,7 @@ LONGEST_PAUSE = seconds(60)
 MAX_QUEUED = 16 * MIB  # bytes of records. Beyond this, a snapshot and a new listing replace them
 SNAPSHOT_AFTER = 4 * MIB  # the minimum number of record bytes between snapshots
 ENDED_PER_PARCEL = 20  # requested tasks per parcel; limited because new records wait for these tasks' files
+STEPS_PER_PARCEL = 4 * MIB  # bytes of archived steps
 
 
 class Parts:
@@ -105,12 +107,14 @@ class Stream:
         self._room = 0  # bytes of records until the next snapshot
         self._page: Search | None = Search()  # the next page of the archive
         self._wanted: list[str] = []
+        self._steps: deque[Iterator[bytes]] = deque()  # the archived steps that are still to be sent, per task
+        self._is_new = True  # the backup may lack steps of the open tasks
         self._has_ended_tasks = False  # the parcel in flight lists or carries ended tasks
 
     @property
     def is_copying(self) -> bool:
         """True until the backup has received every archived task."""
-        return self._page is not None or bool(self._wanted) or self._has_ended_tasks
+        return self._page is not None or bool(self._wanted or self._steps) or self._has_ended_tasks
 
     @property
     def has_news(self) -> bool:
@@ -127,7 +131,7 @@ class Stream:
     def start_over(self) -> None:
         """Discard the queued records and send a snapshot next."""
         if self._queue:  # they may include tasks that have since been archived
-            self._page = Search()
+            self._page, self._is_new = Search(), True
         self._queue, self._queued, self._room = [], 0, 0
 
     def send_next(self, now: Instant, out: Outbox) -> None:
@@ -135,9 +139,15 @@ class Stream:
         snapshot = self._snapshot() if self._room <= 0 else None
         if snapshot is not None:
             self._room = max(SNAPSHOT_AFTER, sum(len(body) for _, body in snapshot))
+        if self._is_new:
+            self._is_new = False
+            self._steps += (self._store.archived_steps(task.key) for task in self._store.all_active())
         self._has_ended_tasks = self.is_copying
         listed = () if self._wanted else self._next_page()
-        parcel = Parcel((*self._queue, *self._ended_tasks()), None if snapshot is None else tuple(snapshot), listed)
+        ended = self._ended_tasks()
+        parcel = Parcel(
+            (*self._queue, *self._next_steps(), *ended), None if snapshot is None else tuple(snapshot), listed
+        )
         self._queue, self._queued = [], 0
         self._parts.send(parcel, now, out)
 
@@ -165,7 +175,18 @@ class Stream:
 
     def _ended_tasks(self) -> list[Record]:
         ids, self._wanted = self._wanted[:ENDED_PER_PARCEL], self._wanted[ENDED_PER_PARCEL:]
+        with suppress(StoreError):
+            self._steps += (self._store.archived_steps(task.key) for task in map(self._store.get, ids) if task)
         return [record for id_ in ids for record in self._store.records_of(id_)]
+
+    def _next_steps(self) -> Iterator[Record]:
+        room = STEPS_PER_PARCEL
+        while self._steps and room > 0:
+            if (record := next(self._steps[0], None)) is None:
+                self._steps.popleft()
+            else:
+                room -= len(record)
+                yield int(RecordKind.EFFECT), record
 
 
 def directories(store: TaskStore, parcel: Parcel, now: Instant) -> list[bytes]:

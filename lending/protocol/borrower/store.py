@@ -2,6 +2,8 @@
 
     TASK record ──it ends──► WriteArchive ──ArchiveWritten──► ARCHIVED record, and out of memory
 
+Steps can be large, so they move to the archive while their task is still open.
+
 The journal is authoritative until the archive acknowledges the write. If the node crashes before the acknowledgement,
 the write is repeated. Every read checks memory first, so callers need not know where a task is. A damaged archive
 raises StoreError.
@@ -20,6 +22,7 @@ from msgspec import DecodeError, Struct, msgpack
 from msgspec.structs import asdict, replace
 
 from lending.protocol.archive_io import (
+    STEP_PREFIX,
     ArchivedEffect,
     ArchivedTask,
     ArchiveWritten,
@@ -109,6 +112,7 @@ class TaskStore(Service):
         self._counted: dict[str, tuple[TaskState, int]] = {}  # state and size of each task that is not in `_totals`
         self._states: Counter[TaskState] = Counter()
         self._bytes = 0
+        self.copied_keys: Callable[[], Iterable[str]] = tuple  # on a backup: the keys of the queen's open tasks
         # pending journal writes
         self._unsaved: dict[str, Task] = {}
         self._unsaved_lines: dict[str, int] = {}  # by task: the last line that is saved
@@ -307,8 +311,31 @@ class TaskStore(Service):
         record = self._archive.effect(task_key, key)
         return None if record is None else cbor.decode_as(record, Effect)
 
+    def effect_sizes(self, task_key: str) -> dict[str, int]:
+        """Return the approximate size in bytes of each effect and step of a task key, by the record's key."""
+        archived = {} if self._archive is None else self._archive.effect_sizes(task_key)
+        return archived | {one.key: one.size for one in self._effects.values() if one.task_key == task_key}
+
+    def has_steps(self, task: Task) -> bool:
+        """Return True if an earlier attempt has stored a repeatable step for the task."""
+        with suppress(StoreError):
+            if task.attempts or task.reuses_key:
+                prefix = task.step_prefix
+                return any(key.startswith(prefix) for key in self.effect_sizes(task.key))
+        return False
+
+    def archived_steps(self, task_key: str) -> Iterator[bytes]:
+        """Yield the records of the archived repeatable steps of a task key. Each is read only when it is needed."""
+        with suppress(StoreError):
+            for key in () if self._archive is None else self._archive.effect_sizes(task_key):
+                if self._archive and key.startswith(STEP_PREFIX) and (record := self._archive.effect(task_key, key)):
+                    yield record
+
     def records_of(self, id_: str) -> list[tuple[RecordKind, bytes]]:
-        """Return the records of a task and its effects. The list is empty for a removed or unreadable task."""
+        """Return the records of a task and its effects, except for `archived_steps`.
+
+        The list is empty for a removed or unreadable task.
+        """
         with suppress(StoreError):
             if (found := self.get(id_)) is not None and (task := self.whole(found)) is not None:
                 unarchived = (one for one in self._effects.values() if one.task_key == task.key)
@@ -430,6 +457,9 @@ class TaskStore(Service):
         self.commit(now, out)
         self._effects[effect.task_key, effect.key] = effect
         out.persist(RecordKind.EFFECT, cbor.encode_struct(effect))
+        if effect.step is not None:
+            self._unarchived_bytes += effect.size
+            self._write_by(now + (1 if self._unarchived_bytes >= ARCHIVE_AT_BYTES else ARCHIVE_TOGETHER))
 
     def _enter(self, task: Task) -> None:
         self._uncount(task.id)
@@ -506,12 +536,15 @@ class TaskStore(Service):
             effects=tuple(
                 ArchivedEffect(effect.task_key, effect.key, wall_ms, cbor.encode_struct(effect))
                 for effect in self._effects.values()
-                if effect.task_key not in self._by_key or self._by_key[effect.task_key].ended
+                if effect.step or effect.task_key not in self._by_key or self._by_key[effect.task_key].ended
             ),
             fetched=tuple(self._fetched),
             remove=searches,
             erase=erase,
-            busy_keys=tuple(task.key for task in self._tasks.values() if task.reuses_key and not task.ended),
+            busy_keys=(
+                *(task.key for task in self.all_active() if task.reuses_key or task.attempts),
+                *self.copied_keys(),
+            ),
             # A clock that jumps ahead must not empty the archive.
             oldest_ms=wall_ms - config_of(context).archive_days * DAY_MS if context.clock_agrees() else 0,
             max_bytes=config_of(context).archive_bytes,
@@ -529,7 +562,8 @@ class TaskStore(Service):
             self._write_by(now + RETRY_AFTER)
         else:
             self._hand_over(order, written, out)
-            self._write_by(now + (self._archive_within() if self._unarchived or self._fetched else EXPIRE_EVERY))
+            has_more = self._unarchived or self._unarchived_bytes or self._fetched
+            self._write_by(now + (self._archive_within() if has_more else EXPIRE_EVERY))
         if (done := self._removed) is not None:
             done(written, now, out)
         if self._removals or (self._unarchived_bytes >= ARCHIVE_AT_BYTES and not written.error):

@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from lending.protocol.agent_io import After, Chat, Check, Project
 from lending.protocol.agent_options import AgentOptions
+from lending.protocol.archive_io import STEP_PREFIX
 from lending.protocol.borrower.attempt import Attempt
 from lending.protocol.borrower.views.best_of import BestOf
 from lending.protocol.borrower.views.budget import Budget, ConversationLimit, Reservation
@@ -29,6 +30,7 @@ from lending.protocol.messages import (
 )
 from lending.protocol.packed_options import pack, unpack
 from lending.protocol.spending import NO_USAGE, Usage
+from lending.protocol.step_messages import StoredStep
 from lending.protocol.task_events import Event, encode
 from lending.protocol.transitions import Transitions
 from mesh.protocol.messages import Bytes16, Bytes32, Natural
@@ -486,6 +488,11 @@ class Task(Struct, array_like=True, kw_only=True):
         self.digest = sha256(cbor.encode([self.type, self.raw, self.input, self.input_files, self.continues]))[:8]
 
     @property
+    def step_prefix(self) -> str:
+        """The start of the keys of the task's steps. It differs between tasks with different input."""
+        return f"{STEP_PREFIX}{sha256(cbor.encode([self.digest, self.files, list(self.after)]))[:8].hex()}:"
+
+    @property
     def _revisions(self) -> int:
         """The number of times that the project owner's node may revise the task's change without involving this node.
 
@@ -554,7 +561,7 @@ class Holder(Struct, frozen=True, array_like=True):
 
 
 class Effect(Struct, frozen=True, array_like=True, kw_only=True):
-    """Records that a task was permitted to perform a once-only action. Stored as the body of an EFFECT record."""
+    """The body of an EFFECT record: a once-only action that a task was permitted to perform, or a finished step."""
 
     task_key: str
     key: str
@@ -562,3 +569,9 @@ class Effect(Struct, frozen=True, array_like=True, kw_only=True):
     number: Natural
     done: bool = False
     holder: Holder | None = None  # None in a record of an earlier version: the holder is `run`
+    step: StoredStep | None = None  # the result, if this is a step (see `durable_steps.py`)
+
+    @property
+    def size(self) -> int:
+        """The approximate size of the record, in bytes."""
+        return 200 + (len(self.step.result.value) if self.step else 0)

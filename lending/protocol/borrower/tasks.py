@@ -315,6 +315,8 @@ class Tasks(Service):
             return
         self._context.timers.cancel(("queue", task.id))
         task.not_before_ms, want = 0, requirements_of(task, picky=picky)
+        if self._store.has_steps(task):
+            want = want._replace(needs=(*want.needs, Feature.STEPS))
         self.queue.put(task, want)
         if want.failed or want.prefers:
             self._context.timers.set(("queue", task.id), now + WAIT_FOR_OTHERS, again)

@@ -52,6 +52,10 @@ class HeldGrants:
             at = now + request.timeout_ms * MILLISECOND
             self._context.timers.set(("grant", name, request.key), at, partial(self._kill, name, request.timeout_ms))
 
+    def discard(self, name: str, key: str) -> bool:
+        """Drop a grant whose completion is reported as a step. Return False if the run does not hold it."""
+        return self._remove(name, key) is not None
+
     def finish(self, name: str, key: str, now: Instant, out: Outbox) -> None:
         """Report to the borrower that the run has completed the once-only effect `key`."""
         self._remove(name, key)

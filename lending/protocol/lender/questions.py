@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from lending.protocol.agent_io import AnswerCall, AnswerEffect, Before, RunCall
 from lending.protocol.lender.grants import HeldGrants
 from lending.protocol.lender.roster import Run, borrower_of, run_name
+from lending.protocol.lender.step_relay import StepRelay
 from lending.protocol.messages import MAX_GRANT_AGE, CallAnswer, EffectAnswer, EffectRequest, TaskCall
 from mesh.protocol.commands import FailureKind
 from mesh.protocol.core.context import Context
@@ -53,6 +54,7 @@ class Questions:
         self._context = context
         self._direct = direct
         self.grants = HeldGrants(context, direct)
+        self.steps = StepRelay(context, direct, self.grants)
         self._open: dict[str, dict[int, _Question]] = {}  # by run and number
 
     def ask_effect(
@@ -116,6 +118,7 @@ class Questions:
 
     def linked(self, peer: PeerId, now: Instant, out: Outbox) -> None:
         """Resend the unanswered requests to a reconnected borrower, because the old connection may have lost them."""
+        self.steps.linked(peer, now, out)
         for name, questions in self._open.items():
             if borrower_of(name) == peer:
                 for question in questions.values():

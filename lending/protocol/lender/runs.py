@@ -37,6 +37,7 @@ from lending.protocol.agent_io import (
     RunSaved,
     RunTask,
     RunUsage,
+    StepAsked,
     StopRun,
     changes_of,
     owner_of,
@@ -72,6 +73,7 @@ from lending.protocol.messages import (
 )
 from lending.protocol.saved_progress import LINES_AGENT, PROGRAM, is_progress, lines_agent
 from lending.protocol.senders import Sender, guarded
+from lending.protocol.step_messages import StepAnswer
 from mesh.protocol.commands import Failure, FailureKind, Outcome, Success
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct, Heard, ToBorrowers
@@ -136,6 +138,7 @@ class Runs(Service):
             MessageType.TASK_STEER: Heard(TaskSteer, self._on_steer),
             MessageType.EFFECT_ANSWER: Heard(EffectAnswer, self._questions.on_effect_answer),
             MessageType.CALL_ANSWER: Heard(CallAnswer, self._questions.on_call_answer),
+            MessageType.STEP_ANSWER: Heard(StepAnswer, self._questions.steps.on_answer),
             MessageType.OUTPUT_ACK: Heard(OutputAck, self._output.on_ack),
         }
         parties = {Sender.LEASE_BORROWER: self._has_lease, Sender.RUN_BORROWER: self._has_run}
@@ -149,6 +152,7 @@ class Runs(Service):
             RunProgress: self._of_run(self._run_progress),
             RunOutput: self._of_run(self._run_output),
             RunCall: self._of_run(self._questions.call),
+            StepAsked: self._step_asked,
             EffectAsked: self._of_run(self._effect_asked),
             EffectDone: self._effect_done,
             EffectReleased: lambda notice, now, out: self._grants.release(notice.run, notice.key, now, out),
@@ -481,7 +485,7 @@ class Runs(Service):
 
     def _has_run(self, peer: PeerId, body: Any) -> bool:
         name = run_name(peer, body.run)
-        return self.knows(name) or self._output.has(name)
+        return self.knows(name) or self._output.has(name) or self._questions.steps.has(name)
 
     def _turn_away(self, peer: PeerId, order: TaskOrder, now: Instant, out: Outbox) -> None:
         if order.ahead and not self.knows(run_name(peer, order.run)):
@@ -695,6 +699,9 @@ class Runs(Service):
             out.add(Instruct(order=StopRun(run=run.name, kill_reason=why)))  # it may hold another grant
             self._finish(run, RunEnded(run=run.name, error=why), now, out)
 
+    def _step_asked(self, notice: StepAsked, now: Instant, out: Outbox) -> None:
+        self._questions.steps.ask(self._roster.runs.get(notice.run), notice, now, out)
+
     def _effect_done(self, notice: EffectDone, now: Instant, out: Outbox) -> None:
         if self._under_way(notice.run):
             self._grants.finish(notice.run, notice.key, now, out)
@@ -854,6 +861,7 @@ class Runs(Service):
         self._output.close(run, now, out)
         self._withdraw_saved(run, 0)
         self._questions.close(run)
+        self._questions.steps.close(run.name, now)
         self._lender.drafts.told(run, self._steering.close(run, now), out)
         if (arrived := self._roster.arriving.get(run.order.lease)) is not None:
             arrived.ended(now, out)

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from lending.protocol.agent_io import Mode
 from lending.protocol.lender.availability import DRAINING_REASON
 from lending.protocol.lender.conversations import Conversation
-from lending.protocol.lender.roster import Run
+from lending.protocol.lender.roster import Run, run_name
 from lending.protocol.lender.state import LenderState
 from lending.protocol.messages import CONVERSATION_S, Lease, Offer, TaskOrder
 from lending.protocol.migration.messages import MoveRequest
@@ -146,7 +146,9 @@ class Departures:
             return "the task has no valid permit from its borrower"
         elif request.budget_milli is not None and cost_milli > request.budget_milli:
             return "it costs more than the borrower's budget"
-        missing = [feature for feature in _needs(request, permit) if not self._direct.knows(peer, feature)]
+        run = self._roster.runs.get(run_name(PeerId(request.borrower), request.order.run))
+        needs = [*_needs(request, permit), *([Feature.STEPS] if run is not None and run.uses_steps else [])]
+        missing = [feature for feature in needs if not self._direct.knows(peer, feature)]
         return (
             f"this task requires {needed_for(*missing)} on that node (missing features: {', '.join(missing)})"
             if missing

@@ -18,7 +18,7 @@ from consensus.secret import Secret
 from consensus.validators import Validator, ValidatorSet
 from crdt.sync import messages as sync
 from crdt.trie import Inner, Trie
-from lending.protocol.agent_io import Check, CheckedTree, Reply
+from lending.protocol.agent_io import Check, CheckedTree, Reply, StepResult
 from lending.protocol.backups.messages import Parcel, WorkCopied, WorkCopy
 from lending.protocol.messages import (
     AgentOffers,
@@ -74,6 +74,7 @@ from lending.protocol.permits import permit_for
 from lending.protocol.request_messages import ReportedReview, RequestAck, RequestCancel, RequestReport, RunCost
 from lending.protocol.schemas import SchemaAnswer, SchemaRequest
 from lending.protocol.spending import Allowance, Usage
+from lending.protocol.step_messages import StepAnswer, StepRequest, StoredStep
 from mesh.protocol.members.fleet.messages import Contact, FleetAnswer, FleetRequest, Pledge
 from mesh.protocol.members.pairing.exchange import PairRequest, PairResponse, PairStatus, Parties
 from mesh.protocol.messages import (
@@ -408,6 +409,11 @@ def _agent_bodies() -> dict[MessageType, list[Struct]]:
         MessageType.MOVE_ABORT: [MoveAbort(_OTHER, "it was cancelled")],
         MessageType.TASK_OUTPUT: [TaskOutput(run, 7, 0, (OutputLine("tool", "pytest"), OutputLine("text", "Done.")))],
         MessageType.OUTPUT_ACK: [OutputAck(run, 7, 2)],
+        MessageType.STEP: [StepRequest(run, 6, "assess"), StepRequest(run, 7, "assess", result=StepResult(b"120"))],
+        MessageType.STEP_ANSWER: [
+            StepAnswer(run, 6, StoredStep(StepResult(b"120", "9f2c", duration_ms=800), 0, 1_700_000_000_000), 1),
+            StepAnswer(run, 7, count=1),
+        ],
         MessageType.TASK_CALL: [TaskCall(run, 5, "shared/get", b'{"key": "plan"}')],
         MessageType.CALL_ANSWER: [
             CallAnswer(run, 5, b'{"value": 1}'),

@@ -10,6 +10,7 @@ from msgspec import inspect
 
 from consensus.bft.messages import Heard
 from consensus.bft.replica import BODIES
+from lending.protocol.step_messages import StepAnswer, StepRequest
 from mesh.protocol.members.fleet.messages import FleetAnswer, FleetRequest
 from mesh.protocol.members.pairing.exchange import PairRequest, PairResponse
 from mesh.protocol.messages import (
@@ -31,6 +32,8 @@ from wire.types import REGISTRY, Channel, MessageType
 
 BOUNDED: dict[MessageType, type[msgspec.Struct]] = {
     **BODIES,
+    MessageType.STEP: StepRequest,
+    MessageType.STEP_ANSWER: StepAnswer,
     MessageType.HEARD: Heard,
     MessageType.HELLO: Hello,
     MessageType.REFUSAL: Refusal,

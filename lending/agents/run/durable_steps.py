@@ -1,0 +1,119 @@
+"""The part of the `lines` contract with which an agent stores the results of its steps at the borrower.
+
+    agent → {"op": "get_step", "task": "t1", "id": 1, "name": "assess"}
+    node  → {"op": "step", "task": "t1", "id": 1, "found": false, "count": 0}
+    agent → {"op": "put_step", "task": "t1", "id": 2, "name": "assess", "value": {…}}
+    node  → {"op": "step", "task": "t1", "id": 2, "found": false, "count": 1}      now it is durable
+
+`found` is true if the answer includes a result that was stored earlier. The agent must then use that result.
+"""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Callable
+from typing import Annotated, NamedTuple
+
+import msgspec
+from msgspec import Meta
+
+from lending.agents.context import is_json
+from lending.protocol.agent_io import (
+    MAX_STEP_VALUE,
+    AnswerStep,
+    RunTask,
+    StepArguments,
+    StepAsked,
+    StepDuration,
+    StepKind,
+    StepResult,
+)
+from zenmesh.common.nesting import check_nesting
+
+MAX_OPEN = 1000  # unanswered requests per run
+MAX_OPEN_BYTES = 64 << 20  # of the results in those requests
+
+_ONE_LINE = bytes.maketrans(b"\r\n", b"  ")  # in JSON, line ends occur only between tokens
+
+Say = Callable[..., None]  # writes a message to the agent's process
+
+
+class _Request(msgspec.Struct):
+    """The fields of `get_step` and `put_step`, apart from `value`."""
+
+    name: Annotated[str, Meta(min_length=1, max_length=256)]
+    once: bool = False
+    arguments: StepArguments = ""
+    kind: StepKind = "step"
+    failed: bool = False
+    duration_ms: StepDuration = 0
+
+
+class _Waiting(NamedTuple):
+    say: Say
+    id: object
+    size: int
+
+
+class DurableSteps:
+    """Validates the step requests of one run, and returns each answer to the process that sent the request."""
+
+    def __init__(self, order: RunTask, report: Callable[[StepAsked], None]) -> None:
+        self._order = order
+        self._report = report
+        self._calls = itertools.count(1)
+        self._waiting: dict[int, _Waiting] = {}
+
+    def request(self, id_: object, fields: dict[str, object], value: bytes | None, say: Say) -> None:
+        """Forward a `put_step` message, or a `get_step` message if `value` is None. Refuse an invalid one."""
+        waiting = _Waiting(say, id_ if isinstance(id_, int | str) else None, len(value or b""))
+        try:
+            fields = {name: field for name, field in fields.items() if field is not None}
+            request = msgspec.convert(fields, _Request)
+            self._check_limits(value or b"null")
+        except (ValueError, msgspec.ValidationError) as error:
+            self._reply(waiting, error=str(error))
+            return
+        details = request.arguments, request.kind, request.failed, request.duration_ms
+        result = None if value is None else StepResult(value, *details)
+        self._waiting[call := next(self._calls)] = waiting
+        self._report(StepAsked(run=self._order.run, call=call, name=request.name, once=request.once, result=result))
+
+    def answer(self, answer: AnswerStep) -> None:
+        """Pass the borrower's answer on to the agent."""
+        if (waiting := self._waiting.pop(answer.call, None)) is None:
+            return
+        if answer.error:
+            self._reply(waiting, error=answer.error)
+        elif answer.result is None:
+            self._reply(waiting, found=False, count=answer.count)
+        elif not _is_usable(answer.result.value):  # another lender stored it
+            self._reply(waiting, error="the stored result is not valid JSON")
+        else:
+            fields = msgspec.structs.asdict(answer.result)
+            fields["value"] = msgspec.Raw(answer.result.value.translate(_ONE_LINE))
+            self._reply(waiting, found=True, count=answer.count, index=answer.index, **fields)
+
+    def _check_limits(self, value: bytes) -> None:
+        if len(value) > MAX_STEP_VALUE:
+            raise ValueError(f"the result exceeds the limit of {MAX_STEP_VALUE >> 20} MiB")
+        if not _is_usable(value):
+            raise ValueError("the result is nested too deeply, or contains a number that is out of range")
+        size = len(value) + sum(waiting.size for waiting in self._waiting.values())
+        if len(self._waiting) >= MAX_OPEN or size > MAX_OPEN_BYTES:
+            raise ValueError(
+                f"a task can have at most {MAX_OPEN} unanswered step requests, with {MAX_OPEN_BYTES >> 20} MiB of"
+                " results"
+            )
+
+    def _reply(self, waiting: _Waiting, **fields: object) -> None:
+        waiting.say("step", task=self._order.task, id=waiting.id, **fields)
+
+
+def _is_usable(value: bytes) -> bool:
+    """Return True if `value` is JSON that an agent can decode."""
+    try:
+        check_nesting(value)
+    except ValueError:
+        return False
+    return is_json(value)

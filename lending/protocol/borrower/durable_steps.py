@@ -1,0 +1,166 @@
+"""Stores the results of a task's steps, so that a later attempt does not compute them again.
+
+A step is an `Effect` record, so it is journaled, replicated, archived and removed like a once-only effect. Its key
+includes a hash of the task's input: a task that reuses a key with the same input inherits the steps, and one with
+other input does not. A once-only step is instead stored in the record of its effect, which ignores the input.
+
+The first result that is stored under a name is final.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from contextlib import suppress
+from dataclasses import dataclass
+
+from msgspec.structs import replace
+
+from lending.protocol.agent_io import StepResult
+from lending.protocol.archive_io import STEP_PREFIX
+from lending.protocol.borrower.attempt import task_of
+from lending.protocol.borrower.store import TaskStore
+from lending.protocol.borrower.task import Effect, Task
+from lending.protocol.messages import TaskCancel
+from lending.protocol.senders import Sender, guarded
+from lending.protocol.step_messages import StepAnswer, StepRequest, StoredStep
+from mesh.protocol.core.context import Context
+from mesh.protocol.core.direct import Direct, Heard
+from mesh.protocol.core.service import Inbound, Service
+from mesh.protocol.outbox import Outbox
+from wire.errors import CorruptLog, StoreError, ZenmeshError
+from wire.ids import PeerId
+from wire.time import Instant
+from wire.types import MIB, MessageType
+
+MAX_STEPS = 10_000  # per task
+MAX_STEP_BYTES = 128 * MIB  # of all the results of a task
+MAX_TALLIES = 2_000  # runs; a dropped tally is computed again
+
+
+class StepLimit(ZenmeshError):
+    """The task has reached its limit on the number or the total size of its steps."""
+
+
+@dataclass(slots=True)
+class _Tally:
+    """The records that count towards a task's limits."""
+
+    repeatable: int  # the steps that are not once-only
+    records: int
+    size: int
+
+
+class Steps(Service):
+    """Stores and looks up steps for the run that currently holds a task."""
+
+    def __init__(self, context: Context, direct: Direct, store: TaskStore) -> None:
+        self._context = context
+        self._direct = direct
+        self._store = store
+        self._tallies: dict[tuple[str, str], _Tally] = {}  # by task ID and run
+
+    def messages(self) -> Mapping[MessageType, Inbound]:
+        heard = {MessageType.STEP: Heard(StepRequest, self._on_request)}
+        parties = {Sender.RUN_LENDER: self._was_given}
+        return self._direct.table(guarded(self._context, heard, parties, {MessageType.STEP: self._refuse}))
+
+    def get(self, task: Task, name: str) -> StoredStep | None:
+        """Return the task's step `name`, or None if it has not been stored. Raises StoreError."""
+        effect = self._store.effect(task.key, task.step_prefix + name)
+        return None if effect is None else effect.step
+
+    def put(self, task: Task, name: str, result: StepResult, now: Instant, out: Outbox) -> StoredStep:
+        """Persist a step unless it already exists, and return the stored step. Raises StepLimit and StoreError."""
+        if (stored := self.get(task, name)) is None:
+            effect = Effect(task_key=task.key, key=task.step_prefix + name, run=task.run, number=0)
+            stored = self._save(task, effect, result, now, out)
+            self._tally(task).repeatable += 1
+        return stored
+
+    def _was_given(self, peer: PeerId, request: StepRequest) -> bool:
+        with suppress(StoreError):
+            if (task := self._store.get(task_of(request.run))) is not None:
+                return any((attempt.run, attempt.lender) == (request.run, peer) for attempt in task.attempts)
+        return False
+
+    def _refuse(self, peer: PeerId, request: StepRequest, now: Instant, out: Outbox) -> None:
+        answer = StepAnswer(request.run, request.number, refused=True)
+        self._direct.send(peer, MessageType.STEP_ANSWER, answer, now, out)
+
+    def _on_request(self, peer: PeerId, request: StepRequest, now: Instant, out: Outbox) -> None:
+        try:
+            answer = self._answer(peer, request, now, out)
+        except StepLimit as error:
+            answer = StepAnswer(request.run, request.number, error=str(error))
+        except CorruptLog:
+            answer = StepAnswer(request.run, request.number, error="the borrower's task archive is damaged")
+        except StoreError:
+            return  # the lender resends the request
+        self._direct.send(peer, MessageType.STEP_ANSWER, answer, now, out)
+
+    def _answer(self, peer: PeerId, request: StepRequest, now: Instant, out: Outbox) -> StepAnswer:
+        task = self._store.get(task_of(request.run))
+        assert task is not None, "only the lender of a known task passes the sender check"
+        is_current = not task.ended and task.run == request.run and task.on is not None
+        holds_task = is_current and task.lender == peer
+        if request.once:
+            stored = self._complete_effect(task, peer, request, holds_task, now, out)
+        if not holds_task:
+            if not is_current:
+                self._direct.send(peer, MessageType.TASK_CANCEL, TaskCancel(run=request.run), now, out)
+            return StepAnswer(request.run, request.number, refused=True)
+        if not request.once and request.result is None:
+            stored = self.get(task, request.name)
+        elif not request.once and request.result is not None:
+            stored = self.put(task, request.name, request.result, now, out)
+        if stored is None and request.result is not None:
+            return StepAnswer(request.run, request.number, error="the once-only action was never requested")
+        is_news = stored is not None and stored.result != request.result
+        return StepAnswer(request.run, request.number, stored if is_news else None, self._tally(task).repeatable)
+
+    def _complete_effect(
+        self, task: Task, peer: PeerId, request: StepRequest, holds_task: bool, now: Instant, out: Outbox
+    ) -> StoredStep | None:
+        """Mark a once-only effect as done with the request's result, if it has one. Return the effect's step.
+
+        The run that holds the effect's grant may do this even after it has lost the task, because only that run
+        knows the result.
+        """
+        effect = self._store.effect(task.key, request.name)
+        if effect is None or effect.step is not None or request.result is None:
+            return None if effect is None else effect.step
+        holder = effect.holder
+        if not (holds_task or (holder is not None and (holder.run, holder.lender) == (request.run, peer))):
+            return None
+        try:
+            return self._save(task, effect, request.result, now, out)
+        except StepLimit:
+            self._store.save_effect(replace(effect, done=True), now, out)
+            raise
+
+    def _save(self, task: Task, effect: Effect, result: StepResult, now: Instant, out: Outbox) -> StoredStep:
+        tally = self._tally(task)
+        if tally.records >= MAX_STEPS:
+            raise StepLimit(f"a task can store at most {MAX_STEPS:,} steps: split the work into subtasks")
+        if tally.size + len(result.value) > MAX_STEP_BYTES:
+            raise StepLimit(
+                f"the steps of a task can store at most {MAX_STEP_BYTES // MIB} MiB: return smaller results, or split"
+                " the work into subtasks"
+            )
+        stored = StoredStep(result, tally.repeatable, self._context.wall_ms(now))
+        task.lost = 0  # the task is making progress, so it did not cause its lost attempts
+        self._store.save_effect(effect := replace(effect, done=True, step=stored), now, out)
+        tally.size += effect.size
+        tally.records += 1
+        return stored
+
+    def _tally(self, task: Task) -> _Tally:
+        if (tally := self._tallies.get((task.id, task.run))) is None:
+            sizes, prefix = self._store.effect_sizes(task.key), task.step_prefix
+            steps = [size for key, size in sizes.items() if key.startswith(prefix)]
+            effects = [size for key, size in sizes.items() if not key.startswith(STEP_PREFIX)]
+            tally = _Tally(len(steps), len(steps) + len(effects), sum(steps) + sum(effects))
+            if len(self._tallies) >= MAX_TALLIES:
+                del self._tallies[next(iter(self._tallies))]
+            self._tallies[task.id, task.run] = tally
+        return tally

@@ -1,0 +1,155 @@
+"""Relays an agent's step requests to its borrower, and resends each until it is answered.
+
+While the borrower is offline, the agent waits. The result of a once-only step cannot be computed again, so this node
+keeps resending it after the run has ended. Nothing is stored on disk: if such a result is lost, the borrower treats
+the action's outcome as unknown.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from functools import partial
+from typing import NamedTuple
+
+from lending.protocol.agent_io import AnswerStep, StepAsked
+from lending.protocol.lender.grants import HeldGrants
+from lending.protocol.lender.roster import Run, borrower_of, run_name
+from lending.protocol.step_messages import StepAnswer, StepRequest
+from mesh.protocol.core.context import Context
+from mesh.protocol.core.direct import Direct
+from mesh.protocol.effects import Instruct
+from mesh.protocol.features import Feature, needed_for
+from mesh.protocol.outbox import Outbox
+from wire.ids import PeerId
+from wire.time import Instant, seconds
+from wire.types import KIB, MIB, MessageType
+
+AGAIN = seconds(2)  # the delay before a request is resent, plus the same again for each 128 KiB of its size
+MAX_LEFT_OVER = 16 * MIB  # bytes of once-only results whose runs have ended; the oldest are dropped
+SMALL = 4 * KIB  # a request of this size is sent regardless of the window
+WINDOW = 6 * MIB  # unanswered bytes per borrower; more could overflow the channel, which drops messages
+_TOO_OLD = f"the borrower's node is too old to store steps: it needs {needed_for(Feature.STEPS)}"
+
+
+class _Open(NamedTuple):
+    request: StepRequest
+    call: int  # the runtime's number for the request
+
+    @property
+    def size(self) -> int:
+        return KIB + (len(self.request.result.value) if self.request.result else 0)
+
+    @property
+    def completes_effect(self) -> bool:
+        return self.request.once and self.request.result is not None
+
+
+@dataclass(slots=True)
+class _Window:
+    """The large requests to one borrower, by request number."""
+
+    sent: dict[int, int] = field(default_factory=dict)  # their sizes
+    queued: dict[int, tuple[str, _Open]] = field(default_factory=dict)  # with the names of their runs
+
+
+class StepRelay:
+    """Tracks the unanswered step requests of all runs. The agent runtime limits their number and size."""
+
+    def __init__(self, context: Context, direct: Direct, grants: HeldGrants) -> None:
+        self._context = context
+        self._direct = direct
+        self._grants = grants
+        self._open: dict[str, dict[int, _Open]] = {}  # by run name and request number
+        self._left_over: dict[tuple[str, int], int] = {}  # the sizes of the requests whose runs have ended
+        self._windows: dict[PeerId, _Window] = {}
+
+    def has(self, name: str) -> bool:
+        """Return True if the run has an unanswered request."""
+        return name in self._open
+
+    def ask(self, run: Run | None, asked: StepAsked, now: Instant, out: Outbox) -> None:
+        """Forward an agent's request to the borrower. `run` is None if the run is stopping or has ended."""
+        number = 1 + self._context.rng.randbelow(1 << 62)  # random, so that it is not reused after a restart
+        request = StepRequest(asked.run.rpartition("@")[0], number, asked.name, asked.once, asked.result)
+        entry = _Open(request, asked.call)
+        had_grant = entry.completes_effect and self._grants.discard(asked.run, asked.name)
+        if run is None and not had_grant:
+            return
+        self._open.setdefault(asked.run, {})[number] = entry
+        if run is None:
+            self._keep(asked.run, entry, now)
+        else:
+            run.uses_steps = True
+        self._send(asked.run, entry, now, out)
+
+    def on_answer(self, peer: PeerId, answer: StepAnswer, now: Instant, out: Outbox) -> None:
+        """Pass the borrower's answer on to the agent, ignoring duplicates."""
+        name = run_name(peer, answer.run)
+        if (entry := self._open.get(name, {}).get(answer.number)) is None:
+            return
+        if (name, answer.number) in self._left_over:
+            self._settle(name, answer.number, now)
+        elif not answer.refused:  # otherwise the borrower is cancelling the run, or has yet to learn that it moved
+            self._settle(name, answer.number, now)
+            result, index = (answer.stored.result, answer.stored.index) if answer.stored else (None, 0)
+            order = AnswerStep(
+                run=name, call=entry.call, result=result, index=index, count=answer.count, error=answer.error
+            )
+            out.add(Instruct(order=order))
+
+    def linked(self, peer: PeerId, now: Instant, out: Outbox) -> None:
+        """Resend the unanswered requests to a reconnected borrower."""
+        for name in [name for name in self._open if borrower_of(name) == peer]:
+            for entry in list(self._open[name].values()):
+                self._send(name, entry, now, out)
+
+    def close(self, name: str, now: Instant) -> None:
+        """Drop the requests of a run that has ended or moved away, except for the results of once-only steps."""
+        for number, entry in list(self._open.get(name, {}).items()):
+            if not entry.completes_effect:
+                self._settle(name, number, now)
+            elif number in self._open.get(name, ()):
+                self._keep(name, entry, now)
+
+    def _keep(self, name: str, entry: _Open, now: Instant) -> None:
+        self._left_over[name, entry.request.number] = entry.size
+        while sum(self._left_over.values()) > MAX_LEFT_OVER:
+            self._settle(*next(iter(self._left_over)), now)
+
+    def _send(self, name: str, entry: _Open, now: Instant, out: Outbox) -> None:
+        peer, request = borrower_of(name), entry.request
+        if self._direct.reaches(peer) and not self._direct.knows(peer, Feature.STEPS):
+            self.on_answer(peer, StepAnswer(request.run, request.number, error=_TOO_OLD), now, out)
+        elif self._admit(name, entry) and self._direct.send(peer, MessageType.STEP, request, now, out):
+            at = now + AGAIN * (1 + entry.size // (128 * KIB))
+            self._context.timers.set(("step", request.number), at, partial(self._send, name, entry))
+
+    def _admit(self, name: str, entry: _Open) -> bool:
+        """Return True if the request fits in its borrower's window. Otherwise, queue it."""
+        if entry.size <= SMALL:
+            return True
+        window, number = self._windows.setdefault(borrower_of(name), _Window()), entry.request.number
+        if number not in window.sent and sum(window.sent.values()) >= WINDOW:
+            window.queued[number] = name, entry
+            return False
+        window.queued.pop(number, None)
+        window.sent[number] = entry.size
+        return True
+
+    def _send_queued(self, peer: PeerId, now: Instant, out: Outbox) -> None:
+        window = self._windows.get(peer, _Window())
+        while window.queued and sum(window.sent.values()) < WINDOW:
+            self._send(*window.queued.pop(next(iter(window.queued))), now, out)
+        if not window.sent:
+            self._windows.pop(peer, None)
+
+    def _settle(self, name: str, number: int, now: Instant) -> None:
+        if (window := self._windows.get(peer := borrower_of(name))) is not None:
+            window.queued.pop(number, None)
+            if window.sent.pop(number, 0):
+                self._context.timers.set(("step window", peer), now + 1, partial(self._send_queued, peer))
+        self._context.timers.cancel(("step", number))
+        self._left_over.pop((name, number), None)
+        del self._open[name][number]
+        if not self._open[name]:
+            del self._open[name]

@@ -1,0 +1,40 @@
+"""The messages with which a run stores the result of a step at its borrower, and reads it in a later attempt."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+from msgspec import Meta, Struct
+
+from lending.protocol.agent_io import StepResult
+from lending.protocol.messages import EffectKey, Run, Sentence
+from mesh.protocol.messages import Natural
+
+
+class StoredStep(Struct, frozen=True, array_like=True):
+    """A step as its borrower stores it."""
+
+    result: StepResult
+    index: Natural  # the task's `StepAnswer.count` before this step was stored
+    at_ms: Natural  # when the borrower stored it
+
+
+class StepRequest(Struct, frozen=True, array_like=True):
+    """The body of STEP, which stores `result` under `name`. Without `result`, it only looks the step up."""
+
+    run: Run
+    number: Natural  # the same in a retransmission
+    name: EffectKey
+    once: bool = False  # the step is the once-only effect `name`, and storing its result completes the effect
+    result: StepResult | None = None
+
+
+class StepAnswer(Struct, frozen=True, array_like=True):
+    """Answers STEP, after the step has been persisted."""
+
+    run: Run
+    number: Natural
+    stored: StoredStep | None = None  # omitted if there is none, or if it has the result that the request carried
+    count: Annotated[int, Meta(ge=0, le=1 << 32)] = 0  # the task's stored steps, excluding once-only steps
+    error: Sentence = ""  # why the result was not stored
+    refused: bool = False  # the sender does not hold the task, so nothing was read or stored

@@ -1,0 +1,96 @@
+"""Derive a step's result type from its function, and a hash from its arguments."""
+
+from __future__ import annotations
+
+import inspect
+import json
+import os
+from collections.abc import Awaitable, Callable, Coroutine, Mapping
+from contextlib import suppress
+from functools import partial
+from types import SimpleNamespace
+from typing import Any, get_args, get_origin, get_type_hints
+
+from zenmesh.agent import values
+from zenmesh.agent.signatures import find_definition, read_signature
+
+INFER: Any = ...  # the default `result_type`
+_PLAIN = (inspect.Signature.empty, None, type(None), bool, int, float, str, list, dict)  # need no conversion
+_MAX_DEPTH = 50
+
+
+def result_type_of(function: Callable[..., object], given: Any) -> Any:
+    """Return `given`, or by default the function's return annotation.
+
+    Raises TypeError for a type that cannot be stored, so that a step fails before its function has cost anything.
+    """
+    annotation = _return_annotation(function) if given is INFER else given
+    if given is INFER and (annotation in _PLAIN or not values._has_pydantic()):
+        return Any
+    values.check_annotation(annotation)
+    return annotation
+
+
+def _return_annotation(function: Any) -> Any:
+    if inspect.isclass(function):
+        return Any if function.__module__ == "builtins" else function
+    try:
+        annotation = read_signature(function).return_annotation
+    except ValueError:  # some built-in functions have no signature
+        return Any
+    if annotation not in _PLAIN:
+        # Only this annotation is evaluated: the parameters may use names that exist only for a type checker.
+        holder, definition = SimpleNamespace(__annotations__={"return": annotation}), find_definition(function)
+        names = getattr(definition, "__globals__", {}), _local_names(definition)
+        try:
+            annotation = get_type_hints(holder, *names, include_extras=True)["return"]
+        except NameError as error:
+            raise TypeError(f"cannot resolve a step's return annotation: {error}. Pass result_type") from None
+    if get_origin(annotation) in (Awaitable, Coroutine):
+        return (get_args(annotation) or (Any,))[-1]
+    return annotation
+
+
+def _local_names(function: Any) -> dict[str, object]:
+    """Return the function's type parameters, and the variables that it uses from enclosing functions."""
+    names = {parameter.__name__: parameter for parameter in getattr(function, "__type_params__", ())}
+    for number, cell in enumerate(getattr(function, "__closure__", None) or ()):
+        with suppress(ValueError):  # the variable has no value yet
+            names[function.__code__.co_freevars[number]] = cell.cell_contents
+    return names
+
+
+def hash_arguments(args: tuple[object, ...]) -> str:
+    """Return a hash of the data in a step's arguments that is the same in every process, or "" if there are none."""
+    if not args:
+        return ""
+    import hashlib
+
+    return hashlib.sha256(_canonical(args, ()).encode()).hexdigest()[:32]
+
+
+def _canonical(value: Any, enclosing: tuple[int, ...]) -> str:
+    """Describe a value, independently of the order of its sets and dictionaries.
+
+    Paths, which differ between lenders, and objects without a JSON form, such as API clients, are left out.
+    """
+    if value is None or isinstance(value, (str, int, float)):
+        return json.dumps(value)
+    if isinstance(value, (bytes, bytearray)):
+        return value.hex()
+    if isinstance(value, os.PathLike) or id(value) in enclosing or len(enclosing) > _MAX_DEPTH:
+        return "?"
+    describe = partial(_canonical, enclosing=(*enclosing, id(value)))
+    if isinstance(value, (list, tuple)):
+        return f"[{','.join(map(describe, value))}]"
+    if isinstance(value, (set, frozenset)):
+        return f"[{','.join(sorted(map(describe, value)))}]"
+    if isinstance(value, dict):
+        return "{" + ",".join(sorted(f"{describe(key)}:{describe(item)}" for key, item in value.items())) + "}"
+    for attribute in ("__dataclass_fields__", "__pydantic_fields__", "model_fields", "__struct_fields__"):
+        if isinstance(fields := getattr(type(value), attribute, None), (Mapping, tuple)):
+            return describe({name: getattr(value, name, None) for name in fields})
+    try:
+        return json.dumps(values.to_json(value), sort_keys=True)
+    except (TypeError, ValueError):
+        return "?"

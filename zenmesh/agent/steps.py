@@ -1,0 +1,302 @@
+"""Durable steps: results that the borrower stores, so that later attempts at a task do not compute them again.
+
+`Task.step` and `Task.step_async` share these coroutines. They suspend only inside a `Runner`, so with the blocking
+runner they never do.
+"""
+
+from __future__ import annotations
+
+import itertools
+import json
+import time
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager, suppress
+from functools import partial
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from zenmesh.agent.errors import Failed, Interrupted, UnknownOutcome
+from zenmesh.agent.signatures import read_signature
+from zenmesh.agent.step_signatures import hash_arguments, result_type_of
+from zenmesh.agent.values import InvalidValue, from_json, to_json
+from zenmesh.agent.waiting import running_trio
+
+if TYPE_CHECKING:
+    from zenmesh.agent.task import Task
+
+MAX_RESULT = 1 << 20  # bytes of JSON
+_MAX_OPEN = 8  # unanswered requests; further steps wait
+
+Answer = dict[str, Any]  # the node's `step` message
+Wait = Callable[..., Awaitable[None]]  # takes a predicate and an optional timeout, like `Changes.wait_async`
+
+
+class Runner(NamedTuple):
+    """How a step waits: by blocking its thread, or in an event loop."""
+
+    wait: Wait
+    resolve: Callable[[object], Awaitable[object]]  # turns what a user's function returned into its result
+
+
+class Step(NamedTuple):
+    """A call of `Task.step` or `Task.step_async`."""
+
+    name: str
+    function: Callable[..., object]
+    args: tuple[object, ...]
+    once: bool
+    happened: Callable[..., object] | None
+    timeout: float | None
+    result_type: Any
+
+
+class Steps:
+    """Runs the steps of one attempt at a task."""
+
+    def __init__(self, task: Task, *, is_supported: bool) -> None:
+        self.running = 0  # the steps that have been called and have not returned
+        self._task = task
+        self._is_supported = is_supported
+        self._ids = itertools.count(1)
+        # `task._changes` guards the fields below.
+        self._names: set[str] = set()
+        self._open: dict[int, str | None] = {}  # unanswered requests; the name, if it looks up a repeatable step
+        self._answers: dict[int, Answer | None] = {}  # only for the requests that a step is waiting for
+        self._inherited: int | None = None  # how many steps earlier attempts have stored
+        self._found: set[str] = set()  # those that this attempt has read
+
+    async def run(self, step: Step, runner: Runner) -> Any:
+        """Return the step's stored result. If it has none, run its function and store the result first."""
+        if step.happened is not None and not step.once:
+            raise ValueError("`happened` requires once=True")
+        result_type, arguments = result_type_of(step.function, step.result_type), hash_arguments(step.args)
+        with self.claim(step.name), self._counted():
+            run = self._run_once if step.once else self._run_repeatable
+            stored = await run(step, runner, partial(_describe, step.name, result_type, arguments))
+        check_same(step.name, stored, "step", arguments)
+        return load_result(step.name, stored["value"], result_type)
+
+    async def _run_repeatable(self, step: Step, runner: Runner, describe: Callable[..., Answer]) -> Answer:
+        if (stored := await self.find(step.name, runner.wait)) is not None:
+            return stored
+        began = time.monotonic()
+        result = await _within(step, runner.resolve(self._task._call_step(step)))
+        return await self.put(step.name, describe(result, began), runner.wait)
+
+    async def _run_once(self, step: Step, runner: Runner, describe: Callable[..., Answer]) -> Answer:
+        task, name, began = self._task, step.name, time.monotonic()
+        happened = _bind_happened(step)
+        # This lookup also confirms, before the action starts, that the borrower can store its result.
+        if (answer := await self.get(name, runner.wait, once=True))["found"]:
+            return answer
+        results: list[object] = []
+        sent: list[tuple[int, Answer]] = []
+
+        async def act() -> None:
+            results.append(await runner.resolve(self._task._call_step(step)))
+
+        async def check() -> bool:
+            found = None if happened is None else await runner.resolve(happened())
+            if found is not None and found is not False:
+                results.append(found)
+            return bool(results)
+
+        def store() -> None:
+            try:
+                fields = describe(results[0], began)
+            except BaseException:
+                task._report("done", name)
+                raise
+            sent.append((self._send("put_step", name, once=True, **fields), fields))
+            task._end_action(name)
+
+        await task._once(name, act, happened and check, step.timeout, runner.wait, _await, store)
+        if not sent:  # an earlier attempt has completed the action
+            if (answer := await self.get(name, runner.wait, once=True))["found"]:
+                return answer
+            if not await check():
+                raise UnknownOutcome(
+                    f"an earlier attempt completed {name!r} without storing a result: pass a `happened` callback"
+                    " that returns the result"
+                )
+            store()
+        try:
+            answer = await self._receive(name, sent[0][0], runner.wait)
+        except Failed:
+            task._report("done", name)
+            raise
+        return answer if answer["found"] else sent[0][1]
+
+    @contextmanager
+    def claim(self, name: str) -> Iterator[None]:
+        """Reserve a step's name for the rest of the attempt. If the block raises, the name can be used again."""
+        with self._task._changes:
+            if name in self._names:
+                raise ValueError(
+                    f"the step name {name!r} is already used in this task: give each step its own name, for example"
+                    " by appending the loop index"
+                )
+            self._names.add(name)
+        try:
+            yield
+        except BaseException:
+            with self._task._changes:
+                self._names.remove(name)
+            raise
+
+    @contextmanager
+    def _counted(self) -> Iterator[None]:
+        with self._task._changes:
+            self._check()
+            self.running += 1
+        try:
+            yield
+        finally:
+            with self._task._changes:
+                self.running -= 1
+
+    # requests to the borrower
+
+    async def find(self, name: str, wait: Wait) -> Answer | None:
+        """Return the step that an earlier attempt stored, or None.
+
+        After this attempt has read all such steps, no request is sent. A new step then costs one round trip.
+        """
+        if len(self._found) == self._inherited:
+            self._check()
+            return None
+        answer = await self.get(name, wait)
+        return answer if answer["found"] else None
+
+    async def get(self, name: str, wait: Wait, **fields: object) -> Answer:
+        """Ask the borrower for a step."""
+        await self._await_room(wait)
+        self._check()
+        return await self._receive(name, self._send("get_step", name, **fields), wait)
+
+    async def put(self, name: str, fields: Answer, wait: Wait) -> Answer:
+        """Store a result durably, and return the step as the borrower has it.
+
+        The result is sent even if the task must stop, so that the agent does not repeat the step after a move.
+        """
+        await self._await_room(wait)
+        answer = await self._receive(name, self._send("put_step", name, **fields), wait)
+        return answer if answer["found"] else fields
+
+    def on_answer(self, answer: Answer) -> None:
+        """Handle the node's `step` message."""
+        with self._task._changes:
+            if answer["id"] not in self._open:
+                return
+            name = self._open.pop(answer["id"])
+            if self._inherited is None:
+                self._inherited = answer.get("count")
+            if name is not None and answer.get("found") and answer["index"] < (self._inherited or 0):
+                self._found.add(name)
+            if answer["id"] in self._answers:
+                self._answers[answer["id"]] = answer
+
+    async def _await_room(self, wait: Wait) -> None:
+        if len(self._open) >= _MAX_OPEN:
+            await wait(lambda: len(self._open) < _MAX_OPEN or self._task._interrupted or self._task._ended)
+
+    def _send(self, op: str, name: str, **fields: object) -> int:
+        if not self._is_supported:
+            raise Failed("the lender's node is too old to store steps: the lender must upgrade zenmesh")
+        with self._task._changes:
+            id_ = next(self._ids)
+            self._open[id_] = name if op == "get_step" and not fields.get("once") else None
+            self._answers[id_] = None
+        self._task._node.send(op, task=self._task.id, id=id_, name=name, **fields)
+        return id_
+
+    async def _receive(self, name: str, id_: int, wait: Wait) -> Answer:
+        task = self._task
+        try:
+            await wait(lambda: self._answers[id_] or task._interrupted or task._ended)
+        finally:
+            with task._changes:
+                answer = self._answers.pop(id_)
+        self._check()
+        assert answer is not None, "the wait ends with an answer unless the task must stop"
+        if "error" in answer:
+            raise Failed(f"step {name!r} failed: {answer['error']}")
+        return answer
+
+    def _check(self) -> None:
+        self._task.check()
+        if self._task._ended:
+            raise Interrupted  # this call is left over from a task that has ended
+
+
+def check_same(name: str, stored: Answer, kind: str, arguments: str) -> None:
+    """Raise `Failed` if a stored step is the result of a different call."""
+    if (stored.get("kind", "step"), stored.get("arguments", "")) != (kind, arguments):
+        raise Failed(
+            f"an earlier attempt stored the step {name!r} with different arguments. A step's arguments must be the"
+            " same in every attempt: compute times and random values in a step of their own"
+        )
+
+
+def check_size(name: str, value: object) -> None:
+    """Raise `Failed` if JSON data is too large to be stored as a step."""
+    if (size := len(json.dumps(value, ensure_ascii=False).encode())) > MAX_RESULT:
+        raise Failed(
+            f"the result of step {name!r} has {size:,} bytes as JSON, which exceeds the limit of"
+            f" {MAX_RESULT >> 20} MiB: store the data elsewhere and return a reference to it"
+        )
+
+
+def load_result(name: str, value: object, result_type: Any) -> Any:
+    """Convert a step's JSON data to `result_type`."""
+    try:
+        return from_json(value, result_type)
+    except InvalidValue as error:
+        raise InvalidValue(f"the stored result of step {name!r} does not match its type: {error}") from None
+
+
+def _describe(name: str, result_type: Any, arguments: str, result: object, began: float) -> Answer:
+    """Return the fields of the `put_step` message for a function's result."""
+    try:
+        check_size(name, value := to_json(result, result_type))
+    except (TypeError, ValueError) as error:
+        kind = InvalidValue if isinstance(error, ValueError) else TypeError
+        raise kind(f"cannot store the result of step {name!r}: {error}") from None
+    return {"value": value, "arguments": arguments, "duration_ms": round(1000 * (time.monotonic() - began))}
+
+
+def _bind_happened(step: Step) -> Callable[[], object] | None:
+    """Bind the step's arguments to `happened`, unless it takes none.
+
+    A mismatch is reported now. Otherwise it would go unnoticed until a crash made the callback necessary.
+    """
+    if step.happened is None:
+        return None
+    signature = read_signature(step.happened)
+    for args in (step.args, ()):
+        with suppress(TypeError):
+            signature.bind(*args)
+            return partial(step.happened, *args)
+    raise TypeError(f"`happened` must accept the arguments of step {step.name!r}, or no arguments")
+
+
+async def _await(awaitable: Any) -> object:
+    return await awaitable
+
+
+async def _within(step: Step, awaitable: Awaitable[object]) -> object:
+    """Await a repeatable step's function. Cancel it and raise `TimeoutError` when the step's timeout expires."""
+    if step.timeout is None:
+        return await awaitable
+    if trio := running_trio():
+        with trio.move_on_after(step.timeout):
+            return await awaitable
+    else:
+        import asyncio
+
+        began = asyncio.get_running_loop().time()
+        try:
+            return await asyncio.wait_for(awaitable, step.timeout)
+        except asyncio.TimeoutError:  # noqa: UP041  it differs from TimeoutError before Python 3.11
+            if asyncio.get_running_loop().time() - began < step.timeout:
+                raise  # the function's own exception
+    raise TimeoutError(f"step {step.name!r} exceeded its timeout of {step.timeout:g} s")
