@@ -714,7 +714,8 @@ class Run:
         try:
             await gateway.open(
                 self.order.run,
-                self._context.workspace.sockets,
+                self._context.process_sockets or self._context.workspace.sockets,
+                tag=self.order.task if self._context.process_sockets else "",
                 max_tokens=granted[0],
                 quota=granted[1],
                 allowed=granted[2],
