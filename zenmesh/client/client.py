@@ -484,7 +484,9 @@ class Client:
         - `closed`: whether to run the agents in the closed sandbox. Defaults to True, except in a `LocalFederation`.
         - `read`: additional paths that the sandbox exposes.
         - `env`: the names of the node's environment variables to pass to the agents.
-        - `settings`: any other fields of a pool in config.toml, such as `cost` or `max_duration_s`.
+        - `settings`: any other fields of a pool in config.toml, such as `cost` or `max_duration_s`. A pool that
+          uses a model gets a daily quota for each borrower, and a warning reports it unless you pass `usd_per_day` or
+          `tokens_per_day`.
 
         This edits the node's config.toml, so it raises `UsageError` for a remote node and inside a task.
         """

@@ -23,7 +23,7 @@ from frontends.cli.lending.lend_function import function_command, names_function
 from frontends.cli.lending.lend_indexes import allowed_indexes, index_hints, token_entry
 from frontends.cli.lending.lend_program import find_command, find_preset
 from frontends.cli.lending.lend_project import knows_warnings, name_warnings, project_fields, project_warnings
-from frontends.cli.lending.lend_quota import cache_warnings, price_warnings, with_quota
+from frontends.cli.lending.lend_quota import cache_warnings, default_quota_notice, price_warnings, with_quota
 from frontends.cli.lending.lend_tools import environment_warnings, read_warnings, try_tools
 from frontends.cli.lending.lend_trial import try_pool
 from frontends.cli.lending.reloading import reload_pools
@@ -176,6 +176,7 @@ def change_pool(
             warnings += try_pool(home, config, pool)
         warnings += read_warnings(table.get("readable", ()) if "readable" in given else ())
         warnings += _key_warnings(home, config.agents) if {"key_file", "readable"} & given.keys() else ()
+        warnings += default_quota_notice(pool, before, given) if python else ()
         warnings += cache_warnings(given.get("prices", ()))
         if "tools" in given and pool.engine is Engine.LOCAL:
             warnings += try_tools(home, config, pool)

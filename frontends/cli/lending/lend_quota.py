@@ -38,6 +38,15 @@ def quota_text(pool: Pool) -> str:
     return f"{text}; {unpriced:,} tokens for models with no known price" if unpriced else text
 
 
+def default_quota_notice(pool: Pool, before: Mapping[str, Any], given: Mapping[str, Any]) -> Iterator[str]:
+    """Yield a notice if `with_quota` has just given `pool` the default quota. The CLI prints the quota instead."""
+    if pool.usd_per_day and "usd_per_day" not in {**before, **given}:
+        yield (
+            f"{pool.type} has the default quota of {quota_text(pool)}. To change it, pass usd_per_day or"
+            " tokens_per_day to lend(); 0 means no limit"
+        )
+
+
 def price_warnings(pool: Pool) -> Iterator[str]:
     """Yield a warning for each model that has no price. Raises UsageError if the gateway would refuse the model."""
     for model in unpriced_models(pool) if pool.usd_per_day else ():

@@ -10,8 +10,9 @@ import sys
 import pytest
 
 from bootstrap.home.config_edit import editing
-from frontends.cli.lending.lend_quota import DEFAULT_QUOTA, with_quota
+from frontends.cli.lending.lend_quota import DEFAULT_QUOTA, default_quota_notice, with_quota
 from lending.gateway.mirrors.names import PYPI
+from lending.protocol.agent_io import Pool
 from lending.workspaces.knows import update_copy
 from tests.support.coding import repository
 from tests.support.commands import command, conforms, machine
@@ -320,6 +321,9 @@ def test_new_pool_defaults_to_a_ten_dollar_limit(home):
 def test_existing_pools_and_token_limits_keep_their_meaning(before, given, after):
     table = with_quota(before | given, before, given)
     assert {name: value for name, value in table.items() if name.endswith(("per_day", "quota"))} == after
+    pool = Pool(type="coder", command=("cat",), **after)
+    notices = list(default_quota_notice(pool, before, given))
+    assert [mentions(text, "$10.00", "usd_per_day") for text in notices] == [True] * ("model_url" in given)
 
 
 @pytest.mark.long
