@@ -51,7 +51,8 @@ def local_cluster(
         stack.callback(network.close)
         cluster = LiveCluster(names, network, directory, lambda step: None)
         stack.callback(cluster.end_all)
-        cluster.form(settings={name: {"project": name, **config} for name in names}, name="local", observed=faults)
+        settings = {name: {"project": name, **config} for name in names}
+        cluster.form(settings=settings, name="local", observed=faults, has_one_operator=True)
         yield cluster
 
 

@@ -64,7 +64,8 @@ class Availability:
             return Pause(reason, opens_ms)
         if (quota := self.quota(peer, pool, now)) and (limit := quota.limits.reached_by(quota.spent)):
             renews_ms = (quota.day + 1) * DAY_MS
-            return Pause(f"the daily quota of {limit} is used up until {self._clock(renews_ms)}", renews_ms)
+            used_up = f"the daily quota of {limit} is used up until {self._clock(renews_ms)}"
+            return Pause(f"{used_up}. To raise it, the lender can {_how_to_raise(quota, pool)}", renews_ms)
         pause = self._pauses.get((peer, pool.type))
         return pause if pause is not None and wall_ms < pause.until_ms else None
 
@@ -131,6 +132,15 @@ class Availability:
         day, time_s = divmod(wall_ms // 1000 + offset_s, DAY_S)
         zone = f"{'+' if offset_s > 0 else '-'}{_hours(abs(offset_s))}" if offset_s else ""
         return f"{_WEEKDAYS[day % 7]} {_hours(time_s)} UTC{zone}"
+
+
+def _how_to_raise(quota: Quota, pool: Pool) -> str:
+    """Return the instruction that raises the first limit that `quota` has reached."""
+    if Limits(tokens=quota.limits.tokens).reached_by(quota.spent):
+        return f"run `zenmesh lend {pool.type} --tokens-per-day N`"
+    if Limits(micro_usd=quota.limits.micro_usd).reached_by(quota.spent):
+        return f"run `zenmesh lend {pool.type} --usd-per-day N`"
+    return "increase the pool's unpriced_quota in config.toml"
 
 
 def _hours(seconds: int) -> str:

@@ -8,9 +8,11 @@ assigned to them.
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 from typing import NamedTuple
 
 from consensus.governance.actions import AllocateAgents, read_directive
+from consensus.governance.state import Policy
 from lending.protocol.agent_io import Pool
 from lending.protocol.check_io import CHECKER
 from lending.protocol.commands import PRIORITIES
@@ -20,6 +22,7 @@ from lending.protocol.messages import LeaseRequest
 from lending.protocol.priorities import lease_priority
 from mesh.protocol.config import DEFAULT_AGENTS as DEFAULT_AGENTS
 from mesh.protocol.config import DEFAULT_DURATION_S as DEFAULT_DURATION_S
+from mesh.protocol.core.agent_limit import max_agents_of
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.names import ambiguity, near_miss, swarm_named, unique_name
 from wire.ids import PeerId, SwarmId
@@ -174,8 +177,20 @@ class Entitlement:
         return 0 if swarm is None else self._most_agents(swarm)
 
     def _most_agents(self, swarm: SwarmId) -> int:
-        most = self._context.chain.standing.policy_of(swarm).max_agents
-        return DEFAULT_AGENTS if most is None else most
+        return max_agents_of(self._context.chain, swarm)
+
+    def why_no_room(self, peer: PeerId) -> str:
+        """Tell a borrower that it has reached its limit on agents, and how to raise the limit.
+
+        A new policy replaces the old one entirely, so no command is suggested if it would drop other restrictions.
+        """
+        reached = f"you have reached the per-member limit on agents borrowed from this swarm ({self.most(peer)})"
+        swarm = self._context.swarm_behind(peer)
+        if swarm is None or replace(self._context.chain.standing.policy_of(swarm), max_agents=None) != Policy():
+            return f"{reached}. To raise it, propose the current policy again with a higher max_agents (set_policy)"
+        details = f'{{"swarm": "{unique_name(self._context.chain, swarm)}", "max_agents": N}}'
+        command = f"zenmesh propose FEDERATION_POLICY --action set_policy --details '{details}'"
+        return f"{reached}. To raise it, run `{command}`"
 
     def longest_s(self, peer: PeerId, wanted_s: int) -> int:
         """Return the lease duration to grant `peer`: `wanted_s`, capped at the maximum that the policy allows."""

@@ -278,9 +278,7 @@ class Lending(Service):
             return refusal(busy, reason, resumes_ms, entitlement.cost_milli(peer, pool), window=window)
 
         if room <= 0 and not booked:
-            return later(
-                busy=False, reason="you have reached the per-member limit on agents borrowed from this swarm"
-            )
+            return later(busy=False, reason=entitlement.why_no_room(peer))
         if (pause := self._lender.availability.pause(peer, pool, now)) is not None:
             return later(busy=False, reason=pause.reason, resumes_ms=pause.resumes_ms)
         agents = booked + self._roster.free(request.type, peer, request.conversation)[: max(0, room)]

@@ -52,7 +52,8 @@ from consensus.governance.state import CUSTOM_ACTIONS, NON_VOTERS, RULES_SINCE, 
 from consensus.governance.tally import Status
 from consensus.membership import Member, MemberState
 from mesh.protocol.commands import Failure, FailureKind, Outcome, Propose, Success, Vote, not_now
-from mesh.protocol.config import DEFAULT_AGENTS, DEFAULT_DURATION_S
+from mesh.protocol.config import DEFAULT_DURATION_S
+from mesh.protocol.core.agent_limit import max_agents_of
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.notices import VotesWait, VotingChanged
 from mesh.protocol.core.reachability import quorum_loss, reach, remain_a_quorum
@@ -687,8 +688,8 @@ class Voting(Service):
         details = read_details(body.subject, body.action, body.details)
         if not isinstance(details, AllocateAgents):
             return Choice.APPROVE
-        limits = self._context.chain.standing.policy_of(SwarmId(bytes.fromhex(details.borrower)))
-        most = DEFAULT_AGENTS if limits.max_agents is None else limits.max_agents
+        chain, borrower = self._context.chain, SwarmId(bytes.fromhex(details.borrower))
+        limits, most = chain.standing.policy_of(borrower), max_agents_of(chain, borrower)
         longest_ms = DEFAULT_DURATION_S * 1000 if limits.max_duration_ms is None else limits.max_duration_ms
         within = (
             details.count <= most

@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from types import SimpleNamespace
 
 import pytest
 
+from consensus.genesis import Genesis
+from consensus.governance.state import Policy
 from lending.protocol.agent_io import AgentGone, Pool
 from lending.protocol.borrower.store import TaskStore
 from lending.protocol.borrower.tasks import Tasks
@@ -26,6 +29,7 @@ from lending.protocol.commands import (
 from lending.protocol.config import NodeConfig
 from mesh.protocol.commands import FailureKind, Propose, Vote
 from mesh.protocol.config import VotingPolicy
+from mesh.protocol.core.agent_limit import max_agents_of
 from mesh.protocol.events import Notice
 from mesh.protocol.governance.replica_driver import ReplicaDriver
 from mesh.protocol.node.compaction import Compaction
@@ -285,7 +289,20 @@ def test_every_waiting_task_reports_a_reason() -> None:
     sim.world.run(3 * SECOND)
     reasons = {show(sim, task)["reason"] for task in tasks}
     assert len(reasons - {None}) == 1
-    assert mentions(str(*(reasons - {None})), "beta", "per-member limit")
+    assert mentions(str(*(reasons - {None})), "beta", "per-member limit", '{"swarm": "alpha", "max_agents": N}')
+
+
+def test_federation_with_one_operator_has_no_agent_limit_until_a_policy_sets_one(monkeypatch) -> None:
+    monkeypatch.setattr(Genesis, "has_one_operator", True)
+    sim, agents = sim_of({"beta": (pool(count=8),)})
+    agents.takes = 5 * SECOND
+    tasks = [submit(sim) for _ in range(7)]
+    sim.world.run(SECOND)
+    assert len(agents.runs) == 7
+    chain = sim.node("beta").context.chain
+    limited = chain.standing.ruled(None, Policy(max_agents=2, read=False))
+    assert max_agents_of(SimpleNamespace(standing=limited, genesis=chain.genesis), chain.genesis.creator) == 2
+    assert {wait(sim, task)["state"] for task in tasks} == {"DONE"}
 
 
 def test_restarted_task_reports_the_reason() -> None:

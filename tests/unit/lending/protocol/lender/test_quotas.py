@@ -76,7 +76,9 @@ def test_dollar_quota_falls_back_to_tokens_for_models_without_a_price(use, amoun
     sim.world.run(12 * SECOND)
     restart(sim, "beta")
     sim.world.run(20 * SECOND)
-    assert mentions(shown(sim, task)["reason"], f"quota of {named}", "used up")
+    assert mentions(
+        shown(sim, task)["reason"], f"quota of {named}", "--usd-per-day" if use is pay else "unpriced_quota"
+    )
     (lent,), (borrowed,) = ask(sim, "beta", GetUsage())["lent"], ask(sim, "alpha", GetUsage())["borrowed"]
     assert (lent["usd_per_day"], lent["cost"]["usd"]) == (2.5, 2.5 if use is pay else None)
     assert lent["cost"] == borrowed["cost"] == shown(sim, task)["cost"]
@@ -105,7 +107,7 @@ def test_exhausted_quota_survives_a_restart_and_resets_the_next_day() -> None:
     sim.world.run(12 * SECOND)
     restart(sim, "beta")
     sim.world.run(20 * SECOND)
-    assert mentions(shown(sim, task)["reason"], "quota of 1,000 tokens", "until Sat 00:00 UTC")
+    assert mentions(shown(sim, task)["reason"], "quota of 1,000 tokens", "until Sat 00:00 UTC", "--tokens-per-day")
     (lent,), (borrowed,) = ask(sim, "beta", GetUsage())["lent"], ask(sim, "alpha", GetUsage())["borrowed"]
     assert (lent["swarm"], lent["input_tokens"], lent["output_tokens"]) == ("alpha", 999, 1)
     assert borrowed == lent | {"swarm": "beta", "tokens_per_day": None}
