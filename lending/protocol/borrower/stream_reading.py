@@ -1,4 +1,4 @@
-"""The `task/stream` operation."""
+"""Serves a task's stream to its readers, one page for each `task/stream` request."""
 
 from __future__ import annotations
 
