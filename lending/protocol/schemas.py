@@ -6,6 +6,7 @@ schema with SCHEMA_REQUEST. The lender validates what its agent declares, and th
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from typing import Annotated, Any
 
 import msgspec
@@ -34,7 +35,8 @@ class SchemaAnswer(Struct, frozen=True, array_like=True):
     schema: Annotated[bytes, Meta(max_length=MAX_SCHEMA)]
 
 
-class Schema(Struct, frozen=True):
+@dataclass(frozen=True, slots=True)
+class Schema:
     """The contents of a schema. `input` and `output` are None if the agent does not declare them."""
 
     description: str = ""

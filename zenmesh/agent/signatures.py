@@ -9,6 +9,7 @@ import inspect
 import sys
 from collections.abc import Awaitable, Callable
 from functools import cached_property, partial, wraps
+from importlib import import_module
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, get_type_hints
 
@@ -117,9 +118,8 @@ def _takes_input(function: Callable[..., object]) -> bool:
 def read_signature(function: Callable[..., object], **options: Any) -> inspect.Signature:
     """Like `inspect.signature`, but tolerates annotations that refer to undefined names."""
     if sys.version_info >= (3, 14):
-        from annotationlib import Format
-
-        options["annotation_format"] = Format.FORWARDREF  # by default, an undefined name raises NameError
+        # By default, a name that is not defined yet raises NameError.
+        options["annotation_format"] = import_module("annotationlib").Format.FORWARDREF
     return inspect.signature(function, **options)
 
 

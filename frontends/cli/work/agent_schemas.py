@@ -19,7 +19,7 @@ _MAX_DEPTH = 3
 
 def fetch_schemas(node: Client, agents: Result) -> list[Result]:
     """Return each distinct schema in the result of `agents`. Skip those that cannot be fetched now."""
-    schemas: dict[tuple[str, str], Result] = {}
+    schemas: dict[tuple[str, str], dict[str, Any]] = {}
     slow: set[str] = set()  # each request to these lenders would wait for its timeout
     for row in (*agents["agents"], *agents["offers"]):
         if not row.get("schema") or row["swarm"] in slow:

@@ -435,3 +435,22 @@ for line in heard():
     async with working(tmp_path, speaker(code)) as driver:
         assert (await driver.work("test-1", "clean up")).lost
         assert await driver.result("test-1") == []
+
+
+@pytest.mark.parametrize(("schema", "published"), [({"input": {}}, True), ({"input": {"$ref": "a.json"}}, False)])
+async def test_schema_caller_and_error_type_are_passed_on(tmp_path: Path, schema: dict, published: bool) -> None:
+    code = f"""
+import json, sys
+print(json.dumps(dict(op="ready", schema={schema})), flush=True)
+for line in map(json.loads, sys.stdin):
+    if line["op"] == "task":
+        print(json.dumps(dict(op="error", task=line["id"], message=line["caller"], **line["input"])), flush=True)
+"""
+    pool = Pool(type="test", command=(sys.executable, "-S", "-c", code), mode=Mode.LINES)
+    async with working(tmp_path, pool) as driver:
+        assert bool((await driver.heard(AgentReady)).schema) == published
+        driver.order(ReportAgents())
+        ended = await driver.work("test-1", {"type": "api.Refused", "code": "invalid_input"}, caller="shop")
+        assert (ended.error, ended.error_type, ended.invalid_input) == ("shop", "api.Refused", True)
+        ended = await driver.work("test-1", {"type": ["Refused"], "code": {}})
+        assert (ended.error_type, ended.invalid_input) == ("", False)
