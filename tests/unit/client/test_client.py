@@ -138,7 +138,7 @@ def test_each_failure_has_its_own_exception_class(kind: FailureKind) -> None:
     assert (code_of(raised.value), raised.value.retry_after_s) == (kind, 2.5)
 
 
-@pytest.mark.parametrize("value", [float("nan"), {1}, "\ud800"], ids=ascii)
+@pytest.mark.parametrize("value", [float("nan"), object, "\ud800"], ids=ascii)
 def test_non_json_value_is_a_usage_error(value: object, tmp_path: Path) -> None:
     with pytest.raises(zenmesh.UsageError):
         zenmesh.connect(tmp_path).submit("echo", value)
