@@ -63,6 +63,7 @@ class Code(StrEnum):
     DEADLOCK = auto()
     BORROWER_OFFLINE = auto()
     PARENT_ENDED = auto()
+    CALL_CANCELLED = auto()
     BATCH_CANCELLED = auto()
     PLAN_CANCELLED = auto()
     QUEEN_REPLACED = auto()

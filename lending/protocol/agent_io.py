@@ -42,6 +42,7 @@ MAX_CHECK_OUTPUT = 8000  # characters kept from the end of a check's output
 MAX_CHECK_ROUNDS = 20
 MAX_RECORDED = 500  # maximum number of commands, and of changed files, that the lender records per run
 MAX_STEP_VALUE = 1024 * 1024  # bytes of JSON in the result of one step
+MAX_CALL_OPTIONS = 4096  # bytes
 
 Command = Annotated[str, Meta(max_length=4096, pattern=r"^[^\x00]*\Z")]
 Patterns = Annotated[tuple[Annotated[str, Meta(min_length=1, max_length=256)], ...], Meta(max_length=64)]
@@ -649,6 +650,15 @@ class StepResult(msgspec.Struct, frozen=True, array_like=True):
     duration_ms: StepDuration = 0
 
 
+class SubtaskRequest(msgspec.Struct, frozen=True, array_like=True):
+    """Starts, waits for or cancels the subtask that computes a step's result."""
+
+    action: Literal["start", "wait", "cancel"]
+    arguments: StepArguments = ""  # with the step's name, identifies the subtask
+    options: Annotated[bytes, Meta(max_length=MAX_CALL_OPTIONS)] = b""  # a JSON object with fields of `task/submit`
+    input: Annotated[bytes, Meta(max_length=MAX_STEP_VALUE)] = b""  # JSON text
+
+
 class AnswerStep(msgspec.Struct, frozen=True, kw_only=True):
     """The response to `StepAsked`. See `lending.protocol.step_messages.StepAnswer`."""
 
@@ -658,6 +668,7 @@ class AnswerStep(msgspec.Struct, frozen=True, kw_only=True):
     index: int = 0
     count: int = 0
     error: str = ""
+    subtask: str | None = None  # only in the response to a `SubtaskRequest`
 
 
 class AnswerCall(msgspec.Struct, frozen=True, kw_only=True):
@@ -845,6 +856,7 @@ class StepAsked(msgspec.Struct, frozen=True, kw_only=True):
     name: str
     once: bool = False
     result: StepResult | None = None
+    subtask: SubtaskRequest | None = None
 
 
 class EffectDone(msgspec.Struct, frozen=True, kw_only=True):

@@ -37,6 +37,7 @@ from lending.protocol.borrower.requests import (
 from lending.protocol.borrower.reservations import Reservations
 from lending.protocol.borrower.store import TaskStore
 from lending.protocol.borrower.submission import Submission
+from lending.protocol.borrower.subtask_steps import SubtaskSteps
 from lending.protocol.borrower.task_socket.calls import Calls, OnCall
 from lending.protocol.borrower.task_socket.deadlocks import Deadlocks
 from lending.protocol.borrower.tasks import Tasks
@@ -174,6 +175,7 @@ def borrower_services(
     reports = Reports(context, direct, files, ledger, store, tasks)
     steps = Steps(context, direct, store)
     deadlocks = Deadlocks(context, offers, tasks)
+    SubtaskSteps(context, store, offers, tasks, submission, deadlocks, steps)
     asking = Asking(context, store, offers, tasks, answers, submission, projects, deadlocks, consents)
     requesting = Requesting(store, offers, tasks, answers, submission, projects, consents)
     schemas = Schemas(context, direct, offers)

@@ -6,7 +6,7 @@ from typing import Annotated
 
 from msgspec import Meta, Struct
 
-from lending.protocol.agent_io import StepResult
+from lending.protocol.agent_io import StepResult, SubtaskRequest
 from lending.protocol.messages import EffectKey, Run, Sentence
 from mesh.protocol.messages import Natural
 
@@ -27,6 +27,7 @@ class StepRequest(Struct, frozen=True, array_like=True):
     name: EffectKey
     once: bool = False  # the step is the once-only effect `name`, and storing its result completes the effect
     result: StepResult | None = None
+    subtask: SubtaskRequest | None = None  # a subtask computes the result
 
 
 class StepAnswer(Struct, frozen=True, array_like=True):
@@ -38,3 +39,4 @@ class StepAnswer(Struct, frozen=True, array_like=True):
     count: Annotated[int, Meta(ge=0, le=1 << 32)] = 0  # the task's stored steps, excluding once-only steps
     error: Sentence = ""  # why the result was not stored
     refused: bool = False  # the sender does not hold the task, so nothing was read or stored
+    subtask: Annotated[str, Meta(max_length=32)] = ""  # the ID of the step's subtask, unless it has ended

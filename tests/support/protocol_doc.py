@@ -98,7 +98,7 @@ STRUCTS: dict[str, type[msgspec.Struct]] = {
 STRUCTS |= {
     name: getattr(agent_io, name)
     for name in ("Project", "Service", "Check", "CheckedTree", "Reply", "After", "Earlier", "Chat", "StepResult")
-}
+} | {"SubtaskRequest": agent_io.SubtaskRequest}
 STRUCTS["Written"] = streams.Written
 STRUCTS["Words"] = agent_io.SteeringMessage
 

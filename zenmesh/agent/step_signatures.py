@@ -60,27 +60,30 @@ def _local_names(function: Any) -> dict[str, object]:
     return names
 
 
-def hash_arguments(args: tuple[object, ...]) -> str:
+def hash_arguments(args: tuple[object, ...], *, with_paths: bool = False) -> str:
     """Return a hash of the data in a step's arguments that is the same in every process, or "" if there are none."""
     if not args:
         return ""
     import hashlib
 
-    return hashlib.sha256(_canonical(args, ()).encode()).hexdigest()[:32]
+    return hashlib.sha256(_canonical(args, (), with_paths).encode()).hexdigest()[:32]
 
 
-def _canonical(value: Any, enclosing: tuple[int, ...]) -> str:
+def _canonical(value: Any, enclosing: tuple[int, ...], with_paths: bool) -> str:
     """Describe a value, independently of the order of its sets and dictionaries.
 
-    Paths, which differ between lenders, and objects without a JSON form, such as API clients, are left out.
+    Objects without a JSON form, such as API clients, are left out. By default, so are paths: those of a task's
+    directories differ between lenders.
     """
     if value is None or isinstance(value, (str, int, float)):
         return json.dumps(value)
     if isinstance(value, (bytes, bytearray)):
         return value.hex()
-    if isinstance(value, os.PathLike) or id(value) in enclosing or len(enclosing) > _MAX_DEPTH:
+    if isinstance(value, os.PathLike):
+        return repr(os.fspath(value)) if with_paths else "?"
+    if id(value) in enclosing or len(enclosing) > _MAX_DEPTH:
         return "?"
-    describe = partial(_canonical, enclosing=(*enclosing, id(value)))
+    describe = partial(_canonical, enclosing=(*enclosing, id(value)), with_paths=with_paths)
     if isinstance(value, (list, tuple)):
         return f"[{','.join(map(describe, value))}]"
     if isinstance(value, (set, frozenset)):

@@ -60,6 +60,7 @@ class Steps:
         # `task._changes` guards the fields below.
         self._names: set[str] = set()
         self._open: dict[int, str | None] = {}  # unanswered requests; the name, if it looks up a repeatable step
+        self._waits: set[int] = set()  # the open requests that wait for a subtask
         self._answers: dict[int, Answer | None] = {}  # only for the requests that a step is waiting for
         self._inherited: int | None = None  # how many steps earlier attempts have stored
         self._found: set[str] = set()  # those that this attempt has read
@@ -127,9 +128,13 @@ class Steps:
         return answer if answer["found"] else sent[0][1]
 
     @contextmanager
-    def claim(self, name: str) -> Iterator[None]:
-        """Reserve a step's name for the rest of the attempt. If the block raises, the name can be used again."""
+    def claim(self, names: str | Iterator[str]) -> Iterator[str]:
+        """Reserve a name, or the first free one of `names`, for the rest of the attempt.
+
+        If the block raises, the name can be used again.
+        """
         with self._task._changes:
+            name = names if isinstance(names, str) else next(one for one in names if one not in self._names)
             if name in self._names:
                 raise ValueError(
                     f"the step name {name!r} is already used in this task: give each step its own name, for example"
@@ -137,7 +142,7 @@ class Steps:
                 )
             self._names.add(name)
         try:
-            yield
+            yield name
         except BaseException:
             with self._task._changes:
                 self._names.remove(name)
@@ -169,9 +174,19 @@ class Steps:
 
     async def get(self, name: str, wait: Wait, **fields: object) -> Answer:
         """Ask the borrower for a step."""
+        return await self.request("get_step", name, wait, **fields)
+
+    async def request(self, op: str, name: str, wait: Wait, **fields: object) -> Answer:
+        """Send a request about a step, and return the answer."""
         await self._await_room(wait)
         self._check()
-        return await self._receive(name, self._send("get_step", name, **fields), wait)
+        return await self._receive(name, self._send(op, name, **fields), wait)
+
+    def notify(self, op: str, name: str, **fields: object) -> None:
+        """Send a request about a step, and ignore the answer."""
+        id_ = self._send(op, name, **fields)
+        with self._task._changes:
+            del self._answers[id_]
 
     async def put(self, name: str, fields: Answer, wait: Wait) -> Answer:
         """Store a result durably, and return the step as the borrower has it.
@@ -188,6 +203,7 @@ class Steps:
             if answer["id"] not in self._open:
                 return
             name = self._open.pop(answer["id"])
+            self._waits.discard(answer["id"])
             if self._inherited is None:
                 self._inherited = answer.get("count")
             if name is not None and answer.get("found") and answer["index"] < (self._inherited or 0):
@@ -196,15 +212,20 @@ class Steps:
                 self._answers[answer["id"]] = answer
 
     async def _await_room(self, wait: Wait) -> None:
-        if len(self._open) >= _MAX_OPEN:
-            await wait(lambda: len(self._open) < _MAX_OPEN or self._task._interrupted or self._task._ended)
+        def has_room() -> bool:
+            return len(self._open) - len(self._waits) < _MAX_OPEN or self._task._interrupted or self._task._ended
+
+        if not has_room():
+            await wait(has_room)
 
     def _send(self, op: str, name: str, **fields: object) -> int:
         if not self._is_supported:
             raise Failed("the lender's node is too old to store steps: the lender must upgrade zenmesh")
         with self._task._changes:
             id_ = next(self._ids)
-            self._open[id_] = name if op == "get_step" and not fields.get("once") else None
+            self._open[id_] = None if op == "put_step" or fields.get("once") else name
+            if op == "wait_call":
+                self._waits.add(id_)
             self._answers[id_] = None
         self._task._node.send(op, task=self._task.id, id=id_, name=name, **fields)
         return id_
@@ -237,9 +258,14 @@ def check_same(name: str, stored: Answer, kind: str, arguments: str) -> None:
         )
 
 
+def size_of(value: object) -> int:
+    """Return the size in bytes of JSON data in a message to the node. Raises ValueError for invalid Unicode."""
+    return len(json.dumps(value, ensure_ascii=False).encode())
+
+
 def check_size(name: str, value: object) -> None:
     """Raise `Failed` if JSON data is too large to be stored as a step."""
-    if (size := len(json.dumps(value, ensure_ascii=False).encode())) > MAX_RESULT:
+    if (size := size_of(value)) > MAX_RESULT:
         raise Failed(
             f"the result of step {name!r} has {size:,} bytes as JSON, which exceeds the limit of"
             f" {MAX_RESULT >> 20} MiB: store the data elsewhere and return a reference to it"

@@ -6,16 +6,17 @@ import inspect
 import json
 import os
 import threading
-from collections.abc import Awaitable, Callable, Coroutine, Iterator
+from collections.abc import Awaitable, Callable, Coroutine, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar, cast, overload
 
+from zenmesh.agent.calls import Call, run_call
 from zenmesh.agent.errors import Failed, Interrupted, UnknownOutcome
 from zenmesh.agent.failures import exit_as_failure
 from zenmesh.agent.step_signatures import INFER
-from zenmesh.agent.steps import Runner, Step, Steps
+from zenmesh.agent.steps import Runner, Step, Steps, Wait
 from zenmesh.agent.stream import exceeded_limit
 from zenmesh.agent.values import to_json
 from zenmesh.agent.waiting import resolve_awaitable
@@ -305,6 +306,65 @@ class Task:
         """
         step = Step(name, function, args, once, happened, timeout, result_type)
         return await self._step(step, Runner(self._changes.wait_async, resolve_awaitable))
+
+    async def call(
+        self,
+        type: str,
+        input: object = None,
+        *,
+        name: str | None = None,
+        result_type: Any = Any,
+        to: str | Sequence[str] = (),
+        retries: int = 0,
+        deadline_s: float | None = None,
+        max_usd: float | None = None,
+        max_tokens: int | None = None,
+    ) -> Any:
+        """Run another agent as a subtask, and return its result. This task needs a `subtask_depth` of at least 1.
+
+        A call is a step: a later attempt waits for the same subtask, or receives its stored result or failure. The
+        subtask's cost counts against this task's limits. Cancelling the call or this task cancels the subtask.
+
+        Args:
+            type: The agent type.
+            input: The subtask's input, such as JSON data or a pydantic model.
+            name: The name of the step. By default, it is derived from `type` and `input`.
+            result_type: Validate the result, and convert it to this type.
+            to: The swarms that may run the subtask. By default, those that may run this task.
+            retries: How many times to retry the subtask if its agent reports an error.
+            deadline_s: Fail the subtask if it has not finished after this many seconds.
+            max_usd: The subtask's spending limit, in US dollars.
+            max_tokens: The subtask's token limit.
+
+        Raises:
+            zenmesh.TaskFailed: The subtask failed, or its result does not match `result_type`.
+            zenmesh.TaskCancelled: Someone else cancelled the subtask.
+            Failed: The borrower rejected the subtask, for example because no swarm lends such an agent.
+        """
+        call = Call(type, input, name, result_type, to, retries, deadline_s, max_usd, max_tokens)
+        return await self._call(call, self._changes.wait_async)
+
+    def call_sync(
+        self,
+        type: str,
+        input: object = None,
+        *,
+        name: str | None = None,
+        result_type: Any = Any,
+        to: str | Sequence[str] = (),
+        retries: int = 0,
+        deadline_s: float | None = None,
+        max_usd: float | None = None,
+        max_tokens: int | None = None,
+    ) -> Any:
+        """Like `call`, but blocks. Use this in a synchronous function."""
+        call = Call(type, input, name, result_type, to, retries, deadline_s, max_usd, max_tokens)
+        return run_blocking(self._call(call, self._wait_blocking))
+
+    async def _call(self, call: Call, wait: Wait) -> Any:
+        if call.name is not None:
+            validate_key(call.name, "the name of a call")
+        return await run_call(self, call, wait)
 
     async def _step(self, step: Step, runner: Runner) -> Any:
         validate_key(step.name, "the name of a step")

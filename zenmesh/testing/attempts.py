@@ -18,14 +18,17 @@ from typing import Any, Literal, NamedTuple, NoReturn, cast
 
 from zenmesh.agent import Agent, Failed, Task
 from zenmesh.agent.connection import Connection, encode_message
+from zenmesh.agent.errors import InvalidInput
 from zenmesh.agent.failures import advice_for, ends_process, exit_as_failure, unwrap_group
 from zenmesh.agent.runner import run_asyncio, run_cancellable
 from zenmesh.agent.steps import Step
 from zenmesh.agent.task import SAVED_FILE
+from zenmesh.agent.values import to_json
 from zenmesh.agent.waiting import Changes, running_trio
 from zenmesh.client.session import encode
 from zenmesh.client.stream import StreamRestart
 from zenmesh.client.typed_values import dump_input
+from zenmesh.codes import Code
 from zenmesh.common.nesting import check_nesting, check_value_depth
 from zenmesh.common.waiting import pause, resolve, run_in_loop
 from zenmesh.errors import UsageError
@@ -116,6 +119,8 @@ class WorkerRun:
     """The stored result of each step as JSON data, by name."""
     step_calls: list[str] = field(default_factory=list)
     """The name of a step, for each time that its function was called."""
+    calls: list[tuple[str, Any]] = field(default_factory=list)
+    """The agent type and the input of each subtask that `task.call` started."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -130,6 +135,7 @@ class Submission:
     key: str
     allow: Allowed
     max_steps: int
+    agents: Mapping[str, Callable[[Any], object]]
     caller: str = "test"
 
 
@@ -271,7 +277,7 @@ class _SimulatedNode:
                 self.reach("after_action", key)
                 permits[key] = "done"
                 self.reach("after_once", key)
-            case "get_step" | "put_step":
+            case "get_step" | "put_step" | "call":
                 self.task._steps.on_answer({"id": message["id"], **self._answer_step(message)})
 
     def _answer_step(self, message: dict[str, Any]) -> dict[str, Any]:
@@ -283,6 +289,8 @@ class _SimulatedNode:
         if message["op"] == "get_step":
             return {"found": False, "count": count}
         self.count_step()
+        if message["op"] == "call":
+            return self._run_subtask(message, count)
         self.reach("after_action" if once else "before_step", name)
         execution.steps[once, name] = {**message, "index": count}
         execution.run.steps[name] = copy.deepcopy(message["value"])
@@ -290,6 +298,24 @@ class _SimulatedNode:
             execution.permits[name] = "done"
         self.reach("after_once" if once else "after_step", name)
         return {"found": False, "count": count + (not once)}
+
+    def _run_subtask(self, message: dict[str, Any], count: int) -> dict[str, Any]:
+        """Call the fake agent for a `task.call`, and store its outcome."""
+        execution, name, type_ = self.execution, message["name"], message["options"]["type"]
+        if type_ not in execution.submission.agents:
+            return {"error": f"there is no agent {type_!r}: pass a function for it in `agents`"}
+        execution.run.calls.append((type_, copy.deepcopy(message["value"])))
+        try:
+            value, failed = to_json(execution.submission.agents[type_](message["value"])), False
+        except Exception as error:
+            kind, id_ = type(error).__name__, hashlib.sha256(name.encode()).hexdigest()[:32]
+            code = Code.INVALID_INPUT if isinstance(error, InvalidInput) else Code.RUN_FAILED
+            text = str(error) if isinstance(error, Failed) else f"{kind}: {error}"
+            value = {"task": id_, "cancelled": False, "error": text, "error_code": code, "error_type": kind}
+            value, failed = {**value, "exit_status": None}, True
+        execution.steps[False, name] = {**message, "value": value, "kind": "call", "failed": failed, "index": count}
+        self.reach("after_step", name)
+        return self._answer_step(message)
 
     def reach(self, point: Point, name: int | str) -> None:
         """Handle a point in the worker's execution at which a crash can be simulated.

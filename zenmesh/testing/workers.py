@@ -50,6 +50,7 @@ def run_worker(
     allow: Allowed = (),
     max_steps: int = MAX_STEPS,
     caller: str = "test",
+    agents: Mapping[str, Callable[[Any], object]] | None = None,
 ) -> WorkerRun:
     """Run a worker on one task in this process, and return what it did.
 
@@ -67,9 +68,11 @@ def run_worker(
         allow: The exception types to return in `WorkerRun.error` instead of raising them.
         max_steps: The most calls of `save`, `sleep` and `step` in one attempt. This stops an endless worker.
         caller: The value of `task.caller`.
+        agents: A plain function for each agent type that the worker passes to `task.call`. It receives the input as
+            JSON data, and returns the result. If it raises an exception, the call raises `TaskFailed`.
     """
     __tracebackhide__ = True
-    return Execution(_submission(worker, input, saved, files, after, key, allow, max_steps, caller)).execute()
+    return Execution(_submission(worker, input, saved, files, after, key, allow, max_steps, caller, agents)).execute()
 
 
 def run_with_crashes(
@@ -85,6 +88,7 @@ def run_with_crashes(
     allow: Allowed = (),
     max_steps: int = MAX_STEPS,
     caller: str = "test",
+    agents: Mapping[str, Callable[[Any], object]] | None = None,
 ) -> list[WorkerRun]:
     """Run a worker without a crash, and then once for each possible crash. Return the runs in that order.
 
@@ -103,7 +107,7 @@ def run_with_crashes(
             run without a crash fails, its exception is raised unchanged, even if `allow` lists it.
     """
     __tracebackhide__ = True
-    submission = _submission(worker, input, saved, files, after, key, allow, max_steps, caller)
+    submission = _submission(worker, input, saved, files, after, key, allow, max_steps, caller, agents)
     runs: list[WorkerRun] = []
 
     def run_and_check(execution: Execution) -> None:
@@ -192,6 +196,7 @@ def _submission(
     allow: Allowed,
     max_steps: int,
     caller: str,
+    agents: Mapping[str, Callable[[Any], object]] | None,
 ) -> Submission:
     if isinstance(worker, str) and ":" in worker:
         worker = load(worker)
@@ -212,6 +217,7 @@ def _submission(
         allow=allow,
         max_steps=max_steps,
         caller=caller,
+        agents=agents or {},
     )
 
 

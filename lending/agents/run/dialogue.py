@@ -44,6 +44,7 @@ import trio
 from msgspec.structs import replace
 
 from lending.agents.context import LOGGER, MAX_VALUE, QUIET_S, AgentContext, is_json
+from lending.agents.run import durable_steps
 from lending.agents.run.run import Run
 from lending.common.log import FILE_BYTES
 from lending.protocol.agent_io import (
@@ -99,12 +100,13 @@ class _Line(msgspec.Struct):
     schema: msgspec.Raw = msgspec.Raw(b"null")
     timeout_s: Any = None
     poll: Any = False
-    id: Any = None  # this field and the next five belong to steps
+    id: Any = None  # this field and `durable_steps.FIELDS` belong to steps
     name: Any = None
     once: Any = None
     arguments: Any = None
     failed: Any = None
     duration_ms: Any = None
+    options: Any = None
     granted: Any = None  # only the node sets this, so it marks an echo of the node's line
 
 
@@ -460,9 +462,8 @@ class Dialogue:
 
     def _on_step(self, said: _Line) -> None:
         if self._run is not None and said.task == self._run.order.task:
-            fields = {name: getattr(said, name) for name in ("name", "once", "arguments", "failed", "duration_ms")}
-            value = bytes(said.value) if said.op == "put_step" else None
-            self._run.steps.request(said.id, {**fields, "kind": said.kind or None}, value, self.say)
+            fields = {name: getattr(said, name) for name in durable_steps.FIELDS} | {"kind": said.kind or None}
+            self._run.steps.request(said.op, said.id, fields, bytes(said.value), self.say)
 
     def _on_result(self, said: _Line) -> None:
         if (run := self._ended_by(said)) is None:
@@ -514,8 +515,7 @@ HANDLERS: Mapping[str, Callable[[Dialogue, _Line], None]] = {
     "effect": Dialogue._on_effect,
     "done": Dialogue._on_done,
     "release": Dialogue._on_done,
-    "get_step": Dialogue._on_step,
-    "put_step": Dialogue._on_step,
+    **dict.fromkeys(durable_steps.OPS, Dialogue._on_step),
     "result": Dialogue._on_result,
     "error": Dialogue._on_error,
 }

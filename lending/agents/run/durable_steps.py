@@ -6,19 +6,22 @@
     node  → {"op": "step", "task": "t1", "id": 2, "found": false, "count": 1}      now it is durable
 
 `found` is true if the answer includes a result that was stored earlier. The agent must then use that result.
+
+`call`, `wait_call` and `cancel_call` control a subtask whose outcome the borrower stores as the step's result.
 """
 
 from __future__ import annotations
 
 import itertools
 from collections.abc import Callable
-from typing import Annotated, NamedTuple
+from typing import Annotated, Any, Literal, NamedTuple
 
 import msgspec
 from msgspec import Meta
 
 from lending.agents.context import is_json
 from lending.protocol.agent_io import (
+    MAX_CALL_OPTIONS,
     MAX_STEP_VALUE,
     AnswerStep,
     RunTask,
@@ -27,11 +30,20 @@ from lending.protocol.agent_io import (
     StepDuration,
     StepKind,
     StepResult,
+    SubtaskRequest,
 )
 from zenmesh.common.nesting import check_nesting
 
 MAX_OPEN = 1000  # unanswered requests per run
 MAX_OPEN_BYTES = 64 << 20  # of the results in those requests
+
+_ACTIONS: dict[str, Literal["start", "wait", "cancel"]] = {
+    "call": "start",
+    "wait_call": "wait",
+    "cancel_call": "cancel",
+}
+OPS = ("get_step", "put_step", *_ACTIONS)
+FIELDS = ("name", "once", "arguments", "failed", "duration_ms", "options")  # in addition to `kind` and `value`
 
 _ONE_LINE = bytes.maketrans(b"\r\n", b"  ")  # in JSON, line ends occur only between tokens
 
@@ -39,7 +51,7 @@ Say = Callable[..., None]  # writes a message to the agent's process
 
 
 class _Request(msgspec.Struct):
-    """The fields of `get_step` and `put_step`, apart from `value`."""
+    """The fields of an agent's message about a step, apart from `value`."""
 
     name: Annotated[str, Meta(min_length=1, max_length=256)]
     once: bool = False
@@ -47,6 +59,7 @@ class _Request(msgspec.Struct):
     kind: StepKind = "step"
     failed: bool = False
     duration_ms: StepDuration = 0
+    options: dict[str, Any] = {}
 
 
 class _Waiting(NamedTuple):
@@ -64,20 +77,26 @@ class DurableSteps:
         self._calls = itertools.count(1)
         self._waiting: dict[int, _Waiting] = {}
 
-    def request(self, id_: object, fields: dict[str, object], value: bytes | None, say: Say) -> None:
-        """Forward a `put_step` message, or a `get_step` message if `value` is None. Refuse an invalid one."""
+    def request(self, op: str, id_: object, fields: dict[str, object], text: bytes, say: Say) -> None:
+        """Forward one of the messages in `OPS`, or refuse it if it is invalid. `text` is the message's `value`."""
+        value = text if op in ("put_step", "call") else None
         waiting = _Waiting(say, id_ if isinstance(id_, int | str) else None, len(value or b""))
         try:
             fields = {name: field for name, field in fields.items() if field is not None}
             request = msgspec.convert(fields, _Request)
             self._check_limits(value or b"null")
+            subtask = _subtask(_ACTIONS[op], request, value) if op in _ACTIONS else None
         except (ValueError, msgspec.ValidationError) as error:
             self._reply(waiting, error=str(error))
             return
         details = request.arguments, request.kind, request.failed, request.duration_ms
-        result = None if value is None else StepResult(value, *details)
+        result = StepResult(text, *details) if op == "put_step" else None
         self._waiting[call := next(self._calls)] = waiting
-        self._report(StepAsked(run=self._order.run, call=call, name=request.name, once=request.once, result=result))
+        self._report(
+            StepAsked(
+                run=self._order.run, call=call, name=request.name, once=request.once, result=result, subtask=subtask
+            )
+        )
 
     def answer(self, answer: AnswerStep) -> None:
         """Pass the borrower's answer on to the agent."""
@@ -86,7 +105,8 @@ class DurableSteps:
         if answer.error:
             self._reply(waiting, error=answer.error)
         elif answer.result is None:
-            self._reply(waiting, found=False, count=answer.count)
+            subtask = {} if answer.subtask is None else {"subtask": answer.subtask}
+            self._reply(waiting, found=False, count=answer.count, **subtask)
         elif not _is_usable(answer.result.value):  # another lender stored it
             self._reply(waiting, error="the stored result is not valid JSON")
         else:
@@ -96,9 +116,9 @@ class DurableSteps:
 
     def _check_limits(self, value: bytes) -> None:
         if len(value) > MAX_STEP_VALUE:
-            raise ValueError(f"the result exceeds the limit of {MAX_STEP_VALUE >> 20} MiB")
+            raise ValueError(f"the value exceeds the limit of {MAX_STEP_VALUE >> 20} MiB")
         if not _is_usable(value):
-            raise ValueError("the result is nested too deeply, or contains a number that is out of range")
+            raise ValueError("the value is nested too deeply, or contains a number that is out of range")
         size = len(value) + sum(waiting.size for waiting in self._waiting.values())
         if len(self._waiting) >= MAX_OPEN or size > MAX_OPEN_BYTES:
             raise ValueError(
@@ -108,6 +128,12 @@ class DurableSteps:
 
     def _reply(self, waiting: _Waiting, **fields: object) -> None:
         waiting.say("step", task=self._order.task, id=waiting.id, **fields)
+
+
+def _subtask(action: Literal["start", "wait", "cancel"], request: _Request, value: bytes | None) -> SubtaskRequest:
+    if len(options := msgspec.json.encode(request.options)) > MAX_CALL_OPTIONS:
+        raise ValueError(f"the options of a call exceed the limit of {MAX_CALL_OPTIONS} bytes")
+    return SubtaskRequest(action, request.arguments, options, (value or b"").translate(_ONE_LINE))
 
 
 def _is_usable(value: bytes) -> bool:

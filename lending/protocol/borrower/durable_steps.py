@@ -9,13 +9,13 @@ The first result that is stored under a name is final.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 
 from msgspec.structs import replace
 
-from lending.protocol.agent_io import StepResult
+from lending.protocol.agent_io import StepResult, SubtaskRequest
 from lending.protocol.archive_io import STEP_PREFIX
 from lending.protocol.borrower.attempt import task_of
 from lending.protocol.borrower.store import TaskStore
@@ -36,6 +36,8 @@ MAX_STEPS = 10_000  # per task
 MAX_STEP_BYTES = 128 * MIB  # of all the results of a task
 MAX_TALLIES = 2_000  # runs; a dropped tally is computed again
 
+OnSubtask = Callable[[Task, StepRequest, SubtaskRequest, Instant, Outbox], StepAnswer | None]
+
 
 class StepLimit(ZenmeshError):
     """The task has reached its limit on the number or the total size of its steps."""
@@ -54,13 +56,14 @@ class Steps(Service):
     """Stores and looks up steps for the run that currently holds a task."""
 
     def __init__(self, context: Context, direct: Direct, store: TaskStore) -> None:
+        self.on_subtask: OnSubtask = lambda *_: None  # see `subtask_steps.py`
         self._context = context
         self._direct = direct
         self._store = store
         self._tallies: dict[tuple[str, str], _Tally] = {}  # by task ID and run
 
     def messages(self) -> Mapping[MessageType, Inbound]:
-        heard = {MessageType.STEP: Heard(StepRequest, self._on_request)}
+        heard = {MessageType.STEP: Heard(StepRequest, self.handle)}
         parties = {Sender.RUN_LENDER: self._was_given}
         return self._direct.table(guarded(self._context, heard, parties, {MessageType.STEP: self._refuse}))
 
@@ -87,7 +90,8 @@ class Steps(Service):
         answer = StepAnswer(request.run, request.number, refused=True)
         self._direct.send(peer, MessageType.STEP_ANSWER, answer, now, out)
 
-    def _on_request(self, peer: PeerId, request: StepRequest, now: Instant, out: Outbox) -> None:
+    def handle(self, peer: PeerId, request: StepRequest, now: Instant, out: Outbox) -> None:
+        """Answer a request from a node that the run was assigned to."""
         try:
             answer = self._answer(peer, request, now, out)
         except StepLimit as error:
@@ -96,11 +100,12 @@ class Steps(Service):
             answer = StepAnswer(request.run, request.number, error="the borrower's task archive is damaged")
         except StoreError:
             return  # the lender resends the request
-        self._direct.send(peer, MessageType.STEP_ANSWER, answer, now, out)
+        if answer is not None:
+            self._direct.send(peer, MessageType.STEP_ANSWER, answer, now, out)
 
-    def _answer(self, peer: PeerId, request: StepRequest, now: Instant, out: Outbox) -> StepAnswer:
-        task = self._store.get(task_of(request.run))
-        assert task is not None, "only the lender of a known task passes the sender check"
+    def _answer(self, peer: PeerId, request: StepRequest, now: Instant, out: Outbox) -> StepAnswer | None:
+        if (task := self._store.get(task_of(request.run))) is None:
+            return None
         is_current = not task.ended and task.run == request.run and task.on is not None
         holds_task = is_current and task.lender == peer
         if request.once:
@@ -109,6 +114,9 @@ class Steps(Service):
             if not is_current:
                 self._direct.send(peer, MessageType.TASK_CANCEL, TaskCancel(run=request.run), now, out)
             return StepAnswer(request.run, request.number, refused=True)
+        if request.subtask is not None:
+            answer = self.on_subtask(task, request, request.subtask, now, out)
+            return None if answer is None else replace(answer, count=self._tally(task).repeatable)
         if not request.once and request.result is None:
             stored = self.get(task, request.name)
         elif not request.once and request.result is not None:

@@ -116,6 +116,10 @@ class Submission(Service):
         rows = [self._answers.row(task, now, results=False, warning=warning) for task, warning in accepted]
         self._answers.reply(request_id, results.TaskList(tasks=rows), now, out)
 
+    def call(self, options: TaskSubmit, parent: Task, now: Instant, out: Outbox) -> Task:
+        """Queue the subtask for a `task.call`, or return the one that has its key. Raises Refused."""
+        return self._accept(options, [TaskItem(input=Raw(options.input), key=options.key)], parent, now, out)[0][0]
+
     def next_turn(self, last: Task, remarks: Sequence[Remark], plan: bool, now: Instant, out: Outbox) -> Task:
         """Queue the turn that follows `last`, with the first steering message as its prompt. Raises Refused.
 
@@ -446,7 +450,7 @@ class Submission(Service):
         if item.data is not None or item.input_files is not None:
             task.input, task.raw = item.data or b"", item.data is not None or not item.input_json
         if parent is not None:
-            task.key = subtask_keys(parent) + sha256(task.key.encode())[:16].hex()
+            task.key = subtask_key(parent, task.key)
         task.comparison = draft.comparison and replace(draft.comparison)
         self._take_command(task)
         task.describe()
@@ -561,6 +565,11 @@ class Submission(Service):
 def subtask_keys(parent: Task) -> str:
     """Return the key prefix for a task's subtasks. The prefix is unique per task and stable across attempts."""
     return f"{sha256(parent.key.encode())[:16].hex()}/"
+
+
+def subtask_key(parent: Task, key: str) -> str:
+    """Return the key of the subtask that `parent` submits with `key`."""
+    return subtask_keys(parent) + sha256(key.encode())[:16].hex()
 
 
 def _tries_project(task: Task) -> bool:

@@ -28,6 +28,7 @@ AGAIN = seconds(2)  # the delay before a request is resent, plus the same again 
 MAX_LEFT_OVER = 16 * MIB  # bytes of once-only results whose runs have ended; the oldest are dropped
 SMALL = 4 * KIB  # a request of this size is sent regardless of the window
 WINDOW = 6 * MIB  # unanswered bytes per borrower; more could overflow the channel, which drops messages
+_REPLACED = "a later request about the same call has replaced this one"
 _TOO_OLD = f"the borrower's node is too old to store steps: it needs {needed_for(Feature.STEPS)}"
 
 
@@ -37,7 +38,8 @@ class _Open(NamedTuple):
 
     @property
     def size(self) -> int:
-        return KIB + (len(self.request.result.value) if self.request.result else 0)
+        result, subtask = self.request.result, self.request.subtask
+        return KIB + (len(result.value) if result else 0) + (len(subtask.input) if subtask else 0)
 
     @property
     def completes_effect(self) -> bool:
@@ -70,11 +72,15 @@ class StepRelay:
     def ask(self, run: Run | None, asked: StepAsked, now: Instant, out: Outbox) -> None:
         """Forward an agent's request to the borrower. `run` is None if the run is stopping or has ended."""
         number = 1 + self._context.rng.randbelow(1 << 62)  # random, so that it is not reused after a restart
-        request = StepRequest(asked.run.rpartition("@")[0], number, asked.name, asked.once, asked.result)
+        request = StepRequest(
+            asked.run.rpartition("@")[0], number, asked.name, asked.once, asked.result, asked.subtask
+        )
         entry = _Open(request, asked.call)
         had_grant = entry.completes_effect and self._grants.discard(asked.run, asked.name)
         if run is None and not had_grant:
             return
+        if asked.subtask is not None:
+            self._drop_earlier(asked, now, out)
         self._open.setdefault(asked.run, {})[number] = entry
         if run is None:
             self._keep(asked.run, entry, now)
@@ -93,7 +99,13 @@ class StepRelay:
             self._settle(name, answer.number, now)
             result, index = (answer.stored.result, answer.stored.index) if answer.stored else (None, 0)
             order = AnswerStep(
-                run=name, call=entry.call, result=result, index=index, count=answer.count, error=answer.error
+                run=name,
+                call=entry.call,
+                result=result,
+                index=index,
+                count=answer.count,
+                error=answer.error,
+                subtask=answer.subtask if entry.request.subtask else None,
             )
             out.add(Instruct(order=order))
 
@@ -110,6 +122,13 @@ class StepRelay:
                 self._settle(name, number, now)
             elif number in self._open.get(name, ()):
                 self._keep(name, entry, now)
+
+    def _drop_earlier(self, asked: StepAsked, now: Instant, out: Outbox) -> None:
+        """Stop resending earlier requests about the same subtask. A late "start" would undo a "cancel"."""
+        for number, entry in list(self._open.get(asked.run, {}).items()):
+            if entry.request.subtask is not None and entry.request.name == asked.name:
+                self._settle(asked.run, number, now)
+                out.add(Instruct(order=AnswerStep(run=asked.run, call=entry.call, error=_REPLACED)))
 
     def _keep(self, name: str, entry: _Open, now: Instant) -> None:
         self._left_over[name, entry.request.number] = entry.size

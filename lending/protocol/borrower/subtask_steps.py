@@ -1,0 +1,165 @@
+"""Runs a step as a subtask, and stores the subtask's outcome as the step's result.
+
+    "start" ──► the subtask's ID        "wait" ──the subtask ends──► the stored step        "cancel"
+
+The subtask's key derives from the step, so every attempt of the caller finds the same subtask. A failure is final
+only for the calling task. A new task that reuses the caller's key runs a failed subtask again, as it would if it had
+submitted the subtask with a key of its own.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Callable
+from functools import partial
+from itertools import count
+
+import msgspec
+
+from lending.protocol.agent_io import StepResult, SubtaskRequest
+from lending.protocol.borrower.answers import Refused
+from lending.protocol.borrower.durable_steps import Steps
+from lending.protocol.borrower.offers import ReceivedOffers
+from lending.protocol.borrower.store import TaskStore
+from lending.protocol.borrower.submission import Submission, subtask_key
+from lending.protocol.borrower.task import Task
+from lending.protocol.borrower.task_socket.deadlocks import Deadlocks
+from lending.protocol.borrower.tasks import Tasks
+from lending.protocol.commands import TaskState, TaskSubmit
+from lending.protocol.step_messages import StepAnswer, StepRequest, StoredStep
+from mesh.protocol.commands import FailureKind
+from mesh.protocol.core.context import Context
+from mesh.protocol.outbox import Outbox
+from wire.ids import PeerId
+from wire.time import Instant, seconds
+from zenmesh.codes import Code, Coded
+from zenmesh.common.nesting import check_value_depth
+
+OPTIONS = frozenset({"type", "swarms", "retries", "deadline_s", "max_tokens", "max_usd", "subtask_depth"})
+RECHECK = seconds(30)  # how often a wait confirms that its run still holds the task
+MAX_ERROR = 4000  # characters of a subtask's error
+
+
+class SubtaskSteps:
+    """Answers the STEP requests that have a `subtask`. `Steps` has already checked that the sender holds the task."""
+
+    def __init__(
+        self,
+        context: Context,
+        store: TaskStore,
+        offers: ReceivedOffers,
+        tasks: Tasks,
+        submission: Submission,
+        deadlocks: Deadlocks,
+        steps: Steps,
+    ) -> None:
+        self.is_waiting: Callable[[Task], bool] = lambda subtask: False  # whether it is waiting for a person
+        self._context = context
+        self._store = store
+        self._offers = offers
+        self._tasks = tasks
+        self._submission = submission
+        self._deadlocks = deadlocks
+        self._steps = steps
+        self._waits: dict[tuple[str, str], tuple[PeerId, StepRequest]] = {}  # by run and subtask ID
+        self._waiter_ids = count(-1, -1)  # the IDs of API requests are positive
+        steps.on_subtask = self._answer
+
+    def _answer(
+        self, task: Task, request: StepRequest, call: SubtaskRequest, now: Instant, out: Outbox
+    ) -> StepAnswer | None:
+        """Return the answer to a request, or None if it will be answered later."""
+        answer = partial(StepAnswer, request.run, request.number)
+        if self._offers.why_blocked(task, self._context.swarm_of(PeerId(task.lender))):
+            return answer(error="the borrower no longer accepts calls from this task")
+        if stored := self._steps.get(task, request.name) or self._steps.get(task, _failure_name(task, request)):
+            return answer(stored)
+        key = f"{task.step_prefix}{call.arguments}:{request.name}"
+        subtask = self._store.with_key(subtask_key(task, key))
+        if subtask is not None and _has_outcome(subtask, task) and (whole := self._store.whole(subtask)):
+            return answer(self._store_outcome(task, request, call, whole, now, out))
+        if call.action == "start":
+            try:
+                subtask = self._submission.call(_options(task, call, key), task, now, out)
+            except Refused as refused:
+                is_busy = refused.failure.kind is FailureKind.BUSY  # the lender resends the request
+                return None if is_busy else answer(error=refused.failure.message[:512])
+        elif subtask is not None and call.action == "cancel":
+            why = Coded(Code.CALL_CANCELLED, "the task that called it stopped waiting for its result")
+            self._tasks.terminate(subtask, TaskState.CANCELLED, why, now, out)
+        elif subtask is not None and not subtask.ended and not self.is_waiting(subtask):
+            self._wait(task, subtask, request, now, out)
+            return None
+        self._store.commit(now, out)
+        return answer(subtask="" if subtask is None or subtask.ended else subtask.id)
+
+    def _wait(self, task: Task, subtask: Task, request: StepRequest, now: Instant, out: Outbox) -> None:
+        """Handle the request again when the subtask has ended or is waiting for a person."""
+        key = request.run, subtask.id
+        is_new, self._waits[key] = key not in self._waits, (PeerId(task.lender), request)
+        if not is_new:
+            return
+
+        def resume(now: Instant, out: Outbox) -> None:
+            self._steps.handle(*self._waits.pop(key), now, out)
+
+        def wake(now: Instant, out: Outbox) -> None:  # `Tasks` is in the middle of changing the subtask
+            self._context.timers.set(("subtask step", key), now + 1, resume)
+
+        id_ = next(self._waiter_ids)
+        self._tasks.waiters.add(id_, [subtask], now + RECHECK, wake, now, out, lambda: self.is_waiting(subtask))
+        self._deadlocks.watch(id_, task, now)
+
+    def _store_outcome(
+        self, task: Task, request: StepRequest, call: SubtaskRequest, subtask: Task, now: Instant, out: Outbox
+    ) -> StoredStep:
+        value, name = subtask.value or b"null", request.name
+        is_too_large = subtask.output_files is not None and value == b"null"
+        failed = subtask.state is not TaskState.DONE or is_too_large
+        if failed:
+            error, code = subtask.error[:MAX_ERROR], subtask.code
+            if subtask.state is TaskState.DONE:
+                error, code = "its result exceeds the limit of 1 MiB for `task.call`", Code.INVALID_RESULT
+            failure = {
+                "task": subtask.id,
+                "cancelled": subtask.state is TaskState.CANCELLED,
+                "error": str(error),
+                "error_code": str(code),
+                "error_type": subtask.error_type or None,
+                "exit_status": subtask.exit_status,
+            }
+            value, name = msgspec.json.encode(failure, enc_hook=str), _failure_name(task, request)
+        result = StepResult(value, call.arguments, "call", failed, max(0, subtask.ended_ms - subtask.submitted_ms))
+        stored = self._steps.put(task, name, result, now, out)
+        self._store.mark_fetched(subtask, now)
+        return stored
+
+
+def _failure_name(task: Task, request: StepRequest) -> str:
+    """Return the name under which a call's failure is stored, which other tasks with the same key do not share."""
+    return f"{request.name}\x1e{task.id}"
+
+
+def _has_outcome(subtask: Task, caller: Task) -> bool:
+    """Return True if the subtask has succeeded, or has a failure that its caller must receive."""
+    is_own = subtask.ended and subtask.parent == caller.id and subtask.code != Code.CALL_CANCELLED
+    return is_own or subtask.state is TaskState.DONE
+
+
+def _options(task: Task, call: SubtaskRequest, key: str) -> TaskSubmit:
+    """Validate an agent's request for a subtask. Raises Refused."""
+    if not task.subtask_depth:
+        raise Refused(
+            FailureKind.REJECTED,
+            "this task is not allowed to call other agents: submit it with --subtask-depth (in Python:"
+            " subtask_depth=)",
+        )
+    try:
+        check_value_depth(msgspec.json.decode(call.input))
+        options = msgspec.json.decode(call.options, type=dict[str, object])
+        if unknown := sorted(options.keys() - OPTIONS):
+            raise ValueError(f"unknown option {unknown[0]!r}")
+        submit = msgspec.convert({"subtask_depth": task.subtask_depth - 1, **options}, TaskSubmit)
+    except (ValueError, msgspec.MsgspecError, RecursionError) as error:
+        raise Refused(FailureKind.USAGE, f"invalid call: {error}") from None
+    return dataclasses.replace(submit, input=call.input, key=key)
