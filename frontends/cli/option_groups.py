@@ -39,7 +39,7 @@ OPTION_GROUPS: dict[str, dict[str, str]] = {
         "Limits": f"{_LIMITS} --conversation-usd",
         "Other input and output": "--input --input-file --out --files --raw --quiet",
         "Scheduling": "--after --before-acceptance --priority --key",
-        "Agent access to your node": "--ask --request-changes --memory-prefix --subtask-depth",
+        "Agent access to your node": "--ask --request-changes --memory-prefix --topic-prefix --subtask-depth",
     },
     "task map": {
         "Common options": "--type --text --key",
@@ -48,7 +48,7 @@ OPTION_GROUPS: dict[str, dict[str, str]] = {
         "Agent": "--to --model --effort",
         "Limits per task": _LIMITS,
         "Scheduling": "--after --before-acceptance --priority",
-        "Agent access to your node": "--ask --memory-prefix --subtask-depth",
+        "Agent access to your node": "--ask --memory-prefix --topic-prefix --subtask-depth",
     },
     "lend": {
         "Common options": "--preset --install --to --add --remove --key-file --usd-per-day --count --about --stop",

@@ -15,6 +15,7 @@ from typing import Annotated
 from msgspec import Meta
 
 MemoryPrefix = Annotated[str, Meta(min_length=1, max_length=128)]
+TopicPrefix = Annotated[str, Meta(min_length=1, max_length=100)]
 Subdirectory = Annotated[str, Meta(max_length=256, pattern=r"^[^\x00-\x1f]*\Z")]
 
 
@@ -31,6 +32,8 @@ class AgentOptions:
     """In a chat: the agent's working directory, relative to the root of `files`."""
     project_tools: bool = False
     """Offer the agent the tools for other projects. Using them still requires `ask` or the user's approval."""
+    topic_prefix: TopicPrefix | None = None
+    """Allow the task to publish messages on the topics that start with this prefix."""
 
 
 NO_OPTIONS = AgentOptions()

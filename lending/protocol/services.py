@@ -88,8 +88,8 @@ def work_services(
 ) -> list[Service]:
     """Build all services for tasks and lending.
 
-    `memory` holds the handlers for the shared memory operations that tasks may call. Their writes are postponed
-    while `paused` returns True.
+    `memory` holds the handlers for the shared memory and publishing operations that tasks may call. Their writes are
+    postponed while `paused` returns True.
     """
     direct, files = Direct(context), Transfers(context)
     ledger = Ledger(context)

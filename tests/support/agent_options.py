@@ -4,4 +4,5 @@ EXAMPLES = {
     "memory_prefix": "notes/",
     "start_in": "src",
     "project_tools": True,
+    "topic_prefix": "alerts/",
 }

@@ -59,7 +59,8 @@ def _existing_task_socket(path: Path) -> Path:
     if not path.exists():
         raise UsageError(
             "no task socket is available: it exists only while the agent is running a task submitted with --ask,"
-            " --memory-prefix or --subtask-depth (in Python: ask=, memory_prefix= or subtask_depth=)"
+            " --memory-prefix, --topic-prefix or --subtask-depth (in Python: ask=, memory_prefix=, topic_prefix= or"
+            " subtask_depth=)"
         )
     return path
 

@@ -66,6 +66,7 @@ class TaskOptions(TypedDict, total=False):
     The agent's permissions:
 
     - `memory_prefix`: allow access to the shared memory keys with this prefix.
+    - `topic_prefix`: allow publishing messages on the topics with this prefix.
     - `subtask_depth`: allow subtasks, nested up to this many levels.
     - `ask`: allow questions to these projects.
     - `request_changes`: allow change requests to these projects without confirmation.
@@ -87,6 +88,7 @@ class TaskOptions(TypedDict, total=False):
     retries: int | None
     deadline_s: float | None
     memory_prefix: str | None
+    topic_prefix: str | None
     subtask_depth: int | None
     setup: str | None
     check: str | None
@@ -265,6 +267,10 @@ _ROWS = (
     Setting(
         "memory_prefix", str, "--memory-prefix PREFIX", "Let the agent use shared memory keys with this prefix.",
         _RIGHT, "submit map chat plan", stored="options",
+    ),
+    Setting(
+        "topic_prefix", str, "--topic-prefix PREFIX", "Let the agent publish messages on topics with this prefix.",
+        _RIGHT, "submit map", stored="options",
     ),
     Setting(
         "subtask_depth", int, "--subtask-depth N", "Let the agent submit subtasks, up to N levels deep.",

@@ -145,12 +145,13 @@ def _check_send_back(last: Task) -> None:
 
 def _check_subtask(task: Task, parent: Task) -> None:
     """Raise Refused if a subtask requests more permissions than its parent has."""
-    prefix = task.memory_prefix
+    prefix, topics = task.memory_prefix, task.options.topic_prefix
     rules = {
         "this task is not allowed to submit subtasks": parent.subtask_depth > 0,
         f"its subtask_depth must be less than {parent.subtask_depth}": task.subtask_depth < parent.subtask_depth,
         "it specifies a swarm that its parent is not allowed to use": all(map(parent.admits, task.swarms)),
         "its memory_prefix must start with its parent's memory_prefix": prefix is None or parent.may_use_key(prefix),
+        "its topic_prefix must start with its parent's topic_prefix": topics is None or parent.may_publish(topics),
         "a subtask can only use the files that were sent to its parent": task.files in (None, parent.files),
         "it cannot ask other projects": not (task.askable or task.options.project_tools),
         "it cannot have attachments": not task.attachments,

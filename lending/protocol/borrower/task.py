@@ -355,7 +355,8 @@ class Task(Struct, array_like=True, kw_only=True):
     def calls(self) -> bool:
         """True if the task's agent is given a task socket for calls to the borrower."""
         asks = bool(self.askable) or self.options.project_tools
-        return asks or self.memory_prefix is not None or self.subtask_depth > 0
+        shares = self.memory_prefix is not None or self.options.topic_prefix is not None
+        return asks or shares or self.subtask_depth > 0
 
     @property
     def duration_ms(self) -> int | None:
@@ -438,6 +439,10 @@ class Task(Struct, array_like=True, kw_only=True):
     def may_use_key(self, key: str) -> bool:
         """Return True if the task's agent may read and write this shared memory key."""
         return self.memory_prefix is not None and key.startswith(self.memory_prefix)
+
+    def may_publish(self, topic: str) -> bool:
+        """Return True if the task's agent may publish messages on `topic`."""
+        return (prefix := self.options.topic_prefix) is not None and topic.startswith(prefix)
 
     def attempt_of(self, run: str) -> Attempt | None:
         """Return the most recent `Attempt` recorded for `run`, or None if there is none."""

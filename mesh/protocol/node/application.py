@@ -20,7 +20,7 @@ class Core:
     """The parts of the core that an application's services may call."""
 
     announcing: Announcing
-    memory: Mapping[type, OnCommand]  # the handlers of the shared memory operations
+    memory: Mapping[type, OnCommand]  # the handlers of the shared memory operations, and of publishing
     writes_are_paused: Callable[[Instant], bool]
     # Given a start time and the current time: whether a backup may have replaced this queen in between.
     may_be_replaced: Callable[[Instant, Instant], bool]

@@ -86,13 +86,14 @@ def make_services(
     queens = QueensRule(context, driver, voting, fleet)
     authority = CreatorRule(context, queens, lambda: own_log.confirmed)
     shared, polls = SharedMemory(context, writer), LongPolls(context)
+    publishing = Publishing(context, signing, writer)
     probes, relays = Probes(context), Relays(context)
     detector = Detector(context, driver, probes)
     tickets, clones = Tickets(context, signing, writer), Clones(context)
     admission = Admission(context, signing, authority, secrets, tickets, relays)
     core = Core(
         announcing=announcing,
-        memory=shared.commands(),
+        memory={**shared.commands(), **publishing.commands()},
         writes_are_paused=signing.is_paused,
         may_be_replaced=contact.may_be_replaced,
     )
@@ -144,7 +145,7 @@ def make_services(
         *added.services,
         FormerMembers(context),  # after all services that store data about members
         shared,
-        Publishing(context, signing, writer),
+        publishing,
         Subscriptions(context, polls),
         Watches(context, polls, shared),
         writer,  # after all services that write

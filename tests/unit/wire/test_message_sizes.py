@@ -67,6 +67,8 @@ def largest(kind: inspect.Type) -> int:
             return HEAD + 4 * most
         case inspect.VarTupleType(max_length=int(most)):
             return HEAD + most * largest(kind.item_type)
+        case inspect.LiteralType():
+            return HEAD + max(len(str(value).encode()) for value in kind.values)
         case inspect.IntType() | inspect.EnumType():
             return 9
         case inspect.NoneType() | inspect.BoolType():

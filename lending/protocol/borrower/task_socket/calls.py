@@ -1,10 +1,11 @@
-"""Handles a running task's calls to access shared memory, manage subtasks and contact other projects.
+"""Handles a running task's calls to use shared memory, publish messages, manage subtasks and contact other projects.
 
     TASK_CALL ──► ExecuteCall ──the control API parses it──► ForTask ──its Reply──► CallExecuted ──► CALL_ANSWER
 
-A task may access only the shared memory keys under one prefix. The control API validates a call's fields as it does
-for a local request. The call then returns to this service as `ForTask`, and is checked against the task's
-permissions. A call acts on behalf of the borrower, and is accepted only from the task's current run.
+A task may access only the shared memory keys under one prefix, and publish only on the topics under another. The
+control API validates a call's fields as it does for a local request. The call then returns to this service as
+`ForTask`, and is checked against the task's permissions. A call acts on behalf of the borrower, and is accepted only
+from the task's current run.
 """
 
 from __future__ import annotations
@@ -45,6 +46,7 @@ from mesh.protocol.core.direct import Direct, Heard
 from mesh.protocol.core.service import Inbound, OnCommand, OnNotice, Service
 from mesh.protocol.effects import Instruct
 from mesh.protocol.outbox import Outbox
+from mesh.protocol.replication.publishing import PublishMessage, PublishMessages
 from wire.ids import PeerId, SwarmId
 from wire.time import Instant
 from wire.types import KIB, MIB, MessageType
@@ -54,6 +56,7 @@ MAX_CALLS = 64  # concurrent calls, limited to leave room for local requests; le
 MAX_CALLS_OF_A_RUN = 16
 ANSWER_BYTES = 8 * MIB  # bytes of recent answers that are kept for repeated calls
 READS = ("shared/get", "shared/list")  # the only memory operations allowed in plan mode
+_WRITES = ("shared/", "messages/publish")  # the operations that write to the swarm's log, apart from `READS`
 
 CallId = tuple[PeerId, str, int]  # lender, run, number
 OnCall = Callable[[int, Any, Instant, Outbox, Task], None]  # the handler checks the task's permissions itself
@@ -121,7 +124,7 @@ class Calls(Service):
         of_run = sum(run == call.run for _, run, _ in self._executing)
         if id_ in self._answers:
             self._send(peer, self._answers[id_], now, out)
-        elif call.operation.startswith("shared/") and call.operation not in READS and self._writes_paused(now):
+        elif call.operation.startswith(_WRITES) and call.operation not in READS and self._writes_paused(now):
             return  # the lender resends the call, whereas a rejection would fail the task
         elif id_ not in self._executing and len(self._executing) < MAX_CALLS and of_run < MAX_CALLS_OF_A_RUN:
             self._executing[id_] = None
@@ -185,11 +188,15 @@ class Calls(Service):
                 self._on_tasks[type(operation)](request_id, operation, now, out)
             case TaskList():
                 self._operations.list_page(request_id, replace(operation, parent=task.id), now, out, MAX_VALUE // 2)
+            case PublishMessage() | PublishMessages():
+                _check_topic(task, operation.topic)
+                self._memory[type(operation)](request_id, operation, now, out)
             case _ if type(operation) in self._memory:
                 self._use_memory(request_id, call, task, now, out)
             case _:
                 raise Refused(
-                    FailureKind.REJECTED, "a task may only use the shared memory, projects and its own subtasks"
+                    FailureKind.REJECTED,
+                    "a task may only use the shared memory, topics, projects and its own subtasks",
                 )
         self._deadlocks.watch(request_id, task, now)
 
@@ -220,6 +227,15 @@ class Calls(Service):
                 raise Refused(
                     FailureKind.USAGE, f"subtask {id_} not found: specify the full ID of one of this task's subtasks"
                 )
+
+
+def _check_topic(task: Task, topic: str) -> None:
+    if (prefix := task.options.topic_prefix) is None:
+        raise Refused(FailureKind.REJECTED, "this task is not allowed to publish: submit it with --topic-prefix")
+    if not task.may_publish(topic):
+        raise Refused(FailureKind.REJECTED, f"this task may only publish on topics that begin with {prefix!r}")
+    if task.plan:
+        raise Refused(FailureKind.REJECTED, "cannot publish until the plan is approved")
 
 
 def _check_key(task: Task, key: str) -> None:
