@@ -30,3 +30,16 @@ class Interrupted(BaseException):
 
     Let it propagate. It derives from `BaseException`, so `except Exception` does not catch it.
     """
+
+
+def exit_as_failure(error: BaseException) -> BaseException:
+    """Convert `SystemExit` to `Failed`, and return any other exception unchanged.
+
+    Even status 0 is a failure, because the rest of the function was skipped and there is no result.
+    """
+    if not isinstance(error, SystemExit):
+        return error
+    argument = "" if error.code is None else repr(error.code)
+    failure = Failed(f"the agent's function called sys.exit({argument}) instead of returning a result")
+    failure.__cause__ = error
+    return failure

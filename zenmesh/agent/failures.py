@@ -11,7 +11,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from zenmesh.agent.errors import Failed, Interrupted, InvalidInput
+from zenmesh.agent.errors import Failed, Interrupted, InvalidInput, exit_as_failure
 
 if TYPE_CHECKING:
     from zenmesh.agent.connection import Connection
@@ -89,19 +89,6 @@ def ends_process(error: BaseException, task: Task) -> bool:
         if isinstance(leaf, (SystemExit, KeyboardInterrupt)) and any(frame.f_code in codes for frame, _ in frames):
             return True
     return False
-
-
-def exit_as_failure(error: BaseException) -> BaseException:
-    """Convert `SystemExit` to `Failed`, and return any other exception unchanged.
-
-    Even status 0 is a failure, because the rest of the function was skipped and there is no result.
-    """
-    if not isinstance(error, SystemExit):
-        return error
-    argument = "" if error.code is None else repr(error.code)
-    failure = Failed(f"the agent's function called sys.exit({argument}) instead of returning a result")
-    failure.__cause__ = error
-    return failure
 
 
 @contextmanager

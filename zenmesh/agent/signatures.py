@@ -6,14 +6,13 @@ The function's annotations define how its input and result are validated, and th
 from __future__ import annotations
 
 import inspect
-import sys
 from collections.abc import Awaitable, Callable
-from functools import cached_property, partial, wraps
-from importlib import import_module
+from functools import cached_property, wraps
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, get_type_hints
 
 from zenmesh.agent.errors import InvalidInput
+from zenmesh.agent.introspection import find_definition, read_signature
 from zenmesh.agent.values import InvalidValue, from_json, json_schema, to_json
 from zenmesh.agent.waiting import resolve_awaitable
 
@@ -115,25 +114,9 @@ def _takes_input(function: Callable[..., object]) -> bool:
         return False
 
 
-def read_signature(function: Callable[..., object], **options: Any) -> inspect.Signature:
-    """Like `inspect.signature`, but tolerates annotations that refer to undefined names."""
-    if sys.version_info >= (3, 14):
-        # By default, a name that is not defined yet raises NameError.
-        options["annotation_format"] = import_module("annotationlib").Format.FORWARDREF
-    return inspect.signature(function, **options)
-
-
 def _required(signature: inspect.Signature) -> list[inspect.Parameter]:
     return [
         one
         for one in signature.parameters.values()
         if one.kind in (one.POSITIONAL_ONLY, one.POSITIONAL_OR_KEYWORD) and one.default is one.empty
     ]
-
-
-def find_definition(function: Any) -> Any:
-    """Return the function that a decorator, a `partial` or a callable object stands for."""
-    function = inspect.unwrap(function)
-    if isinstance(function, partial):
-        return find_definition(function.func)
-    return function if inspect.isroutine(function) else inspect.unwrap(type(function).__call__)

@@ -12,7 +12,7 @@ from types import SimpleNamespace
 from typing import Any, get_args, get_origin, get_type_hints
 
 from zenmesh.agent import values
-from zenmesh.agent.signatures import find_definition, read_signature
+from zenmesh.agent.introspection import find_definition, read_signature
 
 INFER: Any = ...  # the default `result_type`
 _PLAIN = (inspect.Signature.empty, None, type(None), bool, int, float, str, list, dict)  # need no conversion

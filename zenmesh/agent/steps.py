@@ -15,7 +15,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from zenmesh.agent.errors import Failed, Interrupted, UnknownOutcome
-from zenmesh.agent.signatures import read_signature
+from zenmesh.agent.introspection import read_signature
 from zenmesh.agent.step_signatures import hash_arguments, result_type_of
 from zenmesh.agent.values import InvalidValue, from_json, to_json
 from zenmesh.agent.waiting import running_trio

@@ -10,19 +10,15 @@ from collections.abc import Awaitable, Callable, Coroutine, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar, cast, overload
+from typing import Any, Protocol, TypeVar, cast, overload
 
 from zenmesh.agent.calls import Call, run_call
-from zenmesh.agent.errors import Failed, Interrupted, UnknownOutcome
-from zenmesh.agent.failures import exit_as_failure
+from zenmesh.agent.errors import Failed, Interrupted, UnknownOutcome, exit_as_failure
 from zenmesh.agent.step_signatures import INFER
 from zenmesh.agent.steps import Runner, Step, Steps, Wait
 from zenmesh.agent.stream import exceeded_limit
 from zenmesh.agent.values import to_json
-from zenmesh.agent.waiting import resolve_awaitable
-
-if TYPE_CHECKING:
-    from zenmesh.agent.connection import Connection
+from zenmesh.agent.waiting import Changes, resolve_awaitable
 
 SAVED_FILE = "zenmesh-saved.json"  # in the task's state directory
 _MAX_KEY = 256  # characters in the key of a once-only action
@@ -35,10 +31,18 @@ _WATCHDOG_S = 1.0  # the process exits this long after an action's timeout, if t
 T = TypeVar("T")
 
 
+class TaskConnection(Protocol):
+    """The part of the connection to the node that a task uses."""
+
+    changes: Changes
+
+    def send(self, op: str, **members: object) -> None: ...
+
+
 class Task:
     """The task that is passed to an agent's function."""
 
-    def __init__(self, node: Connection, message: dict[str, Any], *, resumed: bool) -> None:
+    def __init__(self, node: TaskConnection, message: dict[str, Any], *, resumed: bool) -> None:
         self.id: str = message["id"]
         """The task ID."""
         self.key: str = message["key"]

@@ -18,8 +18,8 @@ from typing import Any, Literal, NamedTuple, NoReturn, cast
 
 from zenmesh.agent import Agent, Failed, Task
 from zenmesh.agent.connection import Connection, encode_message
-from zenmesh.agent.errors import InvalidInput
-from zenmesh.agent.failures import advice_for, ends_process, exit_as_failure, unwrap_group
+from zenmesh.agent.errors import InvalidInput, exit_as_failure
+from zenmesh.agent.failures import advice_for, ends_process, unwrap_group
 from zenmesh.agent.runner import run_asyncio, run_cancellable
 from zenmesh.agent.steps import Step
 from zenmesh.agent.task import SAVED_FILE
