@@ -27,7 +27,14 @@ def test_every_package_is_assigned_to_a_layer() -> None:
 def test_only_the_interpreter_packages_may_import_trio() -> None:
     trio = next(contract for contract in CONTRACTS if contract["name"].startswith("trio"))
     everyone = {part.strip() for layer in CONTRACTS[0]["layers"] for part in layer.split("|")}
-    assert set(trio["source_modules"]) == everyone - set(INTERPRETERS) | {"lending.protocol"}
+    stores = {f"lending.storage.{name}" for name in ("chunks", "deltas", "task_archive")}
+    assert set(trio["source_modules"]) == everyone - set(INTERPRETERS) | {"lending.protocol"} | stores
+
+
+def test_simulator_may_import_only_the_protocol_and_storage_of_lending() -> None:
+    simulator = next(contract for contract in CONTRACTS if contract["name"].startswith("only live chaos"))
+    folders = {f"lending.{path.parent.name}" for path in ROOT.glob("lending/*/__init__.py")}
+    assert folders - set(simulator["forbidden_modules"]) == {"lending.protocol", "lending.storage"}
 
 
 def test_no_front_end_reaches_a_private_attribute_of_zenmesh() -> None:

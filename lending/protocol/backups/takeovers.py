@@ -23,10 +23,10 @@ from lending.protocol.borrower.task import REPLACED
 from lending.protocol.borrower.tasks import Tasks
 from lending.protocol.commands import TaskState
 from mesh.protocol.core.context import Context
+from mesh.protocol.core.departures import departures
 from mesh.protocol.core.direct import Direct
 from mesh.protocol.core.notices import Departed, Probed, QueenReplaced
 from mesh.protocol.core.service import OnNotice, Service
-from mesh.protocol.members.former_members import departures
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
 from wire.ids import PeerId

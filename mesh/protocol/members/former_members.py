@@ -10,12 +10,13 @@ delete their data.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Mapping
 
 from msgspec import Struct
 
 from consensus.membership import Membership
 from mesh.protocol.core.context import Context
+from mesh.protocol.core.departures import departures
 from mesh.protocol.core.notices import Departed
 from mesh.protocol.core.service import OnNotice, Service
 from mesh.protocol.effects import RecordKind
@@ -31,14 +32,6 @@ class Handled(Struct, frozen=True, array_like=True):
     swarm: Bytes16
     gone: bool = True  # False: it is a member again
     may_return: bool = False  # it had only expired
-
-
-def departures(context: Context) -> Iterator[Departed]:
-    """Yield a notice for each swarm that no longer shares a federation with this one."""
-    membership, is_out = context.chain.state.membership, context.is_out()
-    for swarm, member in sorted(membership.everyone.items()):
-        if swarm != context.me.swarm and (is_out or membership.member(swarm) is None):
-            yield Departed(swarm, member.name, context.nodes_of(member), membership.has_expired(swarm) and not is_out)
 
 
 class FormerMembers(Service):
