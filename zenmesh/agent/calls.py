@@ -8,17 +8,14 @@ from __future__ import annotations
 import itertools
 import math
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 from zenmesh.agent.errors import Failed
 from zenmesh.agent.step_signatures import hash_arguments
-from zenmesh.agent.steps import MAX_RESULT, Answer, Wait, check_same, size_of
+from zenmesh.agent.steps import MAX_RESULT, Answer, StepTask, Wait, check_same, size_of
 from zenmesh.agent.values import InvalidValue, check_annotation, from_json, to_json
 from zenmesh.codes import Code, Coded
 from zenmesh.errors import TaskCancelled, TaskFailed
-
-if TYPE_CHECKING:
-    from zenmesh.agent.task import Task
 
 _PAUSE_S = 1.0  # between two requests while the subtask is waiting for a person
 
@@ -50,7 +47,7 @@ class Call(NamedTuple):
         return {name: value for name, value in options.items() if value is not None}
 
 
-async def run_call(task: Task, call: Call, wait: Wait) -> Any:
+async def run_call(task: StepTask, call: Call, wait: Wait) -> Any:
     """Return the result of a call's subtask, or raise its failure."""
     check_annotation(call.result_type)
     if size_of(value := to_json(call.input)) > MAX_RESULT:
@@ -70,7 +67,7 @@ async def run_call(task: Task, call: Call, wait: Wait) -> Any:
         raise TaskFailed(Coded(Code.INVALID_RESULT, message)) from None
 
 
-async def _perform(task: Task, name: str, identity: Answer, details: Answer, wait: Wait) -> Answer:
+async def _perform(task: StepTask, name: str, identity: Answer, details: Answer, wait: Wait) -> Answer:
     """Start the subtask unless an earlier attempt has, and return its stored outcome."""
     try:
         while True:
@@ -86,7 +83,7 @@ async def _perform(task: Task, name: str, identity: Answer, details: Answer, wai
         raise
 
 
-async def _await_subtask(task: Task, name: str, subtask: str, identity: Answer, wait: Wait) -> Answer:
+async def _await_subtask(task: StepTask, name: str, subtask: str, identity: Answer, wait: Wait) -> Answer:
     """Wait until the subtask has an outcome, or until the borrower no longer has it, as after a takeover."""
     while True:
         answer = await task._steps.request("wait_call", name, wait, **identity)

@@ -12,16 +12,13 @@ import time
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple, Protocol
 
 from zenmesh.agent.errors import Failed, Interrupted, UnknownOutcome
 from zenmesh.agent.introspection import read_signature
 from zenmesh.agent.step_signatures import hash_arguments, result_type_of
 from zenmesh.agent.values import InvalidValue, from_json, to_json
-from zenmesh.agent.waiting import running_trio
-
-if TYPE_CHECKING:
-    from zenmesh.agent.task import Task
+from zenmesh.agent.waiting import Changes, running_trio
 
 MAX_RESULT = 1 << 20  # bytes of JSON
 _MAX_OPEN = 8  # unanswered requests; further steps wait
@@ -49,10 +46,40 @@ class Step(NamedTuple):
     result_type: Any
 
 
+class TaskConnection(Protocol):
+    """The part of the connection to the node that a task uses."""
+
+    changes: Changes
+
+    def send(self, op: str, **members: object) -> None: ...
+
+
+class StepTask(Protocol):
+    """The part of `Task` that steps use. `Task` imports this module, so this module cannot import it."""
+
+    id: str
+    _node: TaskConnection
+    _changes: Changes
+    _steps: Steps
+    _interrupted: bool
+    _ended: bool
+
+    def check(self) -> None: ...
+
+    def _call_step(self, step: Step) -> object: ...
+
+    def _report(self, op: str, key: str) -> None: ...
+
+    def _end_action(self, key: str) -> None: ...
+
+    @property
+    def _once(self) -> Callable[..., Awaitable[bool]]: ...
+
+
 class Steps:
     """Runs the steps of one attempt at a task."""
 
-    def __init__(self, task: Task, *, is_supported: bool) -> None:
+    def __init__(self, task: StepTask, *, is_supported: bool) -> None:
         self.running = 0  # the steps that have been called and have not returned
         self._task = task
         self._is_supported = is_supported

@@ -10,15 +10,15 @@ from collections.abc import Awaitable, Callable, Coroutine, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from functools import partial
 from pathlib import Path
-from typing import Any, Protocol, TypeVar, cast, overload
+from typing import Any, TypeVar, cast, overload
 
 from zenmesh.agent.calls import Call, run_call
 from zenmesh.agent.errors import Failed, Interrupted, UnknownOutcome, exit_as_failure
 from zenmesh.agent.step_signatures import INFER
-from zenmesh.agent.steps import Runner, Step, Steps, Wait
+from zenmesh.agent.steps import Runner, Step, Steps, TaskConnection, Wait
 from zenmesh.agent.stream import exceeded_limit
 from zenmesh.agent.values import to_json
-from zenmesh.agent.waiting import Changes, resolve_awaitable
+from zenmesh.agent.waiting import resolve_awaitable
 
 SAVED_FILE = "zenmesh-saved.json"  # in the task's state directory
 _MAX_KEY = 256  # characters in the key of a once-only action
@@ -29,14 +29,6 @@ _NEEDS_AWAIT = "task.{0} cannot await its action or happened callback: use `awai
 _WATCHDOG_S = 1.0  # the process exits this long after an action's timeout, if the node has not killed it by then
 
 T = TypeVar("T")
-
-
-class TaskConnection(Protocol):
-    """The part of the connection to the node that a task uses."""
-
-    changes: Changes
-
-    def send(self, op: str, **members: object) -> None: ...
 
 
 class Task:
