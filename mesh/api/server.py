@@ -23,12 +23,15 @@ import h11
 import msgspec
 import trio
 
-from mesh.api import metrics, process, routes, sockets
+from mesh.api import metrics, multiplexing, process, routes, sockets
 from mesh.api.metrics import Metrics
 from mesh.protocol.commands import Failure, FailureKind, GetStatus, Operation, Outcome, Success
 from mesh.protocol.features import FEATURES
+from mesh.protocol.replication.subscriptions import ReadMessages
+from mesh.protocol.replication.watches import WatchMemory
 from wire.errors import ConfigError, ZenmeshError, no_listening
 from zenmesh.codes import plain
+from zenmesh.common import frames
 from zenmesh.common.version import VERSION
 
 READY = "OPERATIONAL"
@@ -78,6 +81,8 @@ class Limits:
     """The server's resource limits, per client and in total."""
 
     connections: int = 512  # concurrent connections to the control socket; further clients are told to retry
+    multiplexed: int = 16 * 1024  # concurrent requests on all multiplexed connections
+    watching_connections: int = 96  # connections on which a watch or a subscription waits; further ones must poll
     header_bytes: int = 16 * 1024
     body_bytes: int = 1024 * 1024
     idle_s: float = 30.0  # timeout for receiving a whole request, and for sending a response
@@ -96,6 +101,9 @@ class Answer:
     allow: str = ""  # the Allow header of a 405 response
     bodiless: bool = False  # set for HEAD: the response is that of GET, without its body
     unread: bool = False  # the request was not read, so the client may send it again
+
+
+_UPGRADE = Answer(101, b"")
 
 
 async def serve(
@@ -120,7 +128,8 @@ async def serve(
     local = _ControlSocket(place if callable(place) else lambda: place)
     try:
         async with trio.open_nursery() as nursery:
-            clients = _Listener(Api(control, limits, operations=True, chunks=chunks).answer, limits)
+            api = Api(control, limits, operations=True, chunks=chunks)
+            clients = _Listener(api.answer, limits, multiplexer=api.multiplexer())
             nursery.start_soon(local.accept, clients, limits.look_s)
             for listener in listeners:
                 scraped = replace(limits, connections=min(limits.connections, _SCRAPERS))
@@ -232,6 +241,22 @@ class Api:
         self._limits = limits
         self._operations = operations
         self._chunks = chunks
+        self._watching = 0
+
+    def multiplexer(self) -> multiplexing.Multiplexer:
+        async def route(method: str, target: str, body: bytes) -> Answer:
+            return await self._operation(method, target.removeprefix(routes.PREFIX), body, multiplexed=True)
+
+        async def answer(target: str, body: bytes) -> tuple[int, bytes]:
+            response = await _answered(route, "POST", target, body)
+            return response.status, response.body
+
+        limits = self._limits
+        why = f"the node is at its limit of {limits.multiplexed} waiting requests"
+        busy = _encoded(*routes.answer(Failure(kind=FailureKind.BUSY, message=why, retry_after_s=1.0)))
+        return multiplexing.Multiplexer(
+            answer, (busy.status, busy.body), limits.multiplexed, limits.body_bytes, limits.idle_s
+        )
 
     async def answer(self, method: str, target: str, body: bytes) -> Answer:
         path = target.partition("?")[0]
@@ -244,7 +269,7 @@ class Api:
         served = [f"{routes.PREFIX}status"] if self._operations else []
         return refusal(404, f"{path} not found: try {', '.join([*served, _METRICS, _HEALTH, _READINESS])}")
 
-    async def _operation(self, method: str, name: str, body: bytes) -> Answer:
+    async def _operation(self, method: str, name: str, body: bytes, *, multiplexed: bool = False) -> Answer:
         if self._chunks is not None and name in self._chunks.operations:
             return await self._files(self._chunks, method, name, body)
         if name not in routes.OPERATIONS:
@@ -256,7 +281,19 @@ class Api:
             operation = routes.parse(name, body)
         except routes.BadRequest as error:
             return refusal(400, error.coded_message)
+        if isinstance(operation, WatchMemory | ReadMessages) and not multiplexed:
+            return _encoded(*routes.answer(await self._watch(operation)))
         return _encoded(*routes.answer(await self._execute(operation)))
+
+    async def _watch(self, operation: WatchMemory | ReadMessages) -> Outcome:
+        """Execute a long poll that occupies a connection. It waits only if that leaves room for other requests."""
+        if self._watching >= self._limits.watching_connections:
+            return await self._execute(replace(operation, wait_s=0))
+        self._watching += 1
+        try:
+            return await self._execute(operation)
+        finally:
+            self._watching -= 1
 
     async def _files(self, chunks: ChunkRoutes, method: str, name: str, body: bytes) -> Answer:
         if method != "POST":
@@ -351,8 +388,14 @@ class _Listener:
     """
 
     def __init__(
-        self, answer: Callable[[str, str, bytes], Awaitable[Answer]], limits: Limits, *, crowd: bool = False
+        self,
+        answer: Callable[[str, str, bytes], Awaitable[Answer]],
+        limits: Limits,
+        *,
+        crowd: bool = False,
+        multiplexer: multiplexing.Multiplexer | None = None,
     ) -> None:
+        self._multiplexer = multiplexer
         self._answer = answer
         self._limits = limits
         self._crowd = crowd
@@ -395,6 +438,10 @@ class _Listener:
             client.idle_since = trio.current_time()
             answer = await self._next_answer(stream, connection, client)
             if answer is None:
+                return
+            if answer is _UPGRADE and self._multiplexer is not None:
+                await stream.send_all(frames.UPGRADED)
+                await self._multiplexer.serve(stream, connection.trailing_data[0])
                 return
             await self._send(stream, connection, answer)
             if connection.our_state is not h11.DONE or connection.their_state is not h11.DONE:
@@ -439,20 +486,10 @@ class _Listener:
             )
         assert request is not None, "h11 emits Request before EndOfMessage"
         client.idle_since = None
-        return await self._answered(request.method.decode("ascii"), request.target.decode("ascii"), bytes(body))
-
-    async def _answered(self, method: str, target: str, body: bytes) -> Answer:
-        """Handle a request, and return the response.
-
-        An unexpected exception is logged and converted to a 500 response, so that it affects only this client.
-        """
-        try:
-            answer = await self._answer(method, target, body)
-            return replace(answer, bodiless=True) if method == "HEAD" else answer
-        except Exception as error:
-            _LOGGER.exception("failed to handle %s %s", method, target)
-            message = f"unexpected error ({type(error).__name__}: {error}); see the node's log"
-            return _encoded(500, routes.answer(Failure(kind=FailureKind.FAILED, message=message))[1])
+        if self._multiplexer and request.target == frames.TARGET and (b"upgrade", frames.PROTOCOL) in request.headers:
+            return _UPGRADE
+        method, target = request.method.decode("ascii"), request.target.decode("ascii")
+        return await _answered(self._answer, method, target, bytes(body))
 
     async def _next_event(self, stream: trio.SocketStream, connection: h11.Connection) -> h11.Event | type:
         while True:
@@ -490,6 +527,22 @@ class _Listener:
             await stream.send_eof()
             while await stream.receive_some(_BODY_CHUNK):
                 pass
+
+
+async def _answered(
+    handle: Callable[[str, str, bytes], Awaitable[Answer]], method: str, target: str, body: bytes
+) -> Answer:
+    """Handle a request, and return the response.
+
+    An unexpected exception is logged and converted to a 500 response, so that it affects only this client.
+    """
+    try:
+        answer = await handle(method, target, body)
+        return replace(answer, bodiless=True) if method == "HEAD" else answer
+    except Exception as error:
+        _LOGGER.exception("failed to handle %s %s", method, target)
+        message = f"unexpected error ({type(error).__name__}: {error}); see the node's log"
+        return _encoded(500, routes.answer(Failure(kind=FailureKind.FAILED, message=message))[1])
 
 
 async def _accept(listener: trio.SocketListener, clients: _Listener) -> None:

@@ -151,7 +151,7 @@ class MeshConfig:
     flush_bytes: int = 240 * 1024
     publish_rate: int = 16 * 1024 * 1024  # bytes of messages a second, summed over the members that receive them
     max_queued_publish_bytes: int = 4 * 1024 * 1024
-    max_long_polls: int = 96  # waiting subscriptions and watches; leaves room for other requests
+    max_long_polls: int = 32 * 1024  # waiting subscriptions and watches
 
     direct_members: int = 16  # with at most this many members, batches also go directly to each
     seek_pause: int = seconds(1)  # minimum interval between SEEK messages to new links

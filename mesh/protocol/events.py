@@ -111,6 +111,12 @@ class Command(msgspec.Struct, frozen=True, kw_only=True):
     operation: Operation
 
 
+class RequestWithdrawn(msgspec.Struct, frozen=True):
+    """The sender of a `Command` has stopped waiting, so the command no longer needs a `Reply`."""
+
+    request_id: int
+
+
 class DamageFound(msgspec.Struct, frozen=True, kw_only=True):
     """The background scrub found corrupt data on disk."""
 

@@ -49,7 +49,17 @@ from mesh.protocol.effects import (
     Trace,
     Trust,
 )
-from mesh.protocol.events import AddressesChanged, Command, InEvent, NetworkEvent, Notice, PeerDown, PeerUp, WallClock
+from mesh.protocol.events import (
+    AddressesChanged,
+    Command,
+    InEvent,
+    NetworkEvent,
+    Notice,
+    PeerDown,
+    PeerUp,
+    RequestWithdrawn,
+    WallClock,
+)
 from mesh.protocol.group_commit import commits
 from mesh.protocol.machine import Machine
 from mesh.protocol.peers.relay_io import RelaysChanged
@@ -64,7 +74,7 @@ from wire.time import Instant, seconds
 from wire.types import Channel
 
 EVENTS_PER_ROUND = 64
-MAX_COMMANDS = 256
+MAX_COMMANDS = 20_000  # above the sum of the control API's limits on connections and multiplexed requests
 PAUSE = seconds(clock.PAUSE_S)
 READ_UP = seconds(1)  # timers wait this long after a pause, so that unread messages and late answers come first
 
@@ -175,6 +185,8 @@ class NodeLoop:
             await answered.wait()
         finally:
             self._waiting.pop(request_id, None)
+            if not (done or self._stopping):
+                self.post(Notice(body=RequestWithdrawn(request_id)))
         return done[0]
 
     # the loop

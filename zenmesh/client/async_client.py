@@ -1,8 +1,7 @@
-"""The client for asyncio and trio. Each method runs its synchronous counterpart in a worker thread.
+"""The client for asyncio and trio. Each method runs its synchronous counterpart as an `AsyncCall`.
 
-Both clients therefore share one implementation and the same signatures, and packing a repository never blocks the
-event loop. A cancelled call returns immediately. The call's worker thread stops soon afterwards, once any write in
-progress has completed.
+Both clients therefore share one implementation and the same signatures. To add a method, write it for the synchronous
+class, and list it here with `_call`, or with `_iterate` if it is a generator.
 """
 
 from __future__ import annotations
@@ -11,25 +10,23 @@ import functools
 import math
 import threading
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Generator
-from contextlib import suppress
+from contextlib import closing
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Self, TypeVar
 
-import anyio
-import anyio.from_thread
-import anyio.lowlevel
-import anyio.to_thread
-
+from zenmesh.client.async_call import AsyncCall
+from zenmesh.client.async_iterator import AsyncItems
 from zenmesh.client.client import Client
 from zenmesh.client.memory import Memory
 from zenmesh.client.messages import Message, Subscription
 from zenmesh.client.session import RECONNECT_S, Restrictions
 from zenmesh.client.stream import Stream
+from zenmesh.client.submission import uses_files
 from zenmesh.client.target import StrPath
 from zenmesh.client.task import Task
 from zenmesh.client.transport import Transport
 from zenmesh.codes import Coded
-from zenmesh.common.waiting import abandoned, run_in_loop
+from zenmesh.common.waiting import abandoned, blocking, run_in_loop
 from zenmesh.plans.plan import Plan
 
 if TYPE_CHECKING:
@@ -47,6 +44,9 @@ class _Wrapper(Generic[S]):
 
 async def in_thread(work: Callable[[], R]) -> R:
     """Run `work`, which uses the synchronous client, in a thread. Cancellation interrupts the client's waits."""
+    import anyio.from_thread
+    import anyio.to_thread
+
     gone = threading.Event()
 
     def run() -> R:
@@ -68,30 +68,27 @@ async def _await(awaitable: Awaitable[R]) -> R:
 def _call(method: Callable[Concatenate[S, P], R]) -> Callable[Concatenate[_Wrapper[S], P], Coroutine[Any, Any, R]]:
     @functools.wraps(method)
     async def call(self: _Wrapper[S], /, *args: P.args, **kwargs: P.kwargs) -> R:
-        return await in_thread(lambda: method(self._sync, *args, **kwargs))
+        return await AsyncCall(lambda: method(self._sync, *args, **kwargs)).run()
 
     return call
 
 
 def _iterate(
-    method: Callable[Concatenate[S, P], Generator[R]],
+    method: Callable[Concatenate[S, P], Generator[R]], *, is_batch: bool = False
 ) -> Callable[Concatenate[_Wrapper[S], P], AsyncGenerator[R]]:
     @functools.wraps(method)
-    async def iterate(self: _Wrapper[S], /, *args: P.args, **kwargs: P.kwargs) -> AsyncGenerator[R]:
-        items = method(self._sync, *args, **kwargs)
-        try:
-            while step := await in_thread(lambda: list(islice(items, 1))):
-                yield step[0]
-        except BaseException:
-            threading.Thread(target=_close, args=(items,)).start()  # closing a batch makes blocking requests
-            raise
+    def iterate(self: _Wrapper[S], /, *args: P.args, **kwargs: P.kwargs) -> AsyncGenerator[R]:
+        return AsyncItems(method(self._sync, *args, **kwargs), owns_tasks=is_batch and not kwargs.get("key"))
 
     return iterate
 
 
-def _close(items: Generator[object]) -> None:
-    with suppress(ValueError):  # the generator is still running in its abandoned thread, and stops there
-        items.close()
+def _in_thread_with_files(method: Callable[Concatenate[Client, P], R]) -> Callable[Concatenate[Client, P], R]:
+    @functools.wraps(method)
+    def submit(client: Client, /, *args: P.args, **kwargs: P.kwargs) -> R:
+        return (blocking(method) if uses_files(client._session, kwargs) else method)(client, *args, **kwargs)
+
+    return submit
 
 
 def _async_task(method: Callable[P, Task]) -> Callable[P, AsyncTask]:
@@ -114,15 +111,9 @@ class AsyncStream(_Wrapper[Stream]):
         return self
 
     async def __anext__(self) -> Any:
-        sync = self._sync
-        await anyio.lowlevel.checkpoint()
-        while sync._needs_page():
-            sync._store(await self._fetch())
-        if not sync._items:
+        if not (step := await AsyncCall(lambda: list(islice(self._sync, 1))).run()):
             raise StopAsyncIteration
-        return sync._take()
-
-    _fetch = _call(Stream._fetch)
+        return step[0]
 
 
 class AsyncTask(_Wrapper[Task]):
@@ -172,7 +163,8 @@ class AsyncTask(_Wrapper[Task]):
 def _async_tasks(method: Callable[P, Generator[Task]]) -> Callable[P, Generator[AsyncTask]]:
     @functools.wraps(method)
     def wrapped(*args: P.args, **kwargs: P.kwargs) -> Generator[AsyncTask]:
-        yield from map(AsyncTask, method(*args, **kwargs))
+        with closing(method(*args, **kwargs)) as tasks:
+            yield from map(AsyncTask, tasks)
 
     return wrapped
 
@@ -239,30 +231,15 @@ class AsyncSubscription(_Wrapper[Subscription]):
     async def __aexit__(self, *error: object) -> None:
         self._sync.close()
         if not any(error):
-            await self._save()
+            await AsyncCall(self._sync._save).run()
 
     def __aiter__(self) -> Self:
         return self
 
     async def __anext__(self) -> Message:
-        sync, pages = self._sync, self._sync._pages()
-        await anyio.lowlevel.checkpoint()
-        while not sync._closed:
-            await self._save()
-            if not sync._items:
-                sync._store(await in_thread(pages.__next__))
-            elif isinstance(item := sync._take(), Message):
-                return item
-            elif isinstance(result := sync._report(item), Awaitable):
-                await result
-        raise StopAsyncIteration
-
-    async def _save(self) -> None:
-        sync = self._sync
-        if sync._on_cursor is not None and (cursor := sync.cursor) != sync._saved:
-            if isinstance(result := sync._on_cursor(cursor), Awaitable):
-                await result
-            sync._saved = cursor
+        if (message := await AsyncCall(lambda: next(self._sync, None)).run()) is None:
+            raise StopAsyncIteration
+        return message
 
     close = _call(Subscription.close)
 
@@ -281,8 +258,10 @@ class AsyncClient(_Wrapper[Client]):
     Use `async for` with generator methods, and `await` with the others. Methods return `AsyncTask` and `AsyncPlan`
     instead of `Task` and `Plan`. Use `async with` to close the client automatically.
 
-    Each call in progress occupies a worker thread, so prefer `map` for thousands of tasks. Callbacks run in worker
-    threads.
+    A waiting call occupies no thread. Any call can be cancelled, and cleans up before the cancellation propagates. If
+    a wait for an iterator's next item times out, you can wait again without losing an item.
+
+    Async callbacks run in the event loop, and plain callbacks in worker threads.
     """
 
     memory: AsyncMemory
@@ -320,7 +299,7 @@ class AsyncClient(_Wrapper[Client]):
     close = _call(Client.close)
     call = _call(Client.call)
     request = _call(Client.request)
-    submit = _call(_async_task(Client.submit))
+    submit = _call(_async_task(_in_thread_with_files(Client.submit)))
     check = _call(_async_task(Client.check))
     preview = _call(Client.preview)
     task = _call(_async_task(Client.task))
@@ -330,8 +309,8 @@ class AsyncClient(_Wrapper[Client]):
     export_conversation = _call(Client.export_conversation)
     remove_conversation = _call(Client.remove_conversation)
     remove_tasks = _call(Client.remove_tasks)
-    map = _iterate(Client.map)
-    map_tasks = _iterate(_async_tasks(Client.map_tasks))
+    map = _iterate(Client.map, is_batch=True)
+    map_tasks = _iterate(_async_tasks(Client.map_tasks), is_batch=True)
     run_plan = _call(_async_plan(Client.run_plan))
     plan = _call(_async_plan(Client.plan))
     plans = _call(Client.plans)

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Generator, Iterable, Iterator
 from contextlib import suppress
+from functools import partial
 from hashlib import sha256
 from itertools import islice
 from typing import Any
@@ -18,7 +19,7 @@ from zenmesh.client.submission import MAX_JSON, new_key
 from zenmesh.client.task import Task
 from zenmesh.codes import Code, Coded
 from zenmesh.common.coded_rows import field_code, warnings_in
-from zenmesh.common.waiting import Deadline
+from zenmesh.common.waiting import Deadline, finishing, pause, run_foreign
 from zenmesh.errors import Rejected, UsageError, ZenmeshError
 
 AHEAD = 1000  # maximum number of tasks submitted but not yet yielded
@@ -44,8 +45,9 @@ class Batch:
 
     def run(self, items: Iterable[Fields]) -> Generator[Task]:
         """Submit a task for each item, and yield the tasks in order as they end."""
+        groups = self._groups(items)
         try:
-            for group in self._groups(items):
+            while group := run_foreign(lambda: next(groups, None)):
                 while len(self._pending) + len(group) > AHEAD:
                     yield self._next()
                 yield from self._submit(group)
@@ -75,8 +77,10 @@ class Batch:
         their results frees space in the queue for the new group.
         """
         while True:
-            try:
-                rows = self._session.retry("task/submit-many", {**self._common, "items": group}, self._deadline)
+            fields = {**self._common, "items": group}
+            pause()
+            try:  # without the response, the tasks could not be cancelled
+                rows = finishing(partial(self._session.retry, "task/submit-many", fields, self._deadline))
             except Rejected as error:
                 if error.retry_after_s is None:
                     raise
@@ -92,8 +96,8 @@ class Batch:
                 break
             for _ in range(min(len(group), len(self._pending))):
                 yield self._next()
+        self._pending.extend(row["id"] for row in rows["tasks"])
         for row in rows["tasks"]:
-            self._pending.append(row["id"])
             for warning in warnings_in(row):
                 self._warn_once(warning)
 
@@ -119,8 +123,9 @@ class Batch:
     def _cancel(self) -> None:
         with suppress(ZenmeshError):  # the caller needs the error that ended the batch, not this one
             while self._pending:  # newest first, or each cancel would let the next task start
+                cancel = partial(self._session.call, "task/cancel", {"task": self._pending.pop()})
                 with suppress(Rejected):
-                    self._deadline.run(lambda: self._session.call("task/cancel", {"task": self._pending.pop()}))
+                    finishing(partial(self._deadline.run, cancel))
 
     def _warn_once(self, warning: str) -> None:
         if not self._warned:

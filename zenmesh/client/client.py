@@ -7,6 +7,7 @@ import os
 import time
 from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
 from contextlib import closing, suppress
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, BinaryIO, Literal, Self, Unpack, cast
 
@@ -36,7 +37,7 @@ from zenmesh.client.transport import Transport
 from zenmesh.client.typed_values import check_result_type
 from zenmesh.codes import Coded
 from zenmesh.common.coded_rows import warnings_in
-from zenmesh.common.waiting import Deadline
+from zenmesh.common.waiting import Deadline, blocking, undo_if_cancelled
 from zenmesh.errors import MessagesMissed, NoQuorum, Rejected, UsageError
 from zenmesh.project.command_text import check_commands
 
@@ -125,7 +126,7 @@ class Client:
 
         `target` is the request path, such as "/v1/status". Error responses are returned, not raised.
         """
-        return self._session.transport.request(method, target, body)
+        return self._session.request(method, target, body)
 
     # tasks
 
@@ -190,7 +191,8 @@ class Client:
             own = Project(self._session, as_list(type), options, parent, is_chat=is_chat)
             fields |= own.fields
         fields |= option_fields(self._session, options, last_turn)
-        task = Task(self._session, send_task(self._session, fields))
+        send = partial(send_task, self._session, fields)
+        task = Task(self._session, undo_if_cancelled(send, self._cancel_task) if key is None else send())
         if own:
             own.remember(task.info)
         if last_turn is None and (handover := options.get("handover")):
@@ -213,8 +215,13 @@ class Client:
         """
         ids = [self.task(one).id if one == listing.LAST else one for one in as_list(tasks)]
         check_commands(fields := without_none(tasks=ids, check=check, setup=setup, key=new_key()))
-        return Task(self._session, self._session.retry("task/check", fields))
+        send = partial(self._session.retry, "task/check", fields)
+        return Task(self._session, undo_if_cancelled(send, self._cancel_task))
 
+    def _cancel_task(self, row: Mapping[str, Any]) -> None:
+        self.call("task/cancel", {"task": row["id"]})
+
+    @blocking
     def preview(self, *, continues: str | None = None, **options: Unpack[TaskOptions]) -> Preview:
         """Return a `Preview` of the files that `submit` would send with these arguments, without sending anything."""
         last_turn = self._continued(continues, options)
@@ -264,8 +271,9 @@ class Client:
     def conversations(self, *, directory: StrPath | None = None) -> Generator[results.ConversationInfo]:
         """Yield all conversations, or only those about `directory`, starting with the most recently active."""
         for row in listing.rows(self._session, directory):
-            yield listing.with_notes(self._session, row)
+            yield blocking(listing.with_notes)(self._session, row)
 
+    @blocking
     def conversation(
         self, id: str = "last", *, directory: StrPath | None = None, after: str | None = None
     ) -> results.ConversationTurns:
@@ -279,6 +287,7 @@ class Client:
         found = listing.show(self._session, id, after=after)
         return listing.with_notes(self._session, cast("results.ConversationTurns", found))
 
+    @blocking
     def export_conversation(
         self, id: str = "last", *, program: str | None = None, directory: StrPath | None = None
     ) -> results.ExportedConversation:
@@ -293,6 +302,7 @@ class Client:
         self.task(self.conversation(id, directory=directory)["last_turn"]["id"]).wait_for_checkpoint()
         return export(self._session, self.conversation(id, directory=directory), program, directory)
 
+    @blocking
     def remove_conversation(self, id: str) -> results.Removed:
         """Delete a finished conversation, and ask its lenders to delete their copies.
 
@@ -344,9 +354,10 @@ class Client:
         seconds.
         """
         check_result_type(result_type)
+        deadline = Deadline(timeout, "the batch did not finish")
         with closing(self.map_tasks(type, inputs, as_json=as_json, key=key, timeout=timeout, **options)) as tasks:
             for task in tasks:
-                yield task.result(result_type=result_type)
+                yield task._result(deadline, result_type)
 
     def map_tasks(
         self,
@@ -366,17 +377,22 @@ class Client:
             data_fields(session, one) if isinstance(one, str | bytes) and not as_json else json_fields(session, one)
             for one in inputs
         )
-        options = restricted(session, [type], options)
+        common = self._batch_fields(type, options)
+        yield from Batch(session, common, key, Deadline(timeout, "the batch did not finish")).run(items)
+
+    @blocking
+    def _batch_fields(self, type: str, options: TaskOptions) -> dict[str, object]:
+        options = restricted(self._session, [type], options)
         common: dict[str, object] = {"type": type}
         if options.get("repo"):
             from zenmesh.conversation.project import Project
 
-            common |= Project(session, [type], options).fields
-        common |= option_fields(session, options)
-        yield from Batch(session, common, key, Deadline(timeout, "the batch did not finish")).run(items)
+            common |= Project(self._session, [type], options).fields
+        return common | option_fields(self._session, options)
 
     # plans
 
+    @blocking
     def run_plan(
         self, file: StrPath | PlanFile, *, dry_run: bool = False, keep_base: bool | Callable[[str], bool] = False
     ) -> Plan:
@@ -458,6 +474,7 @@ class Client:
         fields = without_none(type=type, swarm=to)
         return cast("results.AgentSchema", self._session.retry("agents/schema", fields, deadline))
 
+    @blocking
     def lend(
         self,
         /,
@@ -500,6 +517,7 @@ class Client:
             self._session.warn(warning)
         return lent
 
+    @blocking
     def stop_lending(self, type: str) -> None:
         """Remove this node's agents of the given `type`, like `zenmesh lend --stop`. Running tasks finish."""
         from zenmesh.client import lending
@@ -549,11 +567,16 @@ class Client:
         deadline = Deadline(wait_s, "no agent became available")
         while True:
             poll_s = math.ceil(min(_LEASE_POLL_S, deadline.left_s))
+            request = partial(self.call, "lease/request", fields | without_none(wait_s=poll_s or None))
             try:
-                return list(self.call("lease/request", fields | without_none(wait_s=poll_s or None))["leases"])
+                return list(undo_if_cancelled(request, self._release_granted)["leases"])
             except Rejected as error:
                 if error.retry_after_s is None or deadline.left_s <= 0:
                     raise
+
+    def _release_granted(self, granted: Mapping[str, Any]) -> None:
+        for lease in granted["leases"]:
+            self.release(lease["id"])
 
     def release(self, lease: str) -> results.Lease:
         """End the lease with the given ID, returning the agent to its lender. Return the updated lease."""
@@ -591,7 +614,12 @@ class Client:
         fields |= without_none(
             at_ms=None if at_s is None else max(0, round(at_s * 1000)), book=not dry_run, context=context
         )
-        return cast("results.Negotiation", self.call("booking/request", fields))
+        request = partial(self.call, "booking/request", fields)
+        return cast("results.Negotiation", undo_if_cancelled(request, self._release_booked))
+
+    def _release_booked(self, negotiation: Mapping[str, Any]) -> None:
+        for booking in negotiation["bookings"]:
+            self.release_booking(booking["id"])
 
     def release_booking(self, booking: str) -> results.Booking:
         """Release a booking that this node made as a borrower, and return the updated booking."""
@@ -685,11 +713,10 @@ class Client:
         Raises `WaitTimeout` after `timeout` seconds.
         """
         deadline = Deadline(timeout, f"proposal {proposal[:8]} was not decided")
+        fields = {"proposal": proposal}
         while True:
-            wait_s = max(0.001, self._session.poll_duration(deadline))  # 0 does not wait
-            fields = {"proposal": proposal, "wait_s": wait_s}
             with suppress(NoQuorum):  # the proposal is still open
-                return cast("results.ProvenDecision", self._session.retry("decisions", fields, deadline))
+                return cast("results.ProvenDecision", self._session.wait_once("decisions", fields, deadline))
             deadline.pause()
 
     def decisions(self, since: int = 0) -> list[results.Decision]:

@@ -12,6 +12,7 @@ from zenmesh.common.waiting import Deadline
 from zenmesh.errors import OperationFailed, UsageError
 
 _MISSING = object()
+_KEYS_PER_REQUEST = 500
 
 
 class Memory:
@@ -113,12 +114,26 @@ class Memory:
         fields = without_none(prefix=prefix, exact=exact, swarm=swarm)
         with suppress(UsageError):  # the operation is unavailable; polling raises any other error again
             for page in self._session.follow("memory/watch", fields, deadline, _has_changes):
-                omitted = {key: self._get(key, _MISSING, swarm, deadline) for key in page["omitted"]}
+                omitted = self._get_many(page["omitted"], swarm, deadline)
                 yield page["values"] | omitted | dict.fromkeys(page["removed"], _MISSING), page["complete"]
         while True:
             keys = [prefix] if exact else self._keys(prefix, swarm, deadline)
             yield {key: self._get(key, _MISSING, swarm, deadline) for key in keys}, True
             deadline.pause(interval_s)
+
+    def _get_many(self, keys: list[str], swarm: str | None, deadline: Deadline) -> dict[str, Any]:
+        """Return the values of `keys`, with `_MISSING` for those that do not exist."""
+        values = dict.fromkeys(keys, _MISSING)
+        try:
+            for start in range(0, len(keys), _KEYS_PER_REQUEST):
+                wanted = keys[start : start + _KEYS_PER_REQUEST]
+                while wanted:
+                    page = self._session.retry("memory/watch", without_none(keys=wanted, swarm=swarm), deadline)
+                    values |= page["values"]
+                    wanted = page["omitted"]
+        except UsageError:  # older nodes reject the field; any other error recurs
+            return {key: self._get(key, _MISSING, swarm, deadline) for key in keys}
+        return values
 
     def _get(self, key: str, default: Any, swarm: str | None, deadline: Deadline) -> Any:
         operation, fields = "memory/get" if swarm else "shared/get", without_none(key=key, swarm=swarm)

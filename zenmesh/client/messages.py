@@ -8,7 +8,7 @@ from typing import Any, NamedTuple, Self
 
 from zenmesh.client.session import POLL_S, Session, encode, without_none
 from zenmesh.common.message_limits import MAX_MESSAGE, MAX_REQUEST, too_large
-from zenmesh.common.waiting import Deadline, resolve
+from zenmesh.common.waiting import Deadline, call_back
 from zenmesh.errors import MessagesMissed, UsageError
 
 _SAVE_S = 1  # how often `on_cursor` learns that the position has moved past messages on other topics
@@ -81,7 +81,7 @@ class Subscription:
             elif isinstance(item := self._take(), Message):
                 return item
             else:
-                resolve(self._report(item))
+                self._report(item)
         raise StopIteration
 
     def close(self) -> None:
@@ -91,7 +91,7 @@ class Subscription:
     def _save(self) -> None:
         """Pass the position to `on_cursor` if it has changed. The caller has processed everything before it."""
         if self._on_cursor is not None and (cursor := self.cursor) != self._saved:
-            resolve(self._on_cursor(cursor))
+            call_back(self._on_cursor, cursor, in_loop=True)
             self._saved = cursor
 
     def _pages(self) -> Iterator[dict[str, Any]]:
@@ -115,10 +115,10 @@ class Subscription:
             return Message(item["topic"], item["value"], item["swarm"], item["cursor"])
         return MessagesMissed(item["swarm"], item["missed"], item["cursor"])
 
-    def _report(self, gap: MessagesMissed) -> object:
+    def _report(self, gap: MessagesMissed) -> None:
         if self._on_gap is None:
             raise gap
-        return self._on_gap(gap)
+        call_back(self._on_gap, gap, in_loop=True)
 
 
 def publish(session: Session, topic: str, values: Iterable[object], replicated: bool) -> None:

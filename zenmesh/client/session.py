@@ -3,17 +3,20 @@
 from __future__ import annotations
 
 import json
+import math
 import re
-import threading
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING, Any, Literal, Protocol, TypeVar
 
-from zenmesh.client.transport import Transport
+from zenmesh.client.slots import Slots
+from zenmesh.client.transport import LONG_POLLS, NoMultiplexing, SocketTransport, Transport
 from zenmesh.codes import Code, Coded, coded
 from zenmesh.common.old_sentences import recognise
 from zenmesh.common.version import node_too_old
-from zenmesh.common.waiting import Deadline, resolve
+from zenmesh.common.waiting import Deadline, call_back, current_call, run_foreign
 from zenmesh.errors import BY_CODE, Busy, NotMember, NotRunning, OperationFailed, UsageError, ZenmeshError
 
 if TYPE_CHECKING:
@@ -21,7 +24,7 @@ if TYPE_CHECKING:
 
 RECONNECT_S = 60.0
 POLL_S = 20  # maximum duration of one long poll
-LONG_POLLS = 128  # maximum concurrent long polls per client, so that it cannot exhaust the node's connections
+_OWN_CONNECTIONS = 8  # a synchronous client multiplexes its long polls once it has this many
 _RETRY_S = 0.2
 _MAX_DIGITS = 4300  # Python's limit for parsing an integer
 _LAST_SECOND_S = 0.05  # the node waits in whole seconds, so the final second is polled at this interval
@@ -50,20 +53,21 @@ class Session:
         self._on_transfer = on_transfer
         self.features: Sequence[str] = ()  # as last reported by the node
         self._reached = False
-        self._long_polls = threading.Semaphore(LONG_POLLS)
+        self._long_polls = Slots(transport.long_polls if isinstance(transport, SocketTransport) else LONG_POLLS)
+        self._warned = Deadline(0)  # until then, the outage is not reported again
 
     def warn(self, warning: str) -> None:
         """Pass a warning to the client's `on_warning` callback, adding a default warning code if it has none."""
-        resolve(self._on_warning(coded(warning)))
+        call_back(self._on_warning, coded(warning))
 
     def call(self, operation: str, fields: Fields | None = None) -> dict[str, Any]:
         """Send an operation once, and return its result."""
-        try:
-            return result_of(*self._post(operation, encode(fields or {})))
-        except UsageError as error:
-            if error.error_code == Code.UNKNOWN_OPERATION and _is_operation(operation):
-                raise node_too_old() from None
-            raise
+        return _operation_result(operation, *self._post(operation, encode(fields or {})))
+
+    def request(self, method: str, target: str, body: bytes) -> tuple[int, bytes]:
+        """Send an HTTP request. A custom transport may block, so `AsyncClient` calls it in a thread."""
+        send = partial(self.transport.request, method, target, body)
+        return send() if isinstance(self.transport, SocketTransport) else run_foreign(send)
 
     def retry(self, operation: str, fields: Fields | None = None, deadline: Deadline | None = None) -> dict[str, Any]:
         """Send an idempotent operation and return its result, retrying while the node restarts."""
@@ -85,13 +89,7 @@ class Session:
         """
 
         def ask() -> dict[str, Any]:
-            held = self._long_polls.acquire(timeout=min(1.0, deadline.left_s))
-            try:
-                wait_s = int(self.poll_duration(deadline, most_s)) if held else 0
-                return self.call(operation, {**fields(), "wait_s": wait_s})
-            finally:
-                if held:
-                    self._long_polls.release()
+            return self._long_poll(operation, fields(), deadline, lambda: self.poll_duration(deadline, most_s), int)
 
         while True:
             yield self._reconnecting(ask, deadline, operation)
@@ -111,7 +109,7 @@ class Session:
         """
 
         def ask() -> dict[str, Any]:
-            return self.call(operation, {**fields, "wait_s": min(most_s, deadline.left_s)})
+            return self._long_poll(operation, fields, deadline, lambda: min(most_s, deadline.left_s))
 
         while True:
             again = time.monotonic() + _RETRY_S  # a node with too many waiting requests responds immediately
@@ -119,6 +117,43 @@ class Session:
             fields = {**fields, "cursor": page["cursor"]}
             yield page
             deadline.pause(0 if is_new(page) else max(0.0, again - time.monotonic()))
+
+    def wait_once(self, operation: str, fields: Fields, deadline: Deadline) -> dict[str, Any]:
+        """Long-poll once, for an operation that does not treat `wait_s=0` as a wait."""
+
+        def ask() -> dict[str, Any]:
+            wait_s = partial(self.poll_duration, deadline)
+            return self._long_poll(operation, fields, deadline, wait_s, lambda seconds: max(0.001, seconds))
+
+        return self._reconnecting(ask, deadline, operation)
+
+    def _long_poll(
+        self,
+        operation: str,
+        fields: Fields,
+        deadline: Deadline,
+        wait_s: Callable[[], float],
+        convert: Callable[[float], float] = float,
+    ) -> dict[str, Any]:
+        """Send one request that waits up to `wait_s()` seconds. `convert` turns that into a valid `wait_s` field.
+
+        The request is multiplexed if possible. Otherwise it needs a connection, and if none becomes free within a
+        second, it does not wait.
+        """
+        transport = self.transport
+        if isinstance(transport, SocketTransport) and (current_call() or self._long_polls.used >= _OWN_CONNECTIONS):
+            with suppress(NoMultiplexing):
+                seconds, answer = math.ceil(wait_s()), None
+                while answer is None:  # at the deadline, the request is replaced by one that does not wait
+                    body = encode({**fields, "wait_s": convert(seconds)})
+                    answer = transport.request_multiplexed(
+                        f"/v1/{operation}", body, deadline.left_s if seconds else math.inf
+                    )
+                    seconds = 0
+                self._reached = True
+                return _operation_result(operation, *answer)
+        with self._long_polls.acquire(min(1.0, deadline.left_s)) as acquired:
+            return self.call(operation, {**fields, "wait_s": convert(wait_s() if acquired else 0)})
 
     def has(self, feature: str) -> bool:
         """Return True if the node supports a feature.
@@ -129,19 +164,20 @@ class Session:
             self.features = self.retry("status").get("features", ())
         return feature in self.features
 
-    def chunks(self) -> NodeChunks:
+    def chunks(self, deadline: Deadline | None = None) -> NodeChunks:
+        """Return the node's chunk store. During an outage, its requests are retried only until `deadline`."""
         from zenmesh.files import NodeChunks
 
         def call_raw(operation: str, body: bytes) -> bytes:
-            return self._reconnecting(lambda: bytes_of(*self._post(operation, body)), Deadline())
+            return self._reconnecting(lambda: bytes_of(*self._post(operation, body)), deadline or Deadline())
 
         report = self._on_transfer
-        return NodeChunks(call_raw, report and (lambda done, total: resolve(report(done, total))))
+        return NodeChunks(call_raw, report and partial(call_back, report))
 
     def _post(self, operation: str, body: bytes) -> tuple[int, bytes]:
         if not re.fullmatch(r"[\w/-]+", operation, re.ASCII):
             raise UsageError(Coded(Code.UNKNOWN_OPERATION, f"no operation {operation!r}"))
-        answer = self.transport.request("POST", f"/v1/{operation}", body)
+        answer = self.request("POST", f"/v1/{operation}", body)
         self._reached = True
         return answer
 
@@ -154,7 +190,7 @@ class Session:
             except (NotRunning, Busy) as error:
                 if outage is None and self._reached and self._reconnect_s:
                     outage = Deadline(self._reconnect_s)
-                    self.warn(Coded(Code.RECONNECTING, f"{error}; retrying for up to {self._reconnect_s:g} s"))
+                    self._warn_of_outage(error)
                 if outage is None:
                     raise
                 if not outage.left_s:
@@ -168,6 +204,12 @@ class Session:
                 if outage is None or not outage.left_s or not operation.startswith(_KEPT_BY_SWITCH):
                     raise
                 deadline.pause(_RETRY_S)
+
+    def _warn_of_outage(self, error: ZenmeshError) -> None:
+        """Warn that calls are being retried. A thousand waits that fail together produce one warning."""
+        if not self._warned.left_s:
+            self._warned = Deadline(min(1.0, self._reconnect_s))
+            self.warn(Coded(Code.RECONNECTING, f"{error}; retrying for up to {self._reconnect_s:g} s"))
 
 
 class _HasSession(Protocol):
@@ -197,6 +239,15 @@ def encode(value: object) -> bytes:
         raise UsageError(f"{wrong!r} is not valid UTF-8") from None
     except (TypeError, ValueError, RecursionError) as error:
         raise UsageError(f"cannot encode the value as JSON: {error}") from None
+
+
+def _operation_result(operation: str, status: int, body: bytes) -> dict[str, Any]:
+    try:
+        return result_of(status, body)
+    except UsageError as error:
+        if error.error_code == Code.UNKNOWN_OPERATION and _is_operation(operation):
+            raise node_too_old() from None
+        raise
 
 
 def _is_operation(name: str) -> bool:

@@ -6,7 +6,7 @@ import base64
 import math
 import os
 import shutil
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, BinaryIO
@@ -19,6 +19,7 @@ from zenmesh.common.keys import RANDOM_BYTES, default_key
 from zenmesh.common.settings import SETTINGS
 from zenmesh.common.settings import TaskOptions as TaskOptions
 from zenmesh.common.version import node_too_old
+from zenmesh.common.waiting import blocking, run_foreign
 from zenmesh.errors import Rejected, UsageError
 from zenmesh.project.command_text import check_commands
 
@@ -44,6 +45,12 @@ _CONVERTED = (*_OF_FILES, "to", "despite_block", "deadline_s", "attached", "hand
 def new_key() -> str:
     """Return a new idempotency key, which makes a submission safe to retry if the response is lost."""
     return default_key(os.urandom(RANDOM_BYTES))
+
+
+def uses_files(session: Session, arguments: Mapping[str, object]) -> bool:
+    """Return True if `submit` may read the user's files when it is called with these keyword arguments."""
+    names = (*_OF_FILES, "handover", "continues", "settings_of")
+    return session.restrictions is not None or any(arguments.get(name) is not None for name in names)
 
 
 def send_task(session: Session, fields: dict[str, object]) -> dict[str, Any]:
@@ -177,9 +184,14 @@ def attachments(session: Session, paths: Paths) -> list[str] | None:
         return None
     if len(named) > MAX_ATTACHMENTS:
         raise UsageError(f"too many attachments: got {len(named)}, but the limit is {MAX_ATTACHMENTS}")
+    return [_upload_attachment(session, path) for path in named]
+
+
+@blocking
+def _upload_attachment(session: Session, path: Path) -> str:
     from zenmesh.files import pack_file
 
-    return [pack_file(path.name, _attachment(path), session.chunks()).hex() for path in named]
+    return pack_file(path.name, _attachment(path), session.chunks()).hex()
 
 
 def _attachment(path: Path) -> bytes:
@@ -248,6 +260,10 @@ def data_fields(session: Session, data: str | bytes | BinaryIO) -> dict[str, obj
         return data_fields(session, text_bytes(data))
     if isinstance(data, bytes | bytearray):
         return {"data": base64.b64encode(data).decode()} if len(data) <= MAX_DATA else _as_file(session, bytes(data))
+    return run_foreign(lambda: _stream_fields(session, data))
+
+
+def _stream_fields(session: Session, data: BinaryIO) -> dict[str, object]:
     import tempfile
 
     with tempfile.TemporaryFile() as copy:  # a pipe's size is unknown, and its contents may not fit in memory
@@ -269,6 +285,7 @@ def text_bytes(text: str) -> bytes:
         raise UsageError(f"the text contains an unpaired surrogate at position {error.start}") from None
 
 
+@blocking
 def _as_file(session: Session, content: bytes | BinaryIO) -> dict[str, object]:
     from zenmesh.files import pack_file
 

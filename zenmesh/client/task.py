@@ -5,7 +5,6 @@ from __future__ import annotations
 import base64
 import json
 import threading
-import time
 from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
 from contextlib import contextmanager, nullcontext, suppress
 from pathlib import Path
@@ -15,13 +14,14 @@ from zenmesh.client.session import Session, encode, without_none
 from zenmesh.client.stream import Stream
 from zenmesh.client.submission import Paths, Patterns, apply_id_of, as_list, attachments, is_rewind, new_key
 from zenmesh.client.target import StrPath
+from zenmesh.client.transport import TaskSocketTransport
 from zenmesh.client.typed_values import check_result_type, load_result
 from zenmesh.codes import OF_FILES, Code, Coded, Serious, prefixed
 from zenmesh.common.coded_rows import field_code, warnings_in
 from zenmesh.common.consent import CONSENT
 from zenmesh.common.old_sentences import note_in
 from zenmesh.common.version import node_too_old
-from zenmesh.common.waiting import Deadline, resolve
+from zenmesh.common.waiting import Deadline, blocking, call_back, pause
 from zenmesh.errors import Rejected, TaskCancelled, TaskFailed, UsageError, ZenmeshError
 
 if TYPE_CHECKING:
@@ -93,9 +93,9 @@ class Task:
             deadline,
         )
         while self.info["state"] not in ENDED:
-            self._update(next(answers))
+            self._update(next(answers), deadline)
             if on_change:
-                resolve(on_change(self.info))
+                call_back(on_change, self.info)
         self._warn_of_check()
         return self.info
 
@@ -105,7 +105,7 @@ class Task:
         Saving takes a few seconds. This returns immediately if no checkpoint is pending.
         """
         while self.info.get("checkpoint_due"):
-            time.sleep(CHECKPOINT_POLL_S)
+            pause(CHECKPOINT_POLL_S)
             self.refresh()
         return self.info
 
@@ -184,9 +184,9 @@ class Task:
         except UsageError:  # older nodes reject the field; any other error recurs below
             first, fields = self._session.retry("task/events", {"task": self.id, "after": after}, deadline), {}
         if first["task"]["state"] not in ENDED:
-            self._update(first["task"])
+            self._update(first["task"], deadline)
         if on_change:
-            resolve(on_change(first["task"]))
+            call_back(on_change, first["task"])
         yield from first["events"]
         if follow:
             yield from self._events(fields, first["next"], deadline, on_change)
@@ -197,9 +197,9 @@ class Task:
         cursor = {"task": self.id, "after": after, **fields}
         for page in self._session.poll("task/events", lambda: cursor, deadline):
             if page["task"]["state"] not in ENDED:  # this response omits the result of a finished task
-                self._update(page["task"])
+                self._update(page["task"], deadline)
             if on_change:
-                resolve(on_change(page["task"]))
+                call_back(on_change, page["task"])
             yield from page["events"]
             if page["ended"]:
                 self._wait(deadline)
@@ -255,6 +255,7 @@ class Task:
         turn._update(row)
         return turn
 
+    @blocking
     def _check_next_turn(self) -> None:
         """Raise Rejected if sending a message would start a turn with files that the user has since excluded.
 
@@ -304,7 +305,9 @@ class Task:
         Raises `WaitTimeout` after `timeout` seconds, in which case the task keeps running.
         """
         check_result_type(result_type)
-        deadline = self._deadline(timeout)
+        return self._result(self._deadline(timeout), result_type)
+
+    def _result(self, deadline: Deadline, result_type: Any) -> Any:
         info = self._wait(deadline)
         code = field_code(info, "error")
         if info["state"] == "CANCELLED":
@@ -355,7 +358,7 @@ class Task:
         if found["output_files"]:
             from zenmesh.files import read_file
 
-            yield from read_file(bytes.fromhex(found["output_files"]), self._session.chunks())
+            yield from read_file(bytes.fromhex(found["output_files"]), self._session.chunks(deadline))
         else:
             yield base64.b64decode(found["output"] or "")
 
@@ -368,14 +371,17 @@ class Task:
 
         A change to a lender's project can be cancelled until the project's owner has accepted or rejected the change.
         """
+        # A lender repeats a task's call if the answer is lost. A borrower that has restarted rejects the repetition.
+        may_repeat = isinstance(self._session.transport, TaskSocketTransport) and self.refresh()["state"] not in ENDED
         try:
             self._update(self._session.call("task/cancel", {"task": self.id}))
         except Rejected:
             if self.refresh()["state"] not in ENDED:
                 raise
-            return False
+            return may_repeat and self.info["state"] == "CANCELLED"
         return True
 
+    @blocking
     def download(self, directory: StrPath) -> list[str]:
         """Download the files that the agent created or modified into `directory`, which must be new or empty.
 
@@ -387,6 +393,7 @@ class Task:
         download(root, self._session.chunks(), Path(directory).expanduser(), self._session.warn)
         return deleted(root, self._session.chunks())
 
+    @blocking
     def changes(self, directory: StrPath | None = None, *, include: Patterns = ()) -> list[Change]:
         """List the files that the agent added, modified, deleted or renamed.
 
@@ -403,6 +410,7 @@ class Task:
         )
         return changes(*arguments, checked=self._checked)
 
+    @blocking
     def diff(self, directory: StrPath | None = None, *, limit: int | None = None, include: Patterns = ()) -> bytes:
         """Return the agent's changes as a patch for `git apply`, without modifying your files.
 
@@ -434,6 +442,7 @@ class Task:
         self._warn_of_outcome()
         return diff(*arguments, checked=self._checked)
 
+    @blocking
     def apply(
         self,
         directory: StrPath | None = None,
@@ -470,6 +479,7 @@ class Task:
             *arguments, conflicts=conflicts, task=task, checked=checked, paths=as_list(paths), lacking=lacking
         )
 
+    @blocking
     def undo(self, directory: StrPath | None = None, *, conflicts: bool = False) -> list[Change]:
         """Revert `apply`, preserving any edits that you have made since. Return the list of changes.
 
@@ -506,6 +516,7 @@ class Task:
         """
         return self._branch(name, optional_path(directory), source, include, owner, inert)
 
+    @blocking
     def _branch(
         self,
         name: str,
@@ -599,17 +610,18 @@ class Task:
             for warning in check.get("warnings", ()):
                 self._warn_once(Coded(Code.UNCHECKED, warning, self.id))
 
-    def _update(self, row: dict[str, Any]) -> TaskInfo:
+    def _update(self, row: dict[str, Any], deadline: Deadline | None = None) -> TaskInfo:
         known, lenders = self.info.get("warnings", []), _lenders(self.info)
         self.info = cast("TaskInfo", row)
-        if further := _lenders(self.info)[max(1, len(lenders)) :]:
-            self._warn_of_withdrawn(further)
+        if (further := _lenders(self.info)[max(1, len(lenders)) :]) and (sent := self.info.get("sent_files")):
+            self._warn_of_withdrawn(sent, further, deadline)
         for warning in warnings_in(row, self.id):
             if warning not in known:
                 self._warn_once(warning)
         return self.info
 
-    def _warn_of_withdrawn(self, lenders: list[str]) -> None:
+    @blocking
+    def _warn_of_withdrawn(self, sent: str, lenders: list[str], deadline: Deadline | None) -> None:
         """Warn if a task that has moved to new `lenders` contains files that the user's ignore rules now exclude.
 
         A retry or a migration resends the task's original files, even if the rules have changed since it was
@@ -618,8 +630,7 @@ class Task:
         from zenmesh.files.borrower.withdrawn import newly_excluded_files
 
         with suppress(ZenmeshError):
-            sent = self.info.get("sent_files")
-            if sent and (names := newly_excluded_files(bytes.fromhex(sent), self._session.chunks())):
+            if names := newly_excluded_files(bytes.fromhex(sent), self._session.chunks(deadline)):
                 went = f"task {self.id[:8]} was forwarded to {', '.join(lenders)} with {names}"
                 advice = (
                     f"once it has finished, run `zenmesh conversation rm {self.id[:8]}` to delete the lenders' copies"

@@ -2,20 +2,24 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import socket
 import time
 import weakref
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import NamedTuple, Protocol
 
+from zenmesh.client.slots import Slots
 from zenmesh.common import sockets
-from zenmesh.common.waiting import Deadline, caller_deadline, pause
+from zenmesh.common.waiting import Deadline, caller_deadline, current_call, pause, use_socket
 from zenmesh.errors import Busy, NotRunning, WaitTimeout
 
 TIMEOUT_S = 75.0  # longer than the server waits for the node
+LONG_POLLS = 128  # a client's long polls that have their own connection; it must not exhaust the node's connections
 _BORROWER_S = 10.0  # how long the borrower has to answer a task's call, even if the caller's timeout is shorter
 MAX_ANSWER = 256 * 1024 * 1024
 _MAX_HEAD = 64 * 1024
@@ -38,6 +42,10 @@ class Transport(Protocol):
 
     def close(self) -> None:
         """Close all open connections."""
+
+
+class NoMultiplexing(Exception):
+    """Raised when the node does not accept a multiplexed connection. The request was not sent."""
 
 
 class _Full(Exception):
@@ -72,14 +80,39 @@ class SocketTransport:
     connection is kept open for the next request.
     """
 
+    long_polls = LONG_POLLS
+    _connections = LONG_POLLS + 32  # for asynchronous calls, of which there may be thousands
+
     def __init__(self, locate: Callable[[], Path], timeout_s: float = TIMEOUT_S, *, keep_alive: bool = False) -> None:
         self._locate = locate
         self._timeout_s = timeout_s
         self._keep_alive = keep_alive
         self._idle: list[_Idle] = []
+        self._slots = Slots(self._connections, lend_when_suspended=True)
         weakref.finalize(self, _close_all, self._idle)
 
     def request(self, method: str, target: str, body: bytes = b"") -> tuple[int, bytes]:
+        if current_call() is None:
+            return self._request(method, target, body)
+        with self._slots.acquire(_LOOK_S, self._keeps_waiting) as acquired:
+            if not acquired:
+                raise unresponsive(self._timeout_s)
+            return self._request(method, target, body)
+
+    def request_multiplexed(self, target: str, body: bytes, seconds: float) -> tuple[int, bytes] | None:
+        """Send a POST request on the connection that this process's waits share. Raises NoMultiplexing.
+
+        If there is no response within `seconds`, withdraw the request and return None.
+        """
+        from zenmesh.client.multiplexing import connection_to
+
+        try:
+            connection = connection_to(self._locate(), self._connect)
+        except _Full:
+            raise NoMultiplexing from None
+        return connection.request(target, body, seconds, self._timeout_s)
+
+    def _request(self, method: str, target: str, body: bytes) -> tuple[int, bytes]:
         head = f"{method} {target} HTTP/1.1\r\nHost: zenmesh\r\n"
         head += "" if self._keep_alive else "Connection: close\r\n"
         head += f"Content-Type: application/json\r\nContent-Length: {len(body)}\r\n\r\n"
@@ -101,15 +134,15 @@ class SocketTransport:
         sock, keep = self._reuse() or self._connect(), False
         try:
             with suppress(BrokenPipeError, ConnectionResetError):  # refused early; the response says why
-                sock.sendall(request)
+                self._send(sock, request)
             self._await_answer(sock)
-            status, body = _read_answer(sock)
+            status, body = _read_answer(partial(use_socket, sock, partial(sock.recv, 1 << 16), self._timeout_s))
             keep = self._keep_alive and status == 200 and not self._idle
             return status, body
         except WaitTimeout:
             raise
         except TimeoutError as error:
-            raise Busy(f"the node is running, but did not respond within {self._timeout_s:.0f} s", 5.0) from error
+            raise unresponsive(self._timeout_s) from error
         except (OSError, ValueError) as error:
             raise NotRunning(f"the node closed the connection without responding ({error})") from error
         finally:
@@ -117,6 +150,11 @@ class SocketTransport:
                 self._idle.append(_Idle(sock, time.time(), os.getpid()))
             else:
                 sock.close()
+
+    def _send(self, sock: socket.socket, data: bytes) -> None:
+        unsent = memoryview(data)
+        while unsent:
+            unsent = unsent[use_socket(sock, partial(sock.send, unsent), self._timeout_s, writes=True) :]
 
     def _keeps_waiting(self, waited_s: float) -> bool:
         return waited_s < self._timeout_s
@@ -129,7 +167,6 @@ class SocketTransport:
         if not idle.usable():
             idle.sock.close()
             return None
-        idle.sock.settimeout(self._timeout_s)
         return idle.sock
 
     def _connect(self) -> socket.socket:
@@ -143,6 +180,8 @@ class SocketTransport:
                 f"no node is running in {path.parent}: start one with `zenmesh up`, or wait if it is still starting"
             ) from None
         except OSError as error:
+            if error.errno == errno.EMFILE and self._slots.used > 1:  # another call will free a descriptor
+                raise _Full from None
             raise NotRunning(f"cannot connect to {path}: {error}") from error
 
     def _await_answer(self, sock: socket.socket) -> None:
@@ -152,18 +191,12 @@ class SocketTransport:
         """
         waited_s = 0.0  # summed, since the clock keeps running while this process is suspended
         while self._keeps_waiting(waited_s):
-            sock.settimeout(step_s := min(_LOOK_S, self._timeout_s))
-            waited_s += step_s
+            waited_s += (step_s := min(_LOOK_S, self._timeout_s))
             with suppress(TimeoutError):
-                sock.recv(1, socket.MSG_PEEK)
-                sock.settimeout(self._timeout_s)
+                use_socket(sock, partial(sock.recv, 1, socket.MSG_PEEK), step_s)
                 return
             pause()
-            suspended = sockets.suspended_peer(sock)
-            if suspended is not None:
-                raise Busy(
-                    f"the node is suspended, possibly by Ctrl-Z: run `kill -CONT {suspended}` to resume it", 5.0
-                )
+            check_not_suspended(sock)
         raise TimeoutError
 
 
@@ -173,10 +206,26 @@ class TaskSocketTransport(SocketTransport):
     Raises WaitTimeout if the caller's own timeout expires first.
     """
 
+    long_polls = 12  # the borrower executes 16 calls of a task concurrently
+    _connections = 16
+
+    def request_multiplexed(self, target: str, body: bytes, seconds: float) -> tuple[int, bytes] | None:
+        raise NoMultiplexing
+
     def _keeps_waiting(self, waited_s: float) -> bool:
         if waited_s >= _BORROWER_S:
             caller_deadline.get(Deadline()).pause()
         return True
+
+
+def unresponsive(timeout_s: float) -> Busy:
+    return Busy(f"the node is running, but did not respond within {timeout_s:.0f} s", 5.0)
+
+
+def check_not_suspended(sock: socket.socket) -> None:
+    """Raise Busy if the node at the other end of `sock` is a suspended process."""
+    if (suspended := sockets.suspended_peer(sock)) is not None:
+        raise Busy(f"the node is suspended, possibly by Ctrl-Z: run `kill -CONT {suspended}` to resume it", 5.0)
 
 
 def _close_all(idle: list[_Idle]) -> None:
@@ -185,18 +234,18 @@ def _close_all(idle: list[_Idle]) -> None:
             idle.pop().sock.close()
 
 
-def _read_until(sock: socket.socket, data: bytearray, enough: Callable[[], bool]) -> None:
+def _read_until(receive: Callable[[], bytes], data: bytearray, enough: Callable[[], bool]) -> None:
     with suppress(ConnectionResetError):  # raised after the response if the node did not read the request
-        while not enough() and (part := sock.recv(1 << 16)):
+        while not enough() and (part := receive()):
             data += part
             if len(data) > MAX_ANSWER:
                 raise ValueError(f"the response exceeds {MAX_ANSWER} bytes")
 
 
-def _read_answer(sock: socket.socket) -> tuple[int, bytes]:
+def _read_answer(receive: Callable[[], bytes]) -> tuple[int, bytes]:
     """Read an HTTP response and return its status code and body. Raises ValueError if it is incomplete."""
     raw = bytearray()
-    _read_until(sock, raw, lambda: b"\r\n\r\n" in raw or len(raw) > _MAX_HEAD)
+    _read_until(receive, raw, lambda: b"\r\n\r\n" in raw or len(raw) > _MAX_HEAD)
     if not raw:
         raise ValueError("it has stopped; see its log for the reason")
     head, found, body = raw.partition(b"\r\n\r\n")
@@ -207,7 +256,7 @@ def _read_answer(sock: socket.socket) -> tuple[int, bytes]:
     status = int(rest.partition(" ")[0])
     headers = {name.strip(): value for name, _, value in (line.partition(":") for line in lines)}
     length = int(headers["content-length"]) if "content-length" in headers else None
-    _read_until(sock, body, lambda: length is not None and len(body) >= length)
+    _read_until(receive, body, lambda: length is not None and len(body) >= length)
     if length not in (None, len(body)):
         raise ValueError("the response was truncated")
     if status == 503 and "retry-after" in headers:

@@ -1,33 +1,206 @@
-"""Deadlines and interruptible sleeps. A wait in an `AsyncClient` worker thread ends when its caller is cancelled."""
+"""Deadlines, and the functions through which the client waits.
+
+The client's logic is synchronous code that waits only through this module. For `Client`, these functions block the
+thread. For `AsyncClient`, they suspend the call and let the event loop run (see `zenmesh.client.async_call`). If an
+asynchronous caller is cancelled, they raise `Abandoned`.
+"""
 
 from __future__ import annotations
 
+import functools
 import math
 import sys
 import threading
 import time
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from contextvars import ContextVar
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, Literal, ParamSpec, Protocol, TypeVar
 
 from zenmesh.errors import WaitTimeout
+
+if TYPE_CHECKING:
+    import socket
+
+GRACE_S = 5.0  # how long a cancelled call waits for each response that its cleanup needs
+_CHECK_S = 0.1  # how often a blocked thread checks whether its asynchronous caller was cancelled
 
 abandoned: ContextVar[threading.Event] = ContextVar("abandoned")
 run_in_loop: ContextVar[Callable[[Awaitable[Any]], Any]] = ContextVar("run_in_loop")
 caller_deadline: ContextVar[Deadline] = ContextVar("caller_deadline")
+async_call: ContextVar[AsyncWaits] = ContextVar("async_call")
+_grace: ContextVar[Callable[[], Deadline] | None] = ContextVar("grace")
 _NEVER = threading.Event()
 
+P = ParamSpec("P")
 T = TypeVar("T")
+Work = Literal["files", "callback", "foreign"]
 
 
 class Abandoned(BaseException):
-    """Raised to stop a thread whose asynchronous caller was cancelled."""
+    """Raised to stop synchronous code whose asynchronous caller was cancelled."""
+
+
+class Signal(threading.Event):
+    """An event that any thread can set, and that `wait_for` can also wait for in an event loop."""
+
+    wake: Callable[[], None] | None = None
+
+    def set(self) -> None:
+        super().set()
+        if (wake := self.wake) is not None:
+            wake()
+
+
+class Outcome(Signal, Generic[T]):
+    """A signal that carries a value or an exception."""
+
+    _value: T
+    _error: BaseException | None = None
+
+    def succeed(self, value: T) -> None:
+        self._value = value
+        self.set()
+
+    def fail(self, error: BaseException) -> None:
+        self._error = error
+        self.set()
+
+    def capture(self, work: Callable[[], T]) -> None:
+        try:
+            self.succeed(work())
+        except BaseException as error:
+            self.fail(error)
+
+    def unwrap(self) -> T:
+        if self._error is not None:
+            raise self._error
+        return self._value
+
+
+class AsyncWaits(Protocol):
+    """The waits of one `AsyncClient` call. Each may return early."""
+
+    undo: list[Callable[[], object]]  # run if the call is cancelled
+    on_suspend: list[Callable[[], object]]  # run if an iterator's consumer stops waiting for the next item
+
+    def is_current(self) -> bool: ...
+    def wait_for(self, signal: Signal, seconds: float) -> None: ...
+    def wait_for_socket(self, sock: socket.socket, writable: bool, seconds: float) -> None: ...
+    def run_in_thread(self, work: Callable[[], T], kind: Work) -> T: ...
+    def call_back(self, callback: Callable[[], object], in_loop: bool) -> Any: ...
+
+
+def current_call() -> AsyncWaits | None:
+    """Return the `AsyncClient` call that is running this code, or None if the code may block its thread."""
+    call = async_call.get(None)
+    return call if call is not None and call.is_current() else None
 
 
 def pause(seconds: float = 0) -> None:
-    """Sleep. Raises Abandoned as soon as this thread's asynchronous caller is cancelled."""
-    if abandoned.get(_NEVER).wait(seconds):
+    """Sleep. Raises Abandoned as soon as the asynchronous caller is cancelled."""
+    if not seconds:
+        _check_caller()
+    elif current_call() is None:
+        if abandoned.get(_NEVER).wait(seconds):
+            raise Abandoned
+    else:
+        token = _grace.set(None)  # a cancelled call never sleeps, even during its cleanup
+        try:
+            wait_for(Signal(), seconds)
+        finally:
+            _grace.reset(token)
+
+
+def wait_for(signal: Signal, seconds: float = math.inf) -> bool:
+    """Wait until `signal` is set. Return False if `seconds` pass first."""
+    call, end = current_call(), _now() + seconds
+    while not signal.is_set():
+        step_s = _next_step(call, end)
+        if step_s <= 0:
+            return False
+        if call is None:
+            signal.wait(step_s)
+        else:
+            call.wait_for(signal, step_s)
+            _check_caller()
+    return True
+
+
+def use_socket(sock: socket.socket, operation: Callable[[], T], seconds: float, *, writes: bool = False) -> T:
+    """Return the result of `operation`, which reads from or writes to `sock`. Raises TimeoutError after `seconds`."""
+    call, end = current_call(), _now() + seconds
+    is_cancellable = async_call.get(None) is not None  # other abandoned threads complete a quick request
+    while True:
+        step_s = _next_step(call, end) if is_cancellable else end - _now()
+        sock.settimeout(max(0.001, step_s) if call is None else 0)
+        with suppress(BlockingIOError, TimeoutError):
+            return operation()
+        if step_s <= 0:
+            raise TimeoutError
+        if call is not None:
+            call.wait_for_socket(sock, writes, step_s)
+
+
+def _next_step(call: AsyncWaits | None, end: float) -> float:
+    """Return how long to wait before checking the caller and the time again. Raises Abandoned."""
+    _check_caller()
+    caller = abandoned.get(_NEVER)
+    polls = caller.is_set() or (call is None and caller is not _NEVER)
+    return min(end - _now(), _CHECK_S if polls else 3600)
+
+
+def _check_caller() -> None:
+    if abandoned.get(_NEVER).is_set() and ((grace := _grace.get(None)) is None or not grace().left_s):
         raise Abandoned
+
+
+def blocking(function: Callable[P, T]) -> Callable[P, T]:
+    """Mark a function that uses files or subprocesses. `AsyncClient` runs it in a worker thread."""
+
+    @functools.wraps(function)
+    def run(*args: P.args, **kwargs: P.kwargs) -> T:
+        call, work = current_call(), functools.partial(function, *args, **kwargs)
+        return work() if call is None else call.run_in_thread(work, "files")
+
+    return run
+
+
+def run_foreign(work: Callable[[], T]) -> T:
+    """Run user code that may block indefinitely. `AsyncClient` gives it a thread, and abandons that if cancelled."""
+    call = current_call()
+    return work() if call is None else call.run_in_thread(work, "foreign")
+
+
+def call_back(callback: Callable[..., object], *args: object, in_loop: bool = False) -> Any:
+    """Call a user's callback, and return its result.
+
+    `AsyncClient` awaits an async callback. It runs a plain one in a worker thread, unless `in_loop` is set.
+    """
+    call = current_call()
+    return resolve(callback(*args)) if call is None else call.call_back(functools.partial(callback, *args), in_loop)
+
+
+def finishing(request: Callable[[], T]) -> T:
+    """Make a request even if the asynchronous caller is cancelled, but then for only `GRACE_S`, without retrying."""
+    token = _grace.set(functools.cache(lambda: Deadline(GRACE_S)))
+    try:
+        return request()
+    finally:
+        _grace.reset(token)
+
+
+def undo_if_cancelled(create: Callable[[], T], undo: Callable[[T], object]) -> T:
+    """Return the result of `create`. If the `AsyncClient` call is cancelled, pass that result to `undo`.
+
+    A cancelled call returns nothing, so its caller could not release what the call has created.
+    """
+    if (call := async_call.get(None)) is None:
+        return create()
+    pause()
+    created = finishing(create)
+    call.undo.append(lambda: undo(created))
+    return created
 
 
 def shielded(work: Callable[[], T]) -> T:

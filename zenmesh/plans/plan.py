@@ -14,7 +14,7 @@ from zenmesh.client.restrictions import restrictions
 from zenmesh.client.session import Session, without_none
 from zenmesh.client.task import Task, left_out_in
 from zenmesh.codes import prefixed
-from zenmesh.common.waiting import Deadline, resolve
+from zenmesh.common.waiting import Deadline, blocking, call_back
 from zenmesh.errors import Rejected, UsageError
 from zenmesh.plans.plan_file import PlanFile, Step
 from zenmesh.plans.steps import step_fields, with_merges, with_restrictions, with_types
@@ -57,7 +57,7 @@ class Plan:
         while self.info["state"] == "RUNNING":
             before = self.info
             if self._update(next(answers)) != before and on_change:
-                resolve(on_change(self.info))
+                call_back(on_change, self.info)
         return self.info
 
     def cancel(self) -> PlanInfo:
@@ -79,6 +79,7 @@ class Plan:
         """
         return self._branches(name, inert)
 
+    @blocking
     def _branches(
         self, name: str | None, inert: bool, describer: Callable[[Task], Describe] | None = None
     ) -> dict[str, Branch]:

@@ -6,6 +6,7 @@ from base64 import b64encode
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import partial
 
+from msgspec import Struct
 from msgspec.structs import replace
 
 from lending.protocol.archive_io import Search
@@ -33,7 +34,8 @@ from lending.protocol.commands import (
 from mesh.protocol.commands import FailureKind
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.names import ambiguity, swarm_named, unique_name
-from mesh.protocol.core.service import OnCommand, Service
+from mesh.protocol.core.service import OnCommand, OnNotice, Service
+from mesh.protocol.events import RequestWithdrawn
 from mesh.protocol.features import Feature, needed_for
 from mesh.protocol.outbox import Outbox
 from wire.time import SECOND, Instant
@@ -78,6 +80,9 @@ class TaskOperations(Service):
             CancelBatch: self._cancel_batch,
         }
         return {kind: refusable(handle) for kind, handle in table.items()}
+
+    def notices(self) -> Mapping[type[Struct], OnNotice]:
+        return {RequestWithdrawn: lambda notice, now, out: self._tasks.waiters.withdraw(notice.request_id)}
 
     def _show(self, request_id: int, operation: TaskShow, now: Instant, out: Outbox) -> None:
         self._wait(request_id, TaskWait(task=operation.task, wait_s=0, peek=operation.peek), now, out)

@@ -26,11 +26,12 @@ class _Waiter:
 
 
 class Waiters:
-    """Tracks the API requests that are waiting for tasks. Each request is answered exactly once."""
+    """Tracks the API requests that are waiting for tasks. Each is answered once, unless it is withdrawn."""
 
     def __init__(self, timers: Timers) -> None:
         self._timers = timers
         self._waiters: dict[int, _Waiter] = {}
+        self._by_task: dict[str, dict[int, _Waiter]] = {}
 
     def add(
         self,
@@ -52,8 +53,17 @@ class Waiters:
         if not active or until <= now or has_news():
             answer(now, out)
             return
-        self._waiters[request_id] = _Waiter(active, until, answer, has_news)
+        waiter = self._waiters[request_id] = _Waiter(active, until, answer, has_news)
+        for id_ in active:
+            self._by_task.setdefault(id_, {})[request_id] = waiter
         self._answer_at(request_id, now + GATHER if len(active) < len(tasks) else until)
+
+    def withdraw(self, request_id: int) -> None:
+        """Forget a request without answering it. Does nothing if it is not waiting."""
+        if (waiter := self._waiters.pop(request_id, None)) is not None:
+            self._timers.cancel(("waiter", request_id))
+            for id_ in waiter.tasks:
+                self._unlist(id_, request_id)
 
     def awaited(self, request_id: int) -> list[Task]:
         """Return the tasks that a request is still waiting for."""
@@ -61,9 +71,10 @@ class Waiters:
         return [] if waiter is None else list(waiter.tasks.values())
 
     def changed(self, task: Task, now: Instant, out: Outbox) -> None:
-        for request_id, waiter in [row for row in self._waiters.items() if task.id in row[1].tasks]:
+        for request_id, waiter in list(self._by_task.get(task.id, {}).items()):
             if task.ended:
                 del waiter.tasks[task.id]
+                self._unlist(task.id, request_id)
             if not waiter.tasks or waiter.has_news():
                 self._answer(request_id, now, out)
             elif task.ended and now + GATHER < waiter.until:
@@ -78,8 +89,14 @@ class Waiters:
         self._timers.set(("waiter", request_id), at, lambda now, out: self._answer(request_id, now, out))
 
     def _answer(self, request_id: int, now: Instant, out: Outbox) -> None:
-        self._timers.cancel(("waiter", request_id))
-        self._waiters.pop(request_id).answer(now, out)
+        waiter = self._waiters[request_id]
+        self.withdraw(request_id)
+        waiter.answer(now, out)
+
+    def _unlist(self, task_id: str, request_id: int) -> None:
+        del self._by_task[task_id][request_id]
+        if not self._by_task[task_id]:
+            del self._by_task[task_id]
 
 
 class AttachedClients:

@@ -43,18 +43,23 @@ class RingIndex:
         self._sketch = PositionSketch()
 
     def rings(self) -> Mapping[str, Ring]:
-        """Return the ring of each swarm that has messages, by short ID. Only logs that changed are read again."""
+        """Return the ring of each swarm that has messages, by short ID.
+
+        Only logs that changed are read again, and the same object is returned for as long as no ring changes.
+        """
         replica = self._context.replica
         if self._version != (version := (replica.version, len(replica.logs))):
-            self._version, self._rings = version, {}
+            self._version, rings = version, dict[str, Ring]()
             for author, log in replica.logs.items():
                 if (known := self._by_log.get(author)) is None or known[0] is not log.head:
                     known = self._by_log[author] = log.head, self._read_ring(author)
                 if ring := known[1]:
-                    if other := self._rings.get(name := short_id(author.swarm)):
+                    if other := rings.get(name := short_id(author.swarm)):
                         terms = tuple(sorted(ring.terms + other.terms))
                         ring = Ring(ring.swarm, terms, min(ring.start, other.start), max(ring.end, other.end))
-                    self._rings[name] = ring
+                    rings[name] = ring
+            if list(rings.items()) != list(self._rings.items()):
+                self._rings = rings
         return self._rings
 
     def _read_ring(self, author: Author) -> Ring | None:

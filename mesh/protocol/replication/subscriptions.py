@@ -29,7 +29,7 @@ from mesh.protocol.replication.cursors import BEGINNING, Cursor
 from mesh.protocol.replication.long_polls import LongPolls
 from mesh.protocol.replication.message_ring import Chunk, newest_first
 from mesh.protocol.replication.position_sketch import Position
-from mesh.protocol.replication.ring_index import RingIndex
+from mesh.protocol.replication.ring_index import Ring, RingIndex
 from wire.ids import SwarmId
 from wire.time import Instant
 from zenmesh import results
@@ -62,6 +62,7 @@ class _Request:
     prefix: str
     cursor: Cursor
     is_expanded: bool  # the positions that the cursor does not list are known
+    caught_up: tuple[Mapping[str, Ring], results.MessagePage] | None = None  # its page while these rings are current
 
 
 class Unread(NamedTuple):
@@ -113,11 +114,13 @@ class Subscriptions(Service):
         The cursor also advances past messages on other topics. Otherwise, a gap would be reported when those messages
         are deleted.
         """
-        prefix, cursor = request.prefix, request.cursor
+        prefix, cursor, rings = request.prefix, request.cursor, self._index.rings()
+        if request.caught_up is not None and request.caught_up[0] is rings:
+            return request.caught_up[1], False
         request.is_expanded = request.is_expanded or self._index.expand(cursor)
         if not request.is_expanded:
             return self._report_unknown_positions(cursor)
-        behind = (one for name, one in self._index.rings().items() if cursor.positions.get(name, BEGINNING) < one.end)
+        behind = _unread_rings(cursor, rings)
         unread = heapq.merge(*(self._unread(one.swarm, one.terms, cursor.at(one.swarm), now) for one in behind))
         items: list[results.Delivery] = []
         size, start = 0, self._index.shorten(cursor)
@@ -126,7 +129,10 @@ class Subscriptions(Service):
             size += _ITEM_BYTES + len(item["cursor"]) + len(item.get("topic", "")) + len(item.get("value", ""))
             if size >= PAGE_BYTES:
                 break
-        return results.MessagePage(items=items, start=start, cursor=self._index.shorten(cursor)), bool(items)
+        page = results.MessagePage(items=items, start=start, cursor=self._index.shorten(cursor))
+        if not items and not _unread_rings(cursor, rings):
+            request.caught_up = rings, page
+        return page, bool(items)
 
     def _report_unknown_positions(self, cursor: Cursor) -> tuple[results.MessagePage, bool]:
         """Answer a request whose summary differs too much from this node's logs: with a gap, once it is in sync."""
@@ -183,6 +189,10 @@ class Subscriptions(Service):
         cursor.move(swarm, Position(term, stamp, chunk.end))
         if values is None:
             yield {"kind": "gap", "swarm": name, "missed": chunk.end - start, "cursor": text()}
+
+
+def _unread_rings(cursor: Cursor, rings: Mapping[str, Ring]) -> list[Ring]:
+    return [ring for name, ring in rings.items() if cursor.positions.get(name, BEGINNING) < ring.end]
 
 
 def _is_after(position: tuple[int, ...], chunk: Chunk) -> bool:

@@ -151,7 +151,7 @@ def test_waits_and_batches_outlive_a_restart(alpha: Home, tmp_path: Path) -> Non
     with ThreadPoolExecutor() as pool:
         waits = pool.submit(task.result, 120), pool.submit(list, batch)
         alpha.kill()
-        assert all(noticed.acquire(timeout=60) for _ in waits)
+        assert noticed.acquire(timeout=60)
         (tmp_path / "gate").touch()
         alpha.run(listen=[address]).wait_ready(60)
         assert [wait.result() for wait in waits] == [7, [1, 2]]

@@ -301,10 +301,9 @@ async def test_a_cancelled_wait_frees_its_thread() -> None:
 def test_every_method_can_be_awaited(name: str) -> None:
     for method, function in inspect.getmembers(getattr(zenmesh, name), inspect.isfunction):
         if not method.startswith("_"):
-            fits = (
-                inspect.isasyncgenfunction if inspect.isgeneratorfunction(function) else inspect.iscoroutinefunction
-            )
-            assert fits(getattr(getattr(zenmesh, f"Async{name}"), method))
+            counterpart = getattr(getattr(zenmesh, f"Async{name}"), method)
+            iterates = inspect.isgeneratorfunction(function) or method == "stream"
+            assert inspect.iscoroutinefunction(counterpart) != iterates
 
 
 @pytest.mark.long

@@ -12,7 +12,7 @@ from pathlib import Path
 from zenmesh.codes import Code, Coded, prefixed
 from zenmesh.common.manifest import ManifestError, shown
 from zenmesh.common.old_sentences import frozen
-from zenmesh.errors import ZenmeshError
+from zenmesh.errors import WaitTimeout, ZenmeshError
 
 Tell = Callable[[str], None]  # called with one message that is safe to print
 NAMED = 20  # maximum number of paths listed per cause; the rest are counted
@@ -87,6 +87,8 @@ def as_directory_error(place: Path | str = "the task's files") -> Iterator[None]
     name = shown(os.fsencode(place))
     try:
         yield
+    except WaitTimeout:  # also an OSError
+        raise
     except ManifestError as error:
         raise DirectoryError(f"cannot copy {name}: {error}") from error
     except OSError as error:

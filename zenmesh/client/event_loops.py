@@ -1,0 +1,72 @@
+"""The few operations that `AsyncClient` needs from asyncio or trio.
+
+This does not use anyio, which may not be installed where an agent runs.
+"""
+
+from __future__ import annotations
+
+import socket
+import sys
+from contextlib import AbstractContextManager, nullcontext
+from typing import Any
+
+from zenmesh.agent.waiting import _wait_for_event, running_trio, thread_safe
+from zenmesh.common.waiting import Signal
+
+
+def is_cancellation(error: BaseException) -> bool:
+    if trio := running_trio():
+        return isinstance(error, trio.Cancelled)
+    import asyncio
+
+    return isinstance(error, asyncio.CancelledError)
+
+
+def shield() -> AbstractContextManager[Any]:
+    """Protect a block from cancel scopes, which interrupt every wait. asyncio itself cancels only one wait."""
+    library = running_trio() or sys.modules.get("anyio")
+    return nullcontext() if library is None else library.CancelScope(shield=True)
+
+
+async def checkpoint() -> None:
+    if trio := running_trio():
+        await trio.lowlevel.checkpoint()
+    else:
+        import asyncio
+
+        await asyncio.sleep(0)
+
+
+async def wait_for(signal: Signal, seconds: float) -> None:
+    """Wait until `signal` is set, or for `seconds`."""
+    event = _new_event()
+    signal.wake = thread_safe(event.set)
+    try:
+        if not signal.is_set():
+            await _wait_for_event(event, seconds)
+    finally:
+        signal.wake = None
+
+
+async def wait_for_socket(sock: socket.socket, writable: bool, seconds: float) -> None:
+    """Wait until `sock` is readable or writable, or for `seconds`."""
+    if trio := running_trio():
+        with trio.move_on_after(seconds):
+            await (trio.lowlevel.wait_writable if writable else trio.lowlevel.wait_readable)(sock)
+        return
+    import asyncio
+
+    loop, event, descriptor = asyncio.get_running_loop(), asyncio.Event(), sock.fileno()
+    (loop.add_writer if writable else loop.add_reader)(descriptor, event.set)
+    try:
+        await _wait_for_event(event, seconds)
+    finally:
+        (loop.remove_writer if writable else loop.remove_reader)(descriptor)
+
+
+def _new_event() -> Any:
+    if trio := running_trio():
+        return trio.Event()
+    import asyncio
+
+    return asyncio.Event()

@@ -1,0 +1,171 @@
+"""The connection that a process's long polls to one node share. Its format is described in `zenmesh.common.frames`.
+
+One daemon thread does the connection's I/O, so that any number of threads and event loops can use it. The connection
+closes shortly after its last request has ended.
+"""
+
+from __future__ import annotations
+
+import copy
+import itertools
+import os
+import selectors
+import socket
+import threading
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+
+from zenmesh.client.transport import MAX_ANSWER, NoMultiplexing, check_not_suspended, unresponsive
+from zenmesh.common import frames
+from zenmesh.common.waiting import Deadline, Outcome, wait_for
+from zenmesh.errors import Busy, NotRunning
+
+_IDLE_S = 1.0  # after this long without traffic, close the connection or check whether the node is suspended
+_REFUSAL_S = 10.0  # how long to remember that a node does not support multiplexing
+_STEPS = 4  # a response timeout is counted in steps, since the clock keeps running while this process is suspended
+
+_lock = threading.RLock()
+_connections: dict[Path, MultiplexedConnection] = {}
+
+
+def connection_to(path: Path, connect: Callable[[], socket.socket]) -> MultiplexedConnection:
+    """Return the connection to the control socket at `path`, calling `connect` if there is none."""
+    with _lock:
+        connection = _connections.get(path)
+        if connection is None or not connection.reserve():
+            connection = _connections[path] = MultiplexedConnection(path, connect())
+        return connection
+
+
+def _forget_connections() -> None:
+    global _lock
+    _lock = threading.RLock()
+    _connections.clear()
+
+
+os.register_at_fork(after_in_child=_forget_connections)
+
+
+class MultiplexedConnection:
+    """One upgraded connection, and the requests that are waiting for a response on it."""
+
+    def __init__(self, path: Path, sock: socket.socket) -> None:
+        self._path = path
+        self._sock = sock
+        self._numbers = itertools.count(1)
+        self._pending: dict[int, Outcome[tuple[int, bytes]]] = {}
+        self._unsent = bytearray()
+        self._error: Exception | None = None
+        self._usable = Deadline(_IDLE_S)  # until then, the connection stays open, or its refusal is remembered
+        try:
+            self._wake, self._woken = socket.socketpair()
+        except OSError:  # out of descriptors
+            sock.close()
+            raise NoMultiplexing from None
+        threading.Thread(target=self._run, name="zenmesh waits", daemon=True).start()
+
+    def reserve(self) -> bool:
+        """Keep the connection open for another request. Return False if it must be replaced."""
+        if self._error is None:
+            self._usable = Deadline(_IDLE_S)
+        return self._error is None or (isinstance(self._error, NoMultiplexing) and bool(self._usable.left_s))
+
+    def request(self, target: str, body: bytes, seconds: float, timeout_s: float) -> tuple[int, bytes] | None:
+        """Return the response to a request, or None after `seconds`. Raises Busy after `timeout_s`."""
+        response, deadline = Outcome[tuple[int, bytes]](), Deadline(seconds)
+        with _lock:
+            if self._error is not None:
+                raise copy.copy(self._error)
+            self._pending[number := next(self._numbers)] = response
+            self._send(frames.encode_frame(number, target, body))
+        try:
+            for _ in range(_STEPS):
+                if wait_for(response, min(deadline.left_s, timeout_s / _STEPS)):
+                    return response.unwrap()
+                if not deadline.left_s:
+                    return None
+            raise unresponsive(timeout_s)
+        finally:
+            with _lock:
+                if self._pending.pop(number, None) is not None:
+                    self._send(frames.encode_frame(number, frames.CANCEL))
+
+    def _send(self, frame: bytes) -> None:
+        if not self._unsent:
+            self._wake.send(b"!")
+        self._unsent += frame
+
+    def _run(self) -> None:
+        error: Exception = NoMultiplexing()
+        try:
+            self._upgrade()
+            self._exchange()
+        except (NoMultiplexing, Busy) as failure:
+            error = failure
+        except (OSError, ValueError) as failure:
+            error = NotRunning(f"the node closed the connection without responding ({failure})")
+        finally:
+            self._close(error)
+
+    def _upgrade(self) -> None:
+        self._sock.settimeout(_IDLE_S)
+        with suppress(BrokenPipeError, ConnectionResetError):  # refused early; the response says why
+            self._sock.sendall(frames.UPGRADE)
+        head = b""
+        while head != frames.UPGRADED:
+            try:
+                head += self._receive()
+            except TimeoutError:
+                check_not_suspended(self._sock)
+            if not frames.UPGRADED.startswith(head):
+                raise NoMultiplexing
+        self._sock.setblocking(False)
+
+    def _exchange(self) -> None:
+        """Send requests and deliver responses, until the connection is idle."""
+        received = bytearray()
+        with selectors.DefaultSelector() as selector:
+            selector.register(self._woken, selectors.EVENT_READ)
+            selector.register(self._sock, selectors.EVENT_READ)
+            next_check = Deadline(_IDLE_S)
+            while True:
+                with _lock, suppress(BlockingIOError):
+                    if not (self._pending or self._usable.left_s):
+                        del _connections[self._path]
+                        return
+                    if self._unsent:
+                        del self._unsent[: self._sock.send(self._unsent)]
+                selector.modify(self._sock, selectors.EVENT_READ | (selectors.EVENT_WRITE if self._unsent else 0))
+                for key, events in selector.select(_IDLE_S):
+                    if key.fileobj is self._woken:
+                        self._woken.recv(4096)
+                    elif events & selectors.EVENT_READ:
+                        received += self._receive()
+                        self._deliver(received)
+                        next_check = Deadline(_IDLE_S)
+                if not next_check.left_s:
+                    check_not_suspended(self._sock)
+                    next_check = Deadline(_IDLE_S)
+
+    def _receive(self) -> bytes:
+        if not (data := self._sock.recv(1 << 18)):
+            raise ValueError("it has stopped; see its log for the reason")
+        return data
+
+    def _deliver(self, received: bytearray) -> None:
+        for number, status, body in frames.take_frames(received, MAX_ANSWER):
+            answer = int(status), body
+            with _lock:
+                response = self._pending.pop(number, None)
+            if response is not None:
+                response.succeed(answer)
+
+    def _close(self, error: Exception) -> None:
+        with _lock:
+            self._error, self._usable = error, Deadline(_REFUSAL_S)
+            pending, self._pending = self._pending, {}
+            for sock in (self._sock, self._wake, self._woken):
+                sock.close()
+        for response in pending.values():
+            response.fail(copy.copy(error))
