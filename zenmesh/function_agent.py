@@ -16,6 +16,7 @@ from importlib import import_module
 
 from zenmesh.agent import Agent, agent
 from zenmesh.agent.connection import claim_standard_streams
+from zenmesh.agent.current import shared_slots
 from zenmesh.common.launch import IMPORTING
 from zenmesh.common.release_imports import RELEASE_VARIABLE, import_from_release, split_search_path
 
@@ -45,6 +46,10 @@ def main(reference: str, *directories: str) -> None:
     sys.path[:] = dict.fromkeys([*before, *sys.path, *after])
     _use_release()
     claim_standard_streams()  # before the user's module can use or replace them
+    if shared_slots():
+        from zenmesh.agent import attribution
+
+        attribution.install()  # before the user's module can import the functions that this patches
     try:
         os.environ[IMPORTING] = reference
         worker = load(reference)

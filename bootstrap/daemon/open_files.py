@@ -7,23 +7,27 @@ from __future__ import annotations
 
 import logging
 import resource
+from collections.abc import Sequence
 from contextlib import suppress
 
 from bootstrap.home.config import Config
+from lending.protocol.agent_io import Pool
 
 _OWN = 768  # descriptors for the node itself: control and metrics clients, files, libraries
 _OF_AN_AGENT = 8
+_OF_A_SLOT = 3  # a task's socket and its connections
 
 _LOGGER = logging.getLogger("zenmesh")
 
 
-def allow_open_files(config: Config) -> None:
-    """Raise the open file limit enough for the connections and agents that `config` allows.
+def allow_open_files(config: Config, pools: Sequence[Pool] | None = None) -> None:
+    """Raise the open file limit enough for the connections that `config` allows, and for its agents or `pools`.
 
     Logs a warning if the limit cannot be raised.
     """
-    agents = sum(pool.count for pool in config.agents)
-    raise_limit(_OWN + config.limits.max_links + _OF_AN_AGENT * agents, "limits.max_links")
+    pools = config.agents if pools is None else pools
+    of_agents = sum(_OF_AN_AGENT * pool.count + _OF_A_SLOT * (pool.slots - pool.count) for pool in pools)
+    raise_limit(_OWN + config.limits.max_links + of_agents, "limits.max_links")
 
 
 def raise_limit(wanted: int, setting: str) -> None:

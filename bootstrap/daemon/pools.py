@@ -6,7 +6,7 @@ import math
 import os
 import shlex
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -14,11 +14,12 @@ from typing import TYPE_CHECKING
 import trio
 from msgspec import Struct
 
+from bootstrap.daemon.open_files import allow_open_files
 from bootstrap.daemon.releases.deployment import Deployment, settings_of
 from bootstrap.daemon.releases.startup import scratch_agent
 from bootstrap.daemon.releases.store import ReleaseStore
 from bootstrap.daemon.worker_code import function_of
-from bootstrap.home.config import Config
+from bootstrap.home.config import MAX_AGENTS, Config
 from bootstrap.home.home import Home
 from bootstrap.home.socket_path import socket_directory
 from lending.agents.calls import CallServer
@@ -26,7 +27,7 @@ from lending.agents.context import Report
 from lending.agents.pool import Agents
 from lending.gateway.private.tokens import IndexToken
 from lending.gateway.refused import allow_command
-from lending.protocol.agent_io import Engine, Pool
+from lending.protocol.agent_io import AgentReady, Engine, Pool
 from lending.protocol.check_io import CHECKER, CheckerStarted, StartChecker
 from lending.protocol.notify_io import NotifyConfigured
 from lending.ray.agent import RayAgent
@@ -75,7 +76,7 @@ class Pools:
         self._home = home
         self._report = report
         self._reloading = trio.Lock()
-        self._ask, self._asked = trio.open_memory_channel[StartChecker](math.inf)
+        self._ask, self._asked = trio.open_memory_channel[StartChecker | AgentReady](math.inf)
         self.workers: Mapping[type[Struct], Worker] = {StartChecker: self._ask.send_nowait}
         self._config, self._checks = config, False
         self.notify = config.notify  # a reload updates the node's notify command as well as those of the pools
@@ -83,7 +84,36 @@ class Pools:
         self._releases = ReleaseStore(home)
         pools, sandbox = self._prepare(config)
         pools = Deployment(self._releases, sandbox).resume(pools)
-        self.agents = Agents(pools, home.agents, report, chunks, sandbox, CALL_SERVER)
+        self.agents = Agents(pools, home.agents, self._on_report, chunks, sandbox, CALL_SERVER)
+        self._allow_slots(pools)
+
+    def _allow_slots(self, pools: Sequence[Pool]) -> None:
+        if any(pool.concurrency > 1 for pool in pools):
+            allow_open_files(self._config, pools)
+
+    def _on_report(self, report: Struct) -> None:
+        self._report(report)
+        if isinstance(report, AgentReady) and report.concurrency > 1 and report.release:
+            self._adopt_concurrency(report)
+
+    def _adopt_concurrency(self, ready: AgentReady) -> None:
+        """Apply the concurrency that a function declares, if its release was never tested.
+
+        That is the case if the node started with a pool that was added to config.toml by hand.
+        """
+        pool = next((pool for pool in self.agents.pools if pool.type == ready.type), None)
+        if pool and pool.code_version == ready.release and pool.concurrency == 1 and not pool.sets_concurrency:
+            self._ask.send_nowait(ready)
+
+    async def _apply_declared(self, ready: AgentReady) -> None:
+        release = self._releases.current().get(ready.type)
+        if release is None or release.id != ready.release or release.concurrency == ready.concurrency:
+            return
+        with suppress(ZenmeshError):
+            await trio.to_thread.run_sync(release.record_concurrency, min(ready.concurrency, MAX_AGENTS))
+        pools = [release.applied_to(pool) if pool.type == ready.type else pool for pool in self.agents.pools]
+        self._allow_slots(pools)
+        self.agents.change(pools, self.agents.sandbox, self._config.blocked)
 
     @property
     def blocked(self) -> tuple[str, ...]:
@@ -103,10 +133,12 @@ class Pools:
         """
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._remove_unused_releases)
-            async for _ in self._asked:
+            async for request in self._asked:
                 async with self._reloading:
-                    problem = await self._start_checker()
-                self._report(CheckerStarted(problem=problem))
+                    if isinstance(request, AgentReady):
+                        await self._apply_declared(request)
+                    else:
+                        self._report(CheckerStarted(problem=await self._start_checker()))
 
     async def _remove_unused_releases(self) -> None:
         while True:
@@ -160,6 +192,7 @@ class Pools:
                 return Failure(kind=FailureKind.USAGE, message=error.coded_message)
             self._config = config
             old, new = ({pool.type: pool for pool in each} for each in (self.agents.pools, pools))
+            self._allow_slots(pools)
             self.agents.change(pools, sandbox, self._config.blocked)
             self.notify = self._config.notify
             self._report(NotifyConfigured(bool(self.notify)))

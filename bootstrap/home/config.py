@@ -59,6 +59,7 @@ DEFAULT_LISTEN = (f"/ip4/0.0.0.0/tcp/{DEFAULT_PORT}", f"/ip6/::/tcp/{DEFAULT_POR
 MAX_ADDRESSES = 16
 MIB = 1024 * 1024
 MAX_AGENTS = 1000  # per agent type
+MAX_SLOTS = 4000  # per agent type
 MAX_TYPE = 56  # characters; agents are named TYPE-NUMBER
 MAX_COST = 1_000_000  # units per hour
 MAX_ABOUT = 200  # characters
@@ -514,7 +515,10 @@ POOL_FIELDS: dict[str, _Field] = {
     "type": _Field(_agent_type, None, "The agent type that borrowers request."),
     "preset": _Field(_one_of(PRESETS), "", "A supported coding agent. Sets command, mode and model_api."),
     "command": _Field(_command, None, "The program and its arguments."),
-    "count": _Field(_number(1, MAX_AGENTS), 1, "The number of agents that run concurrently."),
+    "count": _Field(_number(1, MAX_AGENTS), 1, "The number of agents, each with its own process."),
+    "concurrency": _Field(
+        _number(1, MAX_AGENTS), 1, "The number of tasks that each process runs concurrently (mode lines only)."
+    ),
     "mode": _Field(
         _member(Mode),
         "once",
@@ -672,7 +676,7 @@ def _pool(table: Mapping[str, object], number: int) -> Pool:
     checked["allow_hosts"] = tuple(dict.fromkeys((*checked["allow_hosts"], *hosts)))
     if repository := checked["works_on"] or checked["knows"]:
         checked["project"] = checked["project"] or default_name(repository)
-    pool = Pool(cost_milli=checked.pop("cost"), **checked)
+    pool = Pool(cost_milli=checked.pop("cost"), sets_concurrency="concurrency" in table, **checked)
     for name, rule in _conflicts(pool):
         raise ConfigError(f"{place}.{name}", given.get(name), rule)
     if pool.model_api and not pool.model_url:
@@ -704,6 +708,20 @@ def _implied(table: Mapping[str, object]) -> dict[str, object]:
     return implied
 
 
+def concurrency_conflict(pool: Pool) -> str:
+    """Return why the tasks of a pool cannot share processes as its `concurrency` requires, or ""."""
+    conflicts = {
+        "cannot be used with a coding agent, which needs its own process": pool.mode is Mode.ACP,
+        'requires mode = "lines"': pool.mode is not Mode.LINES,
+        "cannot be used with runs_code, because one task's code could control the others": pool.runs_code,
+        "cannot be used with knows, because the project's copy is updated for each task": pool.knows,
+        "cannot be used with standby": pool.standby,
+        'cannot be used with engine = "ray"': pool.engine is Engine.RAY,
+        f"count times concurrency must be at most {MAX_SLOTS:,}": pool.slots > MAX_SLOTS,
+    }
+    return next((rule for rule, applies in conflicts.items() if applies and pool.concurrency > 1), "")
+
+
 def _conflicts(pool: Pool) -> Iterator[tuple[str, str]]:
     """Check a pool for conflicting settings, and yield a (field name, error message) pair for each conflict."""
     confined = pool.mode is Mode.ACP or pool.model_api or pool.allow_hosts or pool.knows or pool.works_on
@@ -712,6 +730,8 @@ def _conflicts(pool: Pool) -> Iterator[tuple[str, str]]:
             "standby",
             'requires mode = "lines" and cannot be used with runs_code',
         )
+    if conflict := concurrency_conflict(pool):
+        yield "concurrency", conflict
     if pool.engine is Engine.RAY and not pool.address:
         yield "address", 'engine = "ray" requires a cluster address: "auto", "HOST:PORT" or "ray://HOST:PORT"'
     if pool.engine is Engine.RAY and pool.standby:
@@ -950,7 +970,7 @@ def check_config(values: Mapping[str, object]) -> Config:
     types, most = checked.pop("capabilities.worker_types"), checked.pop("capabilities.max_workers")
     capabilities = Capabilities(
         worker_types=tuple(pool.type for pool in pools) or types,
-        max_workers=sum(pool.count for pool in pools) or most,
+        max_workers=sum(pool.slots for pool in pools) or most,
         memory_available=checked.pop("capabilities.memory_mib"),
     )
     limits = Limits(

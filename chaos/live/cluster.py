@@ -407,12 +407,14 @@ def _has_learner(look: Status) -> bool:
 
 
 def has_its_agents(swarm: Swarm, type_: str = "") -> bool:
-    """Return True if all of a swarm's agents are ready. If `type_` is given, only agents of that type are checked.
+    """Return True if all of a swarm's agents are ready. If `type_` is given, one agent of that type is enough.
 
     Raises Stuck if an agent cannot start.
     """
     rows = swarm.ask("agents").get("agents")
     rows = rows and [row for row in rows if type_ in ("", row["type"])]
+    if type_ and any(row["state"] == "free" for row in rows or ()):
+        return True
     for row in rows or ():
         if row.get("problem") and row.get("problem_code") not in (Code.AGENT_STARTING, Code.AGENT_RESTARTING):
             raise Stuck(f"agent {row['agent']} on {swarm.name} failed to start: {row['problem']}")

@@ -63,7 +63,7 @@ def problems_of(cluster: LiveCluster, lender: str, type_: str) -> set[str]:
 
 
 def wait_for_pool(cluster: LiveCluster, lender: str, pool: Pool, earlier_problems: set[str]) -> None:
-    """Wait until a pool's agents have started, and every permitted borrower has received the lender's offer.
+    """Wait until the first of a pool's agents is ready, and every permitted borrower has received the lender's offer.
 
     `earlier_problems` contains the errors that the agents reported before the pool was changed. The function first
     waits for those errors to clear, so that they are not mistaken for new failures. Raises Stuck if an agent cannot
@@ -81,7 +81,7 @@ def wait_for_pool(cluster: LiveCluster, lender: str, pool: Pool, earlier_problem
     for other in cluster.awake:
         while other is not swarm and {"*", other.name} & {*pool.lend_to} and time.monotonic() < deadline:
             offers = other.ask("agents").get("offers", ())
-            if any((row["swarm"], row["type"], row["total"]) == (lender, pool.type, pool.count) for row in offers):
+            if any((row["swarm"], row["type"], row["total"]) == (lender, pool.type, pool.slots) for row in offers):
                 break
             time.sleep(STARTUP_POLL_S)
 

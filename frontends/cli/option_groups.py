@@ -58,7 +58,7 @@ OPTION_GROUPS: dict[str, dict[str, str]] = {
         "Packages": "--add-host --add-tool --allow-host --tool --index --index-token",
         "Sandbox": "--read --env --open --allow-image --images-mib",
         "Limits per agent": "--max-duration --memory-mib --disk-mib --max-processes --keep-mib --warm-s",
-        "Custom programs": "--mode --runs-code --standby",
+        "Custom programs": "--mode --concurrency --runs-code --standby",
         "Offer": "--move-to --tag",
     },
 }

@@ -27,6 +27,7 @@ import msgspec
 import trio
 
 from lending.agents.calls import CallServer
+from lending.agents.pacing import StartQueue
 from lending.coding.acp.vendor import PRELOAD
 from lending.common.log import AgentLog
 from lending.common.threads import in_thread
@@ -48,6 +49,7 @@ from lending.workspaces.kept_trees import KeptTrees
 from lending.workspaces.kept_workspaces import KeptWorkspaces
 from lending.workspaces.knows import update_copy
 from lending.workspaces.recovery import has_note
+from lending.workspaces.task_workspace import TaskWorkspace
 from lending.workspaces.trash import Trash
 from lending.workspaces.warm import WarmWorkspaces
 from lending.workspaces.workspace import Retention, Workspace
@@ -130,7 +132,8 @@ class Host:
                 continue
             with suppress(OSError, ZenmeshError):  # an agent that needs this directory reports the error
                 workspace = self.workspace(side.name, Retention.WORK)
-                workspace.keep_attempt(self.interrupted)
+                for space in (workspace, *TaskWorkspace.interrupted_in(workspace)):
+                    space.keep_attempt(self.interrupted)
                 workspace.reset()
                 self.trash.take(side)
 
@@ -146,6 +149,7 @@ class PoolContext:
         knows = self.directory / "knows"
         self.setup = Setup(pool=pool, sandbox=sandbox, directory=host.directory, shared=host.private, knows=knows)
         self.gateway = Gateway(pool) if uses_gateway(pool) or pool.type == CHECKER else None
+        self.starts = StartQueue()
         self.requests: list[Lack] = []  # the most recent unmet project requirements
         self.trees = KeptTrees(self.directory / "trees", host.trash, pool, host.cache, pool.closed and has_filter())
         self.own = None

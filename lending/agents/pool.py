@@ -43,6 +43,8 @@ from lending.agents.local_time import local_time
 from lending.agents.run.lines import RUN_ENDED, LinesAgent
 from lending.agents.run.once import OnceAgent
 from lending.agents.run.standby import Standbys
+from lending.agents.shared.process import Suspects
+from lending.agents.shared.slot import Slot, SlotGroup
 from lending.common.log import delete_lines
 from lending.common.threads import in_thread
 from lending.gateway.control import UpstreamError
@@ -112,6 +114,8 @@ class _Generation:
     standbys: Standbys | None
     cluster: Cluster | None
     users: set[str] = field(default_factory=set)
+    groups: dict[int, SlotGroup] = field(default_factory=dict)  # by `Pool.process_of`
+    suspects: Suspects = field(default_factory=Suspects)
 
 
 class Agents:
@@ -146,6 +150,9 @@ class Agents:
         self._emptying = trio.Lock()
         self._standby_turns: defaultdict[str, trio.Lock] = defaultdict(trio.Lock)  # generations share a directory
         self._agents: dict[str, OnceAgent | LinesAgent | RayAgent] = {}
+        self._groups: set[SlotGroup] = set()  # of all generations, until their processes have exited
+        self._agent_of: dict[str, str] = {}  # by run, for the latest run of each agent
+        self._run_of: dict[str, str] = {}  # the inverse
         self._gone: dict[str, AgentGone] = {}  # agents that cannot work
         self._epochs: dict[str, int] = {}  # the highest epoch in the orders for each agent
         self._full = False  # the disk is full, so no agent accepts work
@@ -352,14 +359,16 @@ class Agents:
         """Run one agent until it is retired or fails. Return the reason for the failure, or ""."""
         reason = ""
         try:
-            context = AgentContext(name, generation.shared)
+            shared = generation.shared
             async with trio.open_nursery() as nursery:
                 if generation.cluster is not None:
-                    self._agents[name] = RayAgent(context, generation.cluster)
-                elif context.pool.mode is Mode.ONCE:
-                    self._agents[name] = OnceAgent(context)
+                    self._agents[name] = RayAgent(AgentContext(name, shared), generation.cluster)
+                elif shared.setup.pool.mode is Mode.ONCE:
+                    self._agents[name] = OnceAgent(AgentContext(name, shared))
+                elif shared.setup.pool.concurrency > 1:
+                    self._agents[name] = Slot(name, self._group_for(name, generation), nursery)
                 else:
-                    self._agents[name] = LinesAgent(context, generation.standbys, nursery)
+                    self._agents[name] = LinesAgent(AgentContext(name, shared), generation.standbys, nursery)
                 await self._agents[name].live()
         except* (OSError, ZenmeshError) as group:
             reason = f"cannot use the agent's directory: {first_error(group)}"
@@ -368,6 +377,30 @@ class Agents:
             kind = type(first_error(group)).__name__
             reason = f"unexpected error ({kind}): see the node's log"
         return reason
+
+    def _group_for(self, slot: str, generation: _Generation) -> SlotGroup:
+        """Return the shared process of a slot, and start it if necessary.
+
+        After a change of settings, the new process starts while the old one is finishing its tasks. It therefore
+        needs other directories, and gets the lowest number that is not in use.
+        """
+        assert self._nursery is not None, "agents run only while `run` is running"
+        pool = generation.shared.setup.pool
+        group = generation.groups.get(index := pool.process_of(slot))
+        if group is None or group.process.context.retired:
+            used = {one.number for one in self._groups if one.process.context.pool.type == pool.type}
+            number = min(set(range(1, len(used) + 2)) - used)
+            group = generation.groups[index] = SlotGroup(pool.type, number, generation.shared, generation.suspects)
+            self._groups.add(group)
+            generation.users.add(group.process.context.name)
+            self._nursery.start_soon(self._run_group, group, generation)
+        return group
+
+    async def _run_group(self, group: SlotGroup, generation: _Generation) -> None:
+        await group.live()
+        self._groups.remove(group)
+        generation.users.remove(group.process.context.name)
+        self._changes.notify()
 
     # deleting what borrowers have left
 
@@ -401,8 +434,9 @@ class Agents:
         for path in list(host.directory.glob("*.log*")):
             if _LOG.fullmatch(path.name):
                 delete_lines(path, order.covers)  # not in a thread, since agents append meanwhile
-        for agent in self._agents.values():
-            agent.context.log.headed = ""
+        of_groups = (log for group in self._groups for log in group.logs)
+        for log in (*(agent.context.log for agent in self._agents.values()), *of_groups):
+            log.headed = ""
         async with self._emptying:
             return await in_thread(host.trash.empty)
 
@@ -555,6 +589,8 @@ class Agents:
             agent.context.log.owner = order.owner
             if agent.context.shared.gateway is not None:
                 agent.context.shared.gateway.expect(order.run)
+            self._agent_of.pop(self._run_of.get(order.agent, ""), None)
+            self._agent_of[order.run], self._run_of[order.agent] = order.agent, order.run
             agent.begin(order)
             return
         self._expect_run(ExpectRun(agent=order.agent, run=order.run, comes=False))
@@ -563,9 +599,11 @@ class Agents:
             self._report(agent.ready)
 
     def _steer_run(self, order: RunOrder) -> None:
-        agent = next(
-            (agent for agent in self._agents.values() if agent.run and agent.run.order.run == order.run), None
-        )
+        agent = self._agents.get(self._agent_of.get(order.run, ""))
+        if isinstance(agent, Slot):
+            agent = agent.alone or agent
+        if agent is not None and (agent.run is None or agent.run.order.run != order.run):
+            agent = None
         run = agent.run if agent else None
         mover = agent if isinstance(agent, LinesAgent) else None
         match order:
@@ -639,5 +677,5 @@ def without_terms(pool: Pool) -> Pool:
     count = min(pool.count, 2) if pool.standby else 0  # the paths of standbys differ if count is 1
     longest_s = pool.max_duration_s if pool.preset else 0  # a preset uses this as its agent's command timeout
     pool = replace(pool, count=count, cost_milli=0, tags=(), max_duration_s=longest_s, keep_mib=0)
-    pool = replace(pool, about="", review_days=0, notify=(), blocked=())
+    pool = replace(pool, sets_concurrency=False, about="", review_days=0, notify=(), blocked=())
     return replace(pool, lend_to=(), move_to=None, tokens_per_day=0, usd_per_day=0, unpriced_quota=0, available="")

@@ -745,6 +745,7 @@ class AgentReady(msgspec.Struct, frozen=True, kw_only=True):
     dependencies: tuple[str, ...] = ()  # required by its checkpoints, for example "program:git" or "variable:TOKEN"
     release: str = ""  # the ID of the release that its process runs, if it is a Python function
     schema: bytes = b""  # JSON text; see `lending.protocol.schemas`
+    concurrency: int = 0  # the concurrency that the agent declares; 0 if it cannot share its process
 
 
 class AgentGone(msgspec.Struct, frozen=True, kw_only=True):

@@ -17,6 +17,7 @@ can rename files from one directory to another.
 from __future__ import annotations
 
 import os
+import resource
 import shutil
 import socket
 import sys
@@ -166,6 +167,10 @@ class Setup:
             top = self.directory / f"{self.pool.type}-{'1' if self.pool.count == 1 else 'standby'}"
         return View(*(top / directory.name for directory in (space.work, space.task, space.out, space.state)))
 
+    def sockets_view(self, sockets: Path) -> Path:
+        """Return the path at which the agent sees its `sockets` directory."""
+        return _SOCKETS if self._closed else sockets
+
     def launch(self, **changes: Any) -> Launch:
         """Return the command that starts the pool's program, with `changes` applied to the pool's settings."""
         return launch_of(replace(self.pool, **changes), on_image=self.image is not None)
@@ -205,7 +210,7 @@ class Setup:
             memory=pool.memory_mib << 20,
             processes=pool.max_processes,
             disk=pool.disk_mib << 20,
-            limits={"RLIMIT_CORE": 0},
+            limits={"RLIMIT_CORE": 0, **_open_files(pool)},
             seccomp=closed_filter() if self._closed else b"",
             sandboxed=bool(around),
         )
@@ -328,7 +333,7 @@ class Setup:
         environment["PATH"] = os.pathsep.join(dict.fromkeys(search))
         package = "/run/python" if self._closed else str(self.shared / "python")
         environment["PYTHONPATH"] = os.pathsep.join(filter(None, (environment.get("PYTHONPATH"), package)))
-        sockets = _SOCKETS if self._closed else space.sockets
+        sockets = self.sockets_view(space.sockets)
         environment |= {"ZENMESH_TYPE": self.pool.type, "ZENMESH_SOCKET": str(sockets / TASK_SOCKET)}
         environment |= {"ZENMESH_AFTER": str(sockets / AFTER_FILE)}
         if self.pool.release:
@@ -364,6 +369,15 @@ class Setup:
         search = [*installed_programs(view.state), image.variables.get("PATH") or PATH]
         modules = filter(None, (image.variables.get("PYTHONPATH"), own["PYTHONPATH"]))
         return of_lender | added | {"PATH": os.pathsep.join(search), "PYTHONPATH": os.pathsep.join(modules)}
+
+
+def _open_files(pool: Pool) -> dict[str, int]:
+    """Return the open file limit of a shared process, in which each task may have several connections."""
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    wanted = 1024 + 8 * pool.concurrency
+    if pool.concurrency == 1 or soft == resource.RLIM_INFINITY:
+        return {}
+    return {"RLIMIT_NOFILE": max(soft, wanted if hard == resource.RLIM_INFINITY else min(wanted, hard))}
 
 
 def _is_shown(path: str, others: list[str]) -> bool:

@@ -9,7 +9,7 @@ that an output file has already been written.
 from __future__ import annotations
 
 import os
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from hashlib import sha256
 from pathlib import Path
@@ -65,7 +65,14 @@ class Interrupted:
             if path.suffix == ".partial" or entry.has_expired():
                 self._cache.drop(entry)
 
-    def keep(self, agent: str, attempt: str, directories: Iterable[Path], owner: str = "") -> None:
+    def keep(
+        self,
+        agent: str,
+        attempt: str,
+        directories: Iterable[Path],
+        owner: str = "",
+        name_of: Callable[[Path], str] = os.path.basename,
+    ) -> None:
         """Save an interrupted attempt by moving the contents of the agent's `directories` into the cache.
 
         The entry is added atomically, so `take` never restores a partial attempt.
@@ -76,8 +83,8 @@ class Interrupted:
         partial = self._directory / f"{agent}.partial"
         try:
             for directory in directories:
-                (partial / directory.name).mkdir(parents=True)
-                move_contents(directory, partial / directory.name)
+                (partial / name_of(directory)).mkdir(parents=True)
+                move_contents(directory, partial / name_of(directory))
             (partial / "owner").write_text(owner)  # after a crash, only the borrower is known
             self._cache.put(_new_entry(partial.with_suffix(f".{attempt}")), partial)
         finally:

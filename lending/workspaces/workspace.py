@@ -60,6 +60,7 @@ class Workspace:
 
     def __init__(self, top: Path, side: Path, store: ChunkStore, trash: Trash, keeps: Retention) -> None:
         self.top, self.side = top, side
+        self.agent = top.name
         self.work, self.task, self.out, self.state = (top / name for name in ("work", "task", "out", "state"))
         self._use(side / "scratch")
         self.inventory = side / "inventory"
@@ -87,6 +88,10 @@ class Workspace:
         self.tmp, self.shm, self.sockets = (scratch / name for name in ("tmp", "shm", "sockets"))
         self._other_tmp = scratch / "other-tmp"
         self._writable = EmptyDirectories((self.top, self.work, self.task, self.out, self.state, self.tmp, self.shm))
+
+    def role_of(self, directory: Path) -> str:
+        """Return the name of one of the workspace's directories in a checkpoint, such as "state"."""
+        return directory.name
 
     # while no process runs
 
@@ -150,15 +155,18 @@ class Workspace:
         elif _is(stat.S_ISDIR, self._arriving / self.work.name):
             self.work.rename(self._host)
             self.has_guest = True
-        for directory in (self.work, *self._of_task):
-            if _is(stat.S_ISDIR, brought := self._arriving / directory.name):
-                self._trash.take(directory)
-                _move(brought, directory)
+        self._take_arrived((self.work, *self._of_task))
         baseline = self._arriving / self._baseline_file.name
         if _is(stat.S_ISREG, baseline) and baseline.stat().st_size <= _MAX_BASELINE:
             baseline.rename(self._baseline_file)
         self._trash.take(self._arriving)
         self.repair()
+
+    def _take_arrived(self, directories: Iterable[Path]) -> None:
+        for directory in directories:
+            if _is(stat.S_ISDIR, brought := self._arriving / self.role_of(directory)):
+                self._trash.take(directory)
+                _move(brought, directory)
 
     def set_aside(self, ignored: list[bytes], installed: list[bytes]) -> None:
         """Move the `ignored` paths from `task/` and the `installed` paths from `state/` into `kept/`."""
@@ -211,7 +219,7 @@ class Workspace:
             attempt = os.readlink(self._attempt)
             self.end_attempt()
             if self.has_state and not self._next.exists():
-                interrupted.keep(self.top.name, attempt, (self.state, self.out), self.owner or "")
+                interrupted.keep(self.agent, attempt, (self.state, self.out), self.owner or "", self.role_of)
 
     def resume_attempt(self, kept: Path) -> None:
         """Restore the `state` and `out` directories that `keep_attempt` saved."""
@@ -219,7 +227,7 @@ class Workspace:
         kept.rename(self._arriving)
         for directory in (self.state, self.out):
             self._trash.take_contents(directory)
-            move_contents(self._arriving / directory.name, directory)
+            move_contents(self._arriving / self.role_of(directory), directory)
 
     def keep_guest(self) -> None:
         """Keep a migrated run's `work` directory as this agent's permanent `work` directory.
@@ -323,7 +331,8 @@ class Workspace:
     def checkpoint(self, tell: Tell, caps: files.Caps, *, with_work: bool) -> tuple[bytes, int]:
         """Pack everything that the run needs to resume on another node. Return the root chunk ID and the size."""
         paths = [*self._of_task, self._baseline_file, *([self.work] if with_work else [])]
-        root = files.snapshot({path.name: path for path in paths if os.path.lexists(path)}, self._store, tell, caps)
+        parts = {self.role_of(path): path for path in paths if os.path.lexists(path)}
+        root = files.snapshot(parts, self._store, tell, caps)
         return root, files.size_of(root, self._store)
 
     def pack(self, directory: Path, tell: Tell, caps: files.Caps) -> bytes:

@@ -33,6 +33,11 @@ POOLS: dict[str, dict[str, Any]] = {  # a process that has run an async worker s
     "limited": {"worker": "behaviours:dispatch", "max_duration_s": 2, "count": 2},
 }
 
+SHARED_WORKERS = {
+    "behaviours:dispatch": "behaviours:dispatch_async",
+    "behaviours:dispatch_in_trio": "behaviours:dispatch_async_in_trio",
+}
+
 
 @dataclass
 class Outcome:
@@ -73,18 +78,25 @@ class InProcess:
 
 
 class OnNode:
-    """Runs workers on a real node. Each pool is lent when a test first uses it."""
+    """Runs workers on a real node. Each pool is lent when a test first uses it.
 
-    def __init__(self, client: zenmesh.Client, home: Path, project: Path, *, closed: bool) -> None:
-        self.client, self.home, self.closed = client, home, closed
+    If `shared` is set, the pools' processes run several tasks concurrently.
+    """
+
+    def __init__(self, client: zenmesh.Client, home: Path, project: Path, *, closed: bool, shared: bool = False):
+        self.client, self.home, self.closed, self.shared = client, home, closed, shared
+        self._prefix = "shared." * shared
         self._project = project
         self._lent: set[str] = set()
 
     def lend(self, pool: str) -> zenmesh.Client:
         if pool not in self._lent:
+            settings = POOLS[pool]
+            if self.shared:
+                settings = settings | {"worker": SHARED_WORKERS[settings["worker"]], "concurrency": 8, "count": 1}
             # Without the repository on the path, a closed worker's release contains only the project.
             with patch.object(sys, "path", [entry for entry in sys.path if Path(entry).resolve() != ROOT]):
-                self.client.lend(pool, **POOLS[pool], read=self._project / "shared")
+                self.client.lend(self._prefix + pool, **settings, read=self._project / "shared")
             self._lent.add(pool)
         return self.client
 

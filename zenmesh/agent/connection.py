@@ -82,13 +82,15 @@ class Connection:
         self._directory = ""
         with suppress(OSError):  # it has been deleted
             self._directory = os.getcwd()
-        self._writing = threading.Lock()
+        self._writing = threading.RLock()
         self.changes = Changes()
         self.tasks: deque[Task | None] = deque()  # None: there will be no more
         self.draining = False
 
     def send(self, op: str, **members: object) -> None:
-        line = encode_message(op, members)
+        self.write_line(encode_message(op, members))
+
+    def write_line(self, line: bytes) -> None:
         with self._writing:
             self._output.write(line + b"\n")
             self._output.flush()

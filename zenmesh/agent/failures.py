@@ -54,7 +54,7 @@ def _is_network_unreachable(error: BaseException) -> bool:
 
 def advice_for(error: BaseException, task: Task) -> str:
     """Return a hint to append to the message of an error that the agent's environment may have caused, or ""."""
-    is_closed = task.state == _CLOSED_STATE
+    is_closed = _CLOSED_STATE in (task.state, task.state.parent)  # a shared process has one for each task
     if is_closed and _is_network_unreachable(error):
         return _NO_NETWORK
     if not isinstance(error, FileNotFoundError) or not isinstance(error.filename, (str, bytes, os.PathLike)):

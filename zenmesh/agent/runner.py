@@ -11,11 +11,14 @@ from functools import partial
 from typing import Any, Literal
 
 from zenmesh.agent.connection import Connection
+from zenmesh.agent.current import CURRENT_TASK, shared_slots
 from zenmesh.agent.errors import Failed, Interrupted
 from zenmesh.agent.failures import ends_process, on_sigint, reporting_errors, unwrap_group
 from zenmesh.agent.signatures import adapt_function, describe_function
 from zenmesh.agent.task import Task
 from zenmesh.agent.waiting import resolve_awaitable, running_trio, thread_safe
+
+MAX_CONCURRENCY = 1000
 
 
 class Agent:
@@ -30,20 +33,26 @@ class Agent:
         self._task: Task | None = None  # the latest task in the event loop
 
     def run(self) -> None:
-        """Perform tasks one at a time, until the node stops or the agent moves.
+        """Perform tasks until the node stops or the agent moves.
 
-        If the function is async, the event loop starts with the first task and keeps running between tasks.
+        If the function is async, the event loop keeps running between tasks.
         """
         if self._loop == "trio":
             import trio  # before the agent reports that it is ready
         if signal.getsignal(signal.SIGINT) is signal.default_int_handler:
             with suppress(ValueError):  # this is not the main thread
                 signal.signal(signal.SIGINT, on_sigint)
+        if self._is_shared:
+            from zenmesh.agent import shared_runner
+
+            shared_runner.run(self.work, self._ready, self._loop)
+            return
         node = self._connect()
         while True:
             node.changes.wait(lambda: node.tasks)
             if (task := node.take_task()) is None:
                 return
+            CURRENT_TASK.set(task)
             with reporting_errors(node, task):
                 try:
                     value = self.work(task)
@@ -73,7 +82,16 @@ class Agent:
 
         Use this to open connections before the first task, and to close them after the last.
         """
-        await self._serve(self._connect(), None)
+        if self._is_shared:
+            from zenmesh.agent import shared_runner
+
+            await shared_runner.serve(self.work, self._ready)
+        else:
+            await self._serve(self._connect(), None)
+
+    @property
+    def _is_shared(self) -> bool:
+        return "concurrency" in self._ready and shared_slots() > 0
 
     def _connect(self) -> Connection:
         node = Connection()
@@ -97,6 +115,7 @@ class Agent:
 
     async def _perform(self, node: Connection, task: Task, work: Callable[[Task], object]) -> None:
         self._task = task
+        CURRENT_TASK.set(task)
         get_result = await run_cancellable(task, work)
         task._end()
         await node.changes.wait_async(lambda: not task._granted)
@@ -202,6 +221,7 @@ def agent(
     programs: Sequence[str] = (),
     variables: Sequence[str] = (),
     loop: Literal["asyncio", "trio"] = "asyncio",
+    concurrency: int = 1,
 ) -> Callable[[Callable[[Task], object] | Callable[[Task, Any], object]], Agent]:
     """Turn a function, plain or async, into an `Agent`.
 
@@ -210,8 +230,29 @@ def agent(
         programs: Programs that must be installed on a node for the agent to move there.
         variables: Environment variables that must be set on a node for the agent to move there.
         loop: The event loop in which `Agent.run` runs an async function.
+        concurrency: How many tasks each process runs concurrently, unless the pool sets its own `concurrency`. More
+            than 1 requires an async function.
     """
+    if type(concurrency) is not int or not 1 <= concurrency <= MAX_CONCURRENCY:
+        raise ValueError(f"concurrency must be an integer from 1 to {MAX_CONCURRENCY}, not {concurrency!r}")
     if loop not in ("asyncio", "trio"):
         raise ValueError(f'loop must be "asyncio" or "trio", not {loop!r}')
     dependencies = {"programs": list(programs), "variables": list(variables)}
-    return lambda work: Agent(work, {"version": version, "state": True, "dependencies": dependencies}, loop)
+
+    def decorate(work: Callable[..., object]) -> Agent:
+        ready: dict[str, object] = {"version": version, "state": True, "dependencies": dependencies}
+        if _is_async(work):
+            ready["concurrency"] = concurrency
+        elif concurrency > 1:
+            raise TypeError(f"concurrency={concurrency} requires an async function: use `async def`, or raise count")
+        return Agent(work, ready, loop)
+
+    return decorate
+
+
+def _is_async(work: Callable[..., object]) -> bool:
+    """Return True for an async function or callable object, even behind `partial` or a decorator's wrapper."""
+    inner = inspect.unwrap(work, stop=inspect.iscoroutinefunction)
+    if isinstance(inner, partial):
+        return _is_async(inner.func)
+    return inspect.iscoroutinefunction(inner) or inspect.iscoroutinefunction(type(inner).__call__)

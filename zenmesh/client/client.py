@@ -482,6 +482,7 @@ class Client:
         worker: Worker | None = None,
         *,
         count: int | None = None,
+        concurrency: int | None = None,
         to: str | Sequence[str] | None = None,
         closed: bool | None = None,
         read: StrPath | Sequence[StrPath] | None = None,
@@ -496,7 +497,9 @@ class Client:
         restart after their current task, and the result lists the type under "code_changed". If the new code cannot
         be imported, this raises `UsageError` and the old code keeps serving.
 
-        - `count`: the number of agents that run concurrently.
+        - `count`: the number of processes.
+        - `concurrency`: the number of tasks that each process runs concurrently. More than 1 requires an async
+          function. Defaults to the value in the function's `@agent` decorator, or 1.
         - `to`: the swarms that may borrow the agents. Defaults to all members.
         - `closed`: whether to run the agents in the closed sandbox. Defaults to True, except in a `LocalFederation`.
         - `read`: additional paths that the sandbox exposes.
@@ -512,6 +515,7 @@ class Client:
         lists = {"lend_to": to, "readable": read, "environment": env}
         settings |= without_none(**{name: lending.as_list(value) for name, value in lists.items()})
         settings |= without_none(command=worker and lending.command_of(worker), count=count, closed=closed)
+        settings |= without_none(concurrency=concurrency)
         lent = lending.change_pool(self._home, self._helper, type, settings)
         for warning in (*warnings_in(lent), *lending.environment_warnings(self._helper, lent["pool"])):
             self._session.warn(warning)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import stat
+import sys
 from pathlib import Path
 
 from zenmesh.client.transport import SocketTransport, TaskSocketTransport, Transport
@@ -26,7 +27,7 @@ def home_named(target: StrPath | None) -> Path:
 def open_transport(target: StrPath | None, credentials: StrPath | None) -> Transport:
     """Create the transport for `target`, without connecting. Raises UsageError."""
     if socket := _task_socket(target):
-        return TaskSocketTransport(lambda: _existing_task_socket(Path(socket)))
+        return TaskSocketTransport(lambda: _existing_task_socket(Path(_current_task_socket() or socket)))
     named = _named(target)
     if _is_url(named):
         credentials = credentials or os.environ.get("ZENMESH_CREDENTIALS")
@@ -53,6 +54,13 @@ def _is_url(named: str) -> bool:
 
 def _task_socket(target: StrPath | None) -> str | None:
     return None if target else os.environ.get("ZENMESH_SOCKET")
+
+
+def _current_task_socket() -> str | None:
+    """Return the socket of the task that the caller belongs to. In a shared process, each task has its own."""
+    current = sys.modules.get("zenmesh.agent.current")
+    task = current and current.CURRENT_TASK.get()
+    return task._socket if task else None
 
 
 def _existing_task_socket(path: Path) -> Path:

@@ -10,7 +10,9 @@ from dataclasses import replace
 from bootstrap.daemon.releases.startup import startup_problem
 from bootstrap.daemon.releases.store import Release, ReleaseStore
 from bootstrap.daemon.worker_code import code_version, function_of
+from bootstrap.home.config import concurrency_conflict
 from lending.agents.pool import without_terms
+from lending.agents.shared.process import UNSUPPORTED
 from lending.protocol.agent_io import Engine, Mode, Pool
 from lending.sandbox.sandbox import Sandbox
 from mesh.runtime.reporting import LOGGER
@@ -63,10 +65,7 @@ class Deployment:
         """
         with self._changing(pools):
             pools = tuple(self._with_code(pool, is_deployed=types is None or pool.type in types) for pool in pools)
-            for pool in pools:
-                if self._needs_test(pool, types):
-                    self._test(pool)
-            return pools
+            return tuple(self._test(pool) if self._needs_test(pool, types) else pool for pool in pools)
 
     def deploy_one(self, pool: Pool) -> None:
         """Give one pool of a stopped node a new release, if it runs a Python function. Raises ZenmeshError."""
@@ -103,10 +102,12 @@ class Deployment:
         # `lend` tests other programs itself. Outside a closed sandbox, a test could modify the user's files.
         return types is None and before is not None and restarts and pool.mode is Mode.LINES and pool.confined
 
-    def _test(self, pool: Pool) -> None:
+    def _test(self, pool: Pool) -> Pool:
+        """Start one of the pool's agents, and return the pool with the concurrency that its function declares."""
         if pool.engine is not Engine.LOCAL:
-            return
-        problem = startup_problem(pool, self._sandbox, self._is_cancelled)
+            return pool
+        declared: list[int] = []
+        problem = startup_problem(pool, self._sandbox, self._is_cancelled, declared.append)
         if self._is_cancelled():
             raise UsageError(
                 f"{pool.type} was not deployed, because another reload started while it was being tested"
@@ -117,8 +118,21 @@ class Deployment:
             may_lack_files = pool.confined and not CODE_ERROR.match(problem)
             hint = ". If it needs more files, add --read PATH" if may_lack_files else ""
             raise UsageError(f"{pool.type} was not deployed, and nothing was changed: {what}: {problem}{hint}")
+        return self._with_concurrency(pool, max(declared, default=0))
+
+    def _with_concurrency(self, pool: Pool, declared: int) -> Pool:
+        unchanged, release = f"{pool.type} was not deployed, and nothing was changed", self._releases.get(pool.type)
+        if pool.sets_concurrency and pool.concurrency > 1 and not declared:
+            raise UsageError(f"{unchanged}: {UNSUPPORTED}")
+        if release is None:
+            return pool
+        if not pool.sets_concurrency and (conflict := concurrency_conflict(replace(pool, concurrency=declared))):
+            raise UsageError(f"{unchanged}: concurrency={declared}: {conflict}. To override it, use --concurrency")
+        release.record_concurrency(max(1, declared))
+        return release.applied_to(pool)
 
 
 def settings_of(pool: Pool) -> Pool:
     """Return `pool` without the fields that identify its code."""
+    pool = replace(pool, concurrency=pool.concurrency if pool.sets_concurrency else 1)
     return replace(pool, code_version="", release="", released=(), libraries=())

@@ -6,15 +6,17 @@ temporary directories, and receives no task.
 
 from __future__ import annotations
 
+import json
 import re
 import tempfile
 from collections.abc import Callable, Iterator
-from contextlib import AsyncExitStack, contextmanager
+from contextlib import AsyncExitStack, contextmanager, suppress
 from itertools import dropwhile
 from pathlib import Path
 
 import trio
 
+from bootstrap.home.config import MAX_AGENTS
 from lending.agents.context import AgentContext, Host, PoolContext, first_error
 from lending.protocol.agent_io import Pool
 from lending.sandbox.processes import Process
@@ -27,6 +29,7 @@ START_S = 300.0  # generous, because a worker may load a model when it is import
 EXIT_S = 2.0  # how long a process that became ready has to exit
 POLL_S = 0.1  # the interval between checks for cancellation
 MAX_OUTPUT = 64 * 1024  # bytes that are kept from the end of each stream
+MAX_READY = 2 << 20  # bytes of output that are kept whole, so that a long `ready` message can be parsed
 MAX_REASON = 500  # characters
 READY = re.compile(r'"op"\s*:\s*"ready"')
 # A traceback entry for a module's top level. The entry for a syntax error has no "in" part.
@@ -51,11 +54,19 @@ def scratch_agent(pool: Pool, sandbox: Sandbox) -> Iterator[AgentContext]:
         files.remove(scratch)
 
 
-def startup_problem(pool: Pool, sandbox: Sandbox, is_cancelled: Callable[[], bool]) -> str:
-    """Start one of a pool's agents. Return "" if it becomes ready, or else the reason why it did not. This blocks."""
+def startup_problem(
+    pool: Pool,
+    sandbox: Sandbox,
+    is_cancelled: Callable[[], bool],
+    on_ready: Callable[[int], None] = lambda concurrency: None,
+) -> str:
+    """Start one of a pool's agents. Return "" if it becomes ready, or else the reason why it did not. This blocks.
+
+    `on_ready` receives the concurrency that the agent declares, which is 0 if the agent cannot share its process.
+    """
     try:
         with scratch_agent(pool, sandbox) as context:
-            return context.setup.obstacle() or trio.run(_start, context, is_cancelled)
+            return context.setup.obstacle() or trio.run(_start, context, is_cancelled, on_ready)
     except OSError as error:
         return str(error)
     except BaseExceptionGroup as group:
@@ -66,26 +77,25 @@ def startup_problem(pool: Pool, sandbox: Sandbox, is_cancelled: Callable[[], boo
         raise
 
 
-async def _start(context: AgentContext, is_cancelled: Callable[[], bool]) -> str:
+async def _start(context: AgentContext, is_cancelled: Callable[[], bool], on_ready: Callable[[int], None]) -> str:
     async with AsyncExitStack() as stack, trio.open_nursery() as nursery:
         stack.push_async_callback(context.host.launcher.close)
         if context.shared.gateway is not None:  # it provides the CA certificates
             nursery.start_soon(context.shared.gateway.serve)
         process = await context.start(ZENMESH_EPOCH="1")
         stack.push_async_callback(process.close)
-        problem = await _watch(process, is_cancelled)
+        problem = await _watch(process, is_cancelled, on_ready)
         nursery.cancel_scope.cancel()
     return problem
 
 
-async def _watch(process: Process, is_cancelled: Callable[[], bool]) -> str:
-    problem, errors = f"it was not ready after {START_S:.0f} s", b""
+async def _watch(process: Process, is_cancelled: Callable[[], bool], on_ready: Callable[[int], None]) -> str:
+    problem, output, errors = f"it was not ready after {START_S:.0f} s", b"", b""
 
     async def read_output() -> None:
-        nonlocal problem
-        output = b""
+        nonlocal problem, output
         async for part in process.output:
-            output = output[-MAX_OUTPUT:] + part
+            output = (output if len(output) < MAX_READY else output[-MAX_OUTPUT:]) + part
             if problem and READY.search(output.decode(errors="replace")):
                 problem, nursery.cancel_scope.deadline = "", trio.current_time() + EXIT_S
                 process.close_input()  # an agent exits at the end of its input
@@ -110,7 +120,18 @@ async def _watch(process: Process, is_cancelled: Callable[[], bool]) -> str:
             ended = await process.wait()
         problem = problem and (ended.failure or _reason(errors.decode(errors="replace")) or str(ended))
         nursery.cancel_scope.cancel()
+    if not problem:
+        on_ready(declared_concurrency(output.decode(errors="replace")))
     return problem
+
+
+def declared_concurrency(output: str) -> int:
+    """Return the `concurrency` of the `ready` message in an agent's output, or 0 if there is none."""
+    for line in filter(READY.search, output.split("\n")):
+        with suppress(ValueError, RecursionError):
+            concurrency = json.loads(line[line.find("{") :]).get("concurrency")
+            return concurrency if type(concurrency) is int and 0 < concurrency <= MAX_AGENTS else 0
+    return 0
 
 
 def _reason(errors: str) -> str:

@@ -25,6 +25,7 @@ import msgspec
 
 from bootstrap.daemon.releases.contents import Contents, find_imports, is_secret
 from bootstrap.daemon.worker_code import fingerprint, function_of
+from bootstrap.home.config import concurrency_conflict
 from bootstrap.home.home import Home
 from lending.protocol.agent_io import Engine, Pool
 from lending.sandbox.program import INHERITED, PYTHON
@@ -35,6 +36,7 @@ from zenmesh import files
 from zenmesh.common.release_imports import FILES, MANIFEST
 
 _CURRENT = "current.json"
+_CONCURRENCY = "concurrency"  # in the directory of a release
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -62,6 +64,20 @@ class Release:
     def id(self) -> str:
         return self.directory.name
 
+    @property
+    def concurrency(self) -> int:
+        """The concurrency that the function declares. It is known only once the release has been started."""
+        with suppress(OSError, ValueError):
+            return max(1, int((self.directory / _CONCURRENCY).read_bytes()))
+        return 1
+
+    def record_concurrency(self, concurrency: int) -> None:
+        """Store the concurrency that the function declares. Raises StoreError."""
+        if concurrency != self.concurrency:
+            with disk_errors(self.directory):
+                replace_file(path := self.directory / _CONCURRENCY, [b"%d" % concurrency])
+                _give_to_owner(self.directory.parents[3], [path])
+
     def fits(self, pool: Pool) -> bool:
         """Return True if this release was made for a pool with the same function, search path and sandbox."""
         return self.manifest.settings == _settings(pool)
@@ -71,6 +87,8 @@ class Release:
         manifest, pool = self.manifest, replace(pool, code_version=self.id)
         if pool.engine is Engine.LOCAL:
             pool = replace(pool, release=str(self.directory))
+        if not (pool.sets_concurrency or concurrency_conflict(shared := replace(pool, concurrency=self.concurrency))):
+            pool = shared
         if not pool.confined:
             return pool
         return replace(pool, released=tuple(manifest.entries), libraries=(*manifest.installed, *manifest.shared))

@@ -49,7 +49,7 @@ def lend(
     preset: Annotated[Text, _option("--preset NAME", f"Lend this coding agent: {listed(PRESETS)}.")] = None,
     to: Annotated[Texts, _option("--to SWARM", "Lend to this swarm, replacing the current list. Repeatable.")] = None,
     count: Annotated[
-        Number, _option("--count N", "Run up to N tasks concurrently. Default: 1, or 2 for a coding agent.")
+        Number, _option("--count N", "Run up to N agent processes. Default: 1, or 2 for a coding agent.")
     ] = None,
     key_file: Annotated[
         Text, _option("--key-file FILE", "Read your API key from this file. Agents never see the key.")
@@ -197,6 +197,9 @@ def lend(
     follow: Annotated[
         Switch, _option("--follow/--no-follow", "Use the latest commit from your project's remote.")
     ] = None,
+    concurrency: Annotated[
+        Number, _option("--concurrency N", "Run up to N tasks in each process. A Python function must be async.")
+    ] = None,
 ) -> None:
     """Lend a coding agent or any other program.
 
@@ -212,6 +215,7 @@ def lend(
         "command": command or None,
         "mode": mode,
         "count": count,
+        "concurrency": concurrency,
         "lend_to": to or None,
         "move_to": move_to or None,
         "key_file": key_file and _absolute(key_file),
@@ -358,7 +362,8 @@ def _show_pool(pool: Pool, result: Result) -> None:
     branch = (pool.base or "main") + ", from its remote" * pool.follow
     console.facts(
         {
-            "type": f"{pool.type}, {counted(pool.count, 'agent')}",
+            "type": f"{pool.type}, {counted(pool.slots, 'agent')}",
+            "processes": f"{pool.count}, each for {pool.concurrency} tasks" if pool.concurrency > 1 else None,
             "program": pool.preset
             or (f"{function}, with {pool.command[0]}" if function else shlex.join(pool.command)),
             "about": pool.about or None,

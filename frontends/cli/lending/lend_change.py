@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from fnmatch import fnmatchcase
 from pathlib import Path
 from typing import Any, NotRequired, TypedDict
@@ -12,6 +13,7 @@ from typing import Any, NotRequired, TypedDict
 from bootstrap.daemon.pools import BUILT_IN, pools_of, sandbox_of
 from bootstrap.daemon.releases.deployment import Deployment
 from bootstrap.daemon.releases.store import ReleaseStore
+from bootstrap.daemon.worker_code import function_of
 from bootstrap.home.config import Config
 from bootstrap.home.config_edit import ConfigFile, editing
 from bootstrap.home.format import holder_of
@@ -183,6 +185,8 @@ def change_pool(
         trial = _trial(home, config, pool) if with_trial else None
         edited_types: list[str] = []
         running = save_and_reload(home, file, edited_types.extend, [type_] if deploys else [])
+    if function_of(pool.command)[0] and (release := ReleaseStore(home).current().get(type_)):
+        pool = replace(pool, concurrency=release.applied_to(pool).concurrency)
     if wants_closed(pool) and "command" in given and not trusted:
         warnings[:0] = _release_warnings(home, type_)
     lost = losing(old, pool, members)

@@ -10,10 +10,11 @@ from contextlib import suppress
 from dataclasses import dataclass
 
 from bootstrap.daemon.pools import trial
-from bootstrap.daemon.releases.startup import READY
+from bootstrap.daemon.releases.startup import READY, declared_concurrency
 from bootstrap.daemon.worker_code import function_of
 from bootstrap.home.config import Config
 from bootstrap.home.home import Home
+from lending.agents.shared.process import UNSUPPORTED
 from lending.protocol.agent_io import Mode, Pool
 from lending.sandbox.sandbox import wants_closed
 from wire.errors import UsageError
@@ -64,6 +65,8 @@ def try_pool(home: Home, config: Config, pool: Pool) -> list[str]:
                 " agents`"
             ]
         raise _failed(f'it exited before writing {{"op": "ready"}} ({ran.complaint})')
+    elif pool.concurrency > 1 and not declared_concurrency(ran.output):
+        raise UsageError(f"--concurrency: {UNSUPPORTED}")
     elif pool.mode is Mode.ONCE and READY.search(ran.output):
         raise UsageError("this program uses the JSON lines protocol: add --mode lines")
     elif pool.mode is Mode.ONCE and ran.status:

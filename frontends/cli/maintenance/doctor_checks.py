@@ -348,7 +348,7 @@ def _pool(subject: _Subject, pool: Pool) -> Check:
 
     Problems with agent startup or Ray cluster capacity are detected only if the node is running.
     """
-    found, on_ray = f"{pool.count} of type {pool.type}", pool.engine is Engine.RAY
+    found, on_ray = f"{pool.slots} of type {pool.type}", pool.engine is Engine.RAY
     rows = _ask(subject.home, "agents")["agents"] if subject.status else []
     rows = [row for row in rows if row["type"] == pool.type]
     if on_ray and pool.count and not rows:

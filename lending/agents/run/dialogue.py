@@ -85,6 +85,7 @@ class _Line(msgspec.Struct):
     version: Any = ""
     state: Any = False
     dependencies: Any = None
+    concurrency: Any = 0
     task: Any = ""
     key: Any = ""
     value: msgspec.Raw = msgspec.Raw(b"null")
@@ -292,11 +293,38 @@ class Dialogue:
             if len(lines) > NOISY:
                 await trio.sleep(QUIET_S)
             if len(begun) > (most := self._max_result + AROUND_RESULT):
-                self._kill(f"the agent wrote a line longer than {most} bytes: write large results to files instead")
-                return
+                fault = f"the agent wrote a line longer than {most} bytes: write large results to files instead"
+                if (run := self._can_skip(bytes(begun[:AROUND_RESULT]))) is None:
+                    self._kill(fault)
+                    return
+                run.fail(fault)
+                begun = bytearray()
+                part = await self._skip_line()
+                continue
             part = await self.process.output.receive_some()
         if begun:
             self._hear([bytes(begun)])
+
+    async def _skip_line(self) -> bytes:
+        """Discard the rest of the current line, and return the next output."""
+        while part := await self.process.output.receive_some():
+            if b"\n" in part:
+                return part.partition(b"\n")[2] or await self.process.output.receive_some()
+        return b""
+
+    # A shared process overrides the next three methods.
+
+    def _addressee(self, said: _Line) -> Dialogue:
+        """Return the dialogue that handles a message."""
+        return self
+
+    def _run_of_line(self, line: bytes) -> Run | None:
+        """Return the run that an invalid line was meant for."""
+        return self._run
+
+    def _can_skip(self, line: bytes) -> Run | None:
+        """Given the start of an oversized line, return the run to fail, or None if the process must be killed."""
+        return None
 
     def _hear(self, lines: list[bytes]) -> None:
         texts: list[bytes] = []
@@ -307,9 +335,9 @@ class Dialogue:
             if said is not None and said.op in HANDLERS:
                 self._log("stdout", b"".join(texts))
                 texts = []
-                HANDLERS[said.op](self, said)
-            elif said is None and self._run is not None and (meant := _broken_answer(line)):
-                self._on_broken(self._run, meant)
+                HANDLERS[said.op](self._addressee(said), said)
+            elif said is None and (meant := _broken_answer(line)) and (run := self._run_of_line(line)):
+                self._on_broken(run, meant)
         self._log("stdout", b"".join(texts))
 
     def _on_broken(self, run: Run, op: str) -> None:
@@ -353,6 +381,7 @@ class Dialogue:
             dependencies=dependencies,
             release=context.pool.code_version if context.pool.release else "",
             schema=self._valid_schema(bytes(said.schema)),
+            concurrency=max(0, said.concurrency) if type(said.concurrency) is int else 0,
         )
         self.uses_state = said.state is True
         context.changes.notify()

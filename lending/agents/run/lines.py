@@ -34,7 +34,6 @@ from lending.project_services import script
 from lending.protocol.agent_io import AgentGone, AgentReady, AnswerEffect, ExpectRun, RunCopied, RunTask
 from lending.sandbox.processes import Process
 from lending.sandbox.program import keeps_process
-from lending.workspaces.interrupted import attempt_name
 from wire.errors import ZenmeshError
 from zenmesh import files
 
@@ -57,6 +56,14 @@ class Move(Enum):
     FREEZING = auto()  # the node waits for the final copy
     FROZEN = auto()  # the agent waits for the node's decision
     DROPPED = auto()
+
+
+def not_ready_reason(context: AgentContext) -> str:
+    """Describe a process that has exceeded the startup timeout."""
+    reason = (
+        f'the agent is running, but has not sent {{"op": "ready"}} after {LOAD_S:.0f} s; does it flush its output?'
+    )
+    return reason + (f" Its last line was: {context.log.last}" if context.log.last else "")
 
 
 class LinesAgent:
@@ -103,6 +110,13 @@ class LinesAgent:
         self.context.log.begin()
         self._set_move(Move.NONE)
 
+    def take_over(self, waiting: Run, move: Move) -> None:
+        """Start the task of `waiting`, a run that another agent has received but has not opened."""
+        self.begin(waiting.order)
+        assert self.run is not None, "`begin` has created the run"
+        self.run.limit(*waiting._limits)
+        self._set_move(move)
+
     def copy(self) -> None:
         """Start copying the run's files for a move, while the agent keeps working."""
         assert self.run is not None, "the agent must have a run before its files are copied"
@@ -141,6 +155,7 @@ class LinesAgent:
         try:
             await self._live()
         finally:
+            self.context.shared.starts.leave(self.context)
             if self._last is not None:
                 self._last.release()  # `Run.recover` keeps its workspace
 
@@ -156,6 +171,7 @@ class LinesAgent:
             failure = context.setup.obstacle()
             if not failure and await self._needs_process():
                 failure = await self._run_process(held)
+                context.shared.starts.leave(context)
             if failure:
                 context.log.note(failure)
                 self._proof = None
@@ -170,7 +186,7 @@ class LinesAgent:
                 await in_thread(context.workspace.repair)
                 continue
             # A crash during a run may be the fault of the task, so it resets the backoff.
-            proved = self._was_ready() and (self.run is not None or trio.current_time() - began > PROVED_S)
+            proved = self.was_ready() and (self.run is not None or trio.current_time() - began > PROVED_S)
             if self.run is not None:
                 await self._settle(self.run, failure)
             if failure:
@@ -210,7 +226,8 @@ class LinesAgent:
             self.ready = ready
             self.context.report(ready)
 
-    def _was_ready(self) -> bool:
+    def was_ready(self) -> bool:
+        """Return True if the latest process has reported that it is ready."""
         return self._dialogue is not None and self._dialogue.ready is not None
 
     # while a process lives
@@ -257,6 +274,8 @@ class LinesAgent:
         standbys, image = None if context.setup.env else self._standbys, context.setup.image
         if standbys and (standby := await standbys.take(context.workspace, image, loaded=has_files)):
             return standby.process, standby.heard
+        if self.run is None and not context.pool.coding_agent:  # a run can arrive only after the process is ready
+            await context.shared.starts.wait(context)
         # A process that only verifies that the agent can start needs no preloading.
         if has_files or not (self._proof or self.run):
             return await context.start(ZENMESH_EPOCH="1"), b""
@@ -298,9 +317,7 @@ class LinesAgent:
             if self._last is not None and (run.outcome or not await run.take_over(self._last)):
                 return
             self._last = None
-            run.uses_state = self._uses_state
-            if run.uses_state and not run.returns_changes:  # changes in `task` are kept only in checkpoints
-                run.attempt = attempt_name(run.order, context.pool.type, dialogue.ready.version)
+            run.use_state(dialogue.ready.version, self._uses_state)
             await self._work(run, dialogue)
             if run.may_stay_warm and not dialogue.fault and await dialogue.process.pause():
                 await self._settle_paused(run, dialogue)
@@ -375,13 +392,11 @@ class LinesAgent:
             moves = self._move is not Move.NONE and run is not None and (run.has_files or run.is_arriving)
             return dialogue.ready or dialogue.ended or (context.retired if run is None else run.reason or moves)
 
-        if await self._within(LOAD_S, is_over):
+        is_in_time = await self._within(LOAD_S, is_over)
+        context.shared.starts.leave(context)
+        if is_in_time:
             return
-        reason = (
-            f'the agent is running, but has not sent {{"op": "ready"}} after {LOAD_S:.0f} s; does it flush its'
-            " output?"
-        )
-        reason += f" Its last line was: {context.log.last}" if context.log.last else ""
+        reason = not_ready_reason(context)
         LOGGER.warning("agent %s: %s", context.name, context.log.without_quotes(reason))
         if (run := self.run) is None:
             self.ready = None
@@ -517,6 +532,7 @@ class LinesAgent:
         if self._move is Move.DROPPED:
             self.run = None
             self.context.leave_image()
+            self.context.changes.notify()
         elif run.outcome or run.reason:
             run.fail(run.reason)
             await self._finish(run)

@@ -47,6 +47,7 @@ from lending.sandbox.processes import Ended, Process
 from lending.sandbox.program import TASK_SOCKET
 from lending.sandbox.supervisor import LOOK_S
 from lending.workspaces import recovery
+from lending.workspaces.interrupted import attempt_name
 from wire.errors import ZenmeshError
 from zenmesh import files
 from zenmesh.common.old_sentences import NOTE_TAG
@@ -179,6 +180,10 @@ class Run:
             error, lost = self.reason, self.aborted
         self.end(RunEnded(run=self.order.run, error=error[:MAX_ERROR], lost=lost, retry_after_s=retry_after_s))
 
+    def interrupt(self, error: str) -> None:
+        """End the run because of other tasks in its shared process. The borrower retries without using a retry."""
+        self.end(RunEnded(run=self.order.run, error=error[:MAX_ERROR], lost=True, interrupted=True))
+
     def cannot_begin(self, error: Exception) -> None:
         """Fail a run that could not be started because of `error`."""
         why = self._context.workspace.without_paths(str(error))
@@ -195,6 +200,12 @@ class Run:
         if order.duration_s is not None:
             self.deadline = trio.current_time() + order.duration_s
         self.talk.tell(order)
+
+    def use_state(self, version: str, uses_state: bool) -> None:
+        """Record whether the agent, which has this `version`, can resume the run from its saved state."""
+        self.uses_state = uses_state
+        if uses_state and not self.returns_changes:  # changes in `task` are kept only in checkpoints
+            self.attempt = attempt_name(self.order, self._context.pool.type, version)
 
     # lifecycle
 

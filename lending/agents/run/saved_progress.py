@@ -55,7 +55,8 @@ async def save_progress(pack: Pack, context: AgentContext, process: Process) -> 
 
 def pack_progress(context: AgentContext, run_files: RunFiles) -> bytes:
     """Pack the `state` and `out` directories, and return their root chunk ID. This blocks."""
-    directories = {path.name: path for path in (context.workspace.state, context.workspace.out)}
+    space = context.workspace
+    directories = {space.role_of(path): path for path in (space.state, space.out)}
     root = files.snapshot(directories, context.host.chunks, LOGGER.debug, run_files.caps)
     run_files.packed.append(root)
     return root
@@ -71,7 +72,7 @@ def restore_progress(root: bytes, context: AgentContext, run_files: RunFiles) ->
     with suppress(ZenmeshError, OSError):
         run_files.check_room(root)
         files.restore(root, context.host.chunks, space.kept)
-        parts = [space.kept / directory.name for directory in (space.state, space.out)]
+        parts = [space.kept / space.role_of(directory) for directory in (space.state, space.out)]
         if all(part.is_dir() and not part.is_symlink() for part in parts):
             space.resume_attempt(space.kept)
             return True

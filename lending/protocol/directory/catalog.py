@@ -64,7 +64,7 @@ def listing(pools: Collection[Pool]) -> tuple[ListedPool, ...]:
     return tuple(
         ListedPool(
             type=pool.type,
-            total=pool.count,
+            total=pool.slots,
             cost_milli=pool.cost_milli,
             coding_agent=pool.coding_agent,
             works_on=bool(pool.works_on),

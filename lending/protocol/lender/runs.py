@@ -824,6 +824,7 @@ class Runs(Service):
             error_code=code_in(error) or (Code.INVALID_INPUT.value if ended.invalid_input else ""),
             error_type=ended.error_type,
             lost=ended.lost and not ended.out_of_tokens,
+            trouble=ended.interrupted and ended.lost,
             files=ended.files,
             others_wait=self._wanted_back(run.lent, now),
             exit_status=ended.exit_status,

@@ -1,0 +1,121 @@
+"""The shared form of the `lines` contract, in which every message names its task.
+
+    agent → {"op": "ready", "state": true, "concurrency": 100}           it supports this form
+    node  → {"op": "start", "resume": false, "agent": "…", "concurrency": 100, "activity": "…"}
+    node  → {"op": "task", "id": "t1", …, "socket": "…", "after": "…"}   up to `concurrency` at a time
+    agent → {"op": "effect", "task": "t1", "key": "mail-17"}
+    node  → {"op": "cancel", "task": "t1"}                               also before a move
+
+`SharedDialogue` reads the process's output, and passes each message to the `TaskDialogue` of its task. That class
+inherits all handlers from `Dialogue`, so both forms support the same messages.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import cast
+
+import trio
+
+from lending.agents.context import AgentContext
+from lending.agents.run.dialogue import MAX_RESULT, Dialogue, _Line
+from lending.agents.run.run import Run
+from lending.sandbox.processes import Ended, Process
+from lending.sandbox.program import AFTER_FILE, TASK_SOCKET
+
+_TASK = re.compile(rb"""["']task["']\s*:\s*["']([\w.-]+)["']""")
+_HEAD = 4096  # the bytes of an invalid line that are searched for its task
+_UNREAD_SHARE = 8  # many tasks may start together, so a shared process may have this many times more unread input
+
+
+class SharedDialogue(Dialogue):
+    """The session with a shared process. Output that names no task is written to the process's own log."""
+
+    def __init__(self, context: AgentContext, process: Process, nursery: trio.Nursery) -> None:
+        super().__init__(context, process, nursery)
+        self.tasks: dict[str, TaskDialogue] = {}  # the tasks that the process is working on, by ID
+        self.killed_for: TaskDialogue | None = None  # the first task because of which the node killed the process
+
+    @property
+    def _max_result(self) -> int:
+        return MAX_RESULT
+
+    def _addressee(self, said: _Line) -> Dialogue:
+        if not said.task and said.op in ("result", "error", "effect", "done", "release") and self.tasks:
+            self._kill(f'the agent\'s {said.op} message must include "task", because it runs many tasks')
+        return self.tasks.get(said.task, self) if isinstance(said.task, str) else self
+
+    def _run_of_line(self, line: bytes) -> Run | None:
+        found = _TASK.search(line[:_HEAD]) or _TASK.search(line[-_HEAD:])
+        dialogue = self.tasks.get(found[1].decode()) if found else None
+        return None if dialogue is None else dialogue._run
+
+    def _can_skip(self, line: bytes) -> Run | None:
+        return self._run_of_line(line) if re.search(rb'"op"\s*:\s*"(result|error)"', line) else None
+
+
+class TaskDialogue(Dialogue):
+    """The messages about one task in a shared process.
+
+    `ended` is set when the process has stopped working on the task without an outcome: either the task has stopped
+    for a move, or the process has exited.
+    """
+
+    def __init__(self, context: AgentContext, shared: SharedDialogue, run: Run, nursery: trio.Nursery) -> None:
+        super().__init__(context, cast(Process, _ProcessShare(shared, self)), nursery)
+        self.run, self.workspace = run, context.workspace
+
+    def say(self, op: str, **members: object) -> None:
+        if op != "task":
+            super().say(op, **{"task": self.run.order.task, **members})
+            return
+        sockets = self._context.setup.sockets_view(self.workspace.sockets.parent) / self.workspace.sockets.name
+        super().say(op, **members, socket=str(sockets / TASK_SOCKET), after=str(sockets / AFTER_FILE))
+
+    def drain(self, within_s: float) -> None:
+        """Ask the agent to stop this task, so that it can move."""
+        self.leaving = True
+        self.say("cancel")
+
+    def end(self, ended: Ended) -> None:
+        self.ended = self.ended or ended
+        self._context.changes.notify()
+
+    def _ended_by(self, said: _Line) -> Run | None:
+        if self.leaving and said.op == "error" and not self.run.reason:
+            self.take_back()
+            self.end(Ended(0))
+        return self._run
+
+
+class _ProcessShare:
+    """A shared process, as one of its runs sees it. It has the part of `Process` that a run uses."""
+
+    is_paused = False
+
+    def __init__(self, shared: SharedDialogue, task: TaskDialogue) -> None:
+        self._shared = shared
+        self._task = task
+        self.write = shared.process.write
+
+    @property
+    def unsent(self) -> int:
+        return self._shared.process.unsent // _UNREAD_SHARE
+
+    def kill(self) -> None:
+        self._shared.killed_for = self._shared.killed_for or self._task
+        self._shared.process.kill()
+
+    async def pause(self) -> bool:
+        """Return False: pausing the process would also pause the other tasks."""
+        return False
+
+    async def resume(self) -> None:
+        pass
+
+    async def until_active(self) -> None:
+        """Never return: disk usage is monitored once for the whole process."""
+        await trio.sleep_forever()
+
+    def forget_activity(self) -> None:
+        pass

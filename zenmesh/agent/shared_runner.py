@@ -1,0 +1,95 @@
+"""Runs an async function for many tasks concurrently, in one event loop."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from collections.abc import AsyncIterator, Callable
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any
+
+from zenmesh.agent import attribution
+from zenmesh.agent.activity import ACTIVITY
+from zenmesh.agent.current import CURRENT_TASK, shared_slots
+from zenmesh.agent.failures import reporting_errors
+from zenmesh.agent.runner import run_asyncio, run_cancellable
+from zenmesh.agent.shared import SharedConnection, channel_of
+from zenmesh.agent.signatures import describe_function
+from zenmesh.agent.subprocesses import kill_subprocesses
+from zenmesh.agent.task import Task
+from zenmesh.agent.waiting import running_trio
+
+_SPARE_THREADS = 40  # in the default thread pool, besides one for each task
+_LAST_OUTPUT_S = 0.2  # how long a task's result waits for the remaining output of its subprocesses
+
+Work = Callable[[Task], object]
+
+
+def run(work: Work, ready: dict[str, object], loop: str) -> None:
+    """Call `serve` in a new event loop, with a default thread pool that is large enough for all tasks."""
+    threads = shared_slots() + _SPARE_THREADS
+
+    async def main() -> None:
+        if trio := running_trio():
+            trio.to_thread.current_default_thread_limiter().total_tokens = threads
+        else:
+            asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(threads, "asyncio"))
+        await serve(work, ready)
+
+    if loop == "trio":
+        import trio
+
+        trio.run(main)
+    else:
+        run_asyncio(main(), lambda: ACTIVITY.task)
+
+
+async def serve(work: Work, ready: dict[str, object]) -> None:
+    """Perform the node's tasks in the running event loop, until the node asks the process to exit."""
+    attribution.install()
+    node = SharedConnection()
+    node.send("ready", **ready, **describe_function(work))
+    threading.Thread(target=node.listen, daemon=True).start()
+    if trio := running_trio():
+        trio.lowlevel.add_instrument(ACTIVITY)
+        async with trio.open_nursery() as nursery:
+            async for task in _arrivals(node):
+                nursery.start_soon(_perform, task, work)
+    else:
+        ACTIVITY.follow_asyncio()
+        await _serve_in_asyncio(node, work)
+
+
+async def _serve_in_asyncio(node: SharedConnection, work: Work) -> None:
+    running: set[asyncio.Future[Any]] = set()
+    try:
+        async for task in _arrivals(node):
+            running.add(child := asyncio.ensure_future(_perform(task, work)))
+            child.add_done_callback(running.discard)
+        await asyncio.gather(*running)
+    finally:
+        if cancelled := [child for child in running if child.cancel()]:  # the caller of `run_async` was cancelled
+            await asyncio.wait(cancelled)
+
+
+async def _arrivals(node: SharedConnection) -> AsyncIterator[Task]:
+    while True:
+        await node.changes.wait_async(lambda: node.tasks)
+        if (task := node.take_task()) is None:
+            return
+        yield task
+
+
+async def _perform(task: Task, work: Work) -> None:
+    CURRENT_TASK.set(task)
+    channel = channel_of(task)
+    assert channel is not None, "every task of a shared connection has a channel"
+    get_result = await run_cancellable(task, work)
+    task._end()
+    await task._changes.wait_async(lambda: not task._granted)
+    if task._interrupted:
+        kill_subprocesses(task, channel)
+    if channel.open_pipes:
+        await task._changes.wait_async(lambda: not channel.open_pipes, _LAST_OUTPUT_S)
+    with reporting_errors(task._node, task):
+        task._node.send("result", task=task.id, value=get_result())
