@@ -85,23 +85,26 @@ class OnNode:
 
     def __init__(self, client: zenmesh.Client, home: Path, project: Path, *, closed: bool, shared: bool = False):
         self.client, self.home, self.closed, self.shared = client, home, closed, shared
-        self._prefix = "shared." * shared
         self._project = project
         self._lent: set[str] = set()
+
+    def type_of(self, pool: str) -> str:
+        return "shared." * self.shared + pool
 
     def lend(self, pool: str) -> zenmesh.Client:
         if pool not in self._lent:
             settings = POOLS[pool]
             if self.shared:
-                settings = settings | {"worker": SHARED_WORKERS[settings["worker"]], "concurrency": 8, "count": 1}
+                worker = SHARED_WORKERS.get(settings["worker"], settings["worker"])
+                settings = settings | {"worker": worker, "concurrency": 8, "count": 1}
             # Without the repository on the path, a closed worker's release contains only the project.
             with patch.object(sys, "path", [entry for entry in sys.path if Path(entry).resolve() != ROOT]):
-                self.client.lend(self._prefix + pool, **settings, read=self._project / "shared")
+                self.client.lend(self.type_of(pool), **settings, read=self._project / "shared")
             self._lent.add(pool)
         return self.client
 
     def submit(self, *call: object, pool: str = "sync", **options: Any) -> zenmesh.Task:
-        return self.lend(pool).submit(pool, call, **options)
+        return self.lend(pool).submit(self.type_of(pool), call, **options)
 
     def start(self, *call: object, pool: str = "sync") -> zenmesh.Task:
         """Submit a task, and wait until its worker has said "started"."""
@@ -131,8 +134,13 @@ class OnNode:
         task.cancel()
         with pytest.raises(zenmesh.TaskCancelled):
             task.result(PATIENCE_S)
-        assert self.run("echo", 1, pool=pool) == Outcome(1)  # the pool's only agent has stopped the worker
-        return "\n".join(log.read_text() for log in self.home.glob(f"agents/{pool}-*.log")).rpartition("started")[2]
+        agent = task.info["agent"]
+        rows = (row for _ in patiently(PATIENCE_S) for row in self.client.agents()["agents"])
+        assert any((row["agent"], row["state"]) == (agent, "free") for row in rows)  # it has stopped the worker
+        return (self.home / f"agents/{agent}.log").read_text().rpartition("started")[2]
+
+    def with_shared_processes(self) -> OnNode:
+        return OnNode(self.client, self.home, self._project, closed=self.closed, shared=True)
 
 
 @contextmanager

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import inspect
+import os
 import signal
 import threading
+import traceback
 from collections.abc import Callable, Coroutine, Sequence
 from contextlib import suppress
 from functools import partial
@@ -185,6 +187,8 @@ async def run_cancellable(task: Task, work: Callable[[Task], object]) -> Callabl
             value = await resolve_awaitable(work(task))
             outcome = lambda: value  # noqa: E731
         except BaseException as error:
+            if os.getpid() != task._pid:
+                _exit_forked_child(error)
             if isinstance(error, cancelled) or ends_process(error, task):
                 raise
             if not any(isinstance(one, cancelled) for one in unwrap_group(error)):
@@ -209,6 +213,14 @@ async def run_cancellable(task: Task, work: Callable[[Task], object]) -> Callabl
     if child.cancelled() and not task._interrupted:
         return partial(_raise, Failed("the agent's function was cancelled by its own code"))
     return outcome
+
+
+def _exit_forked_child(error: BaseException) -> None:
+    """Exit without unwinding the event loop, whose selector and other tasks belong to the parent process."""
+    if not isinstance(error, SystemExit):
+        traceback.print_exc()
+    code = error.code if isinstance(error, SystemExit) else 1
+    os._exit(code if isinstance(code, int) else int(code is not None))
 
 
 def _raise(error: BaseException) -> None:

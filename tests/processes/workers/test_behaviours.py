@@ -1,7 +1,9 @@
 """A Python worker behaves the same under `run_worker`, in a `LocalFederation`, and in `start_node`'s closed sandbox.
 
+The "shared" runner is the closed sandbox with `concurrency` above 1.
+
 To add a behaviour, write its worker in `project/behaviours.py` and a test here. Use the `runner` fixture to run it in
-all three ways, or `node` if it needs a real node. The tests share their nodes and agents.
+all these ways, or `node` if it needs a real node. The tests share their nodes and agents.
 """
 
 from __future__ import annotations
@@ -48,15 +50,22 @@ def project(tmp_path_factory: pytest.TempPathFactory):
 def runners(project: Path, tmp_path_factory: pytest.TempPathFactory):
     """A function that returns the runner of a kind, and starts it on first use."""
     with ExitStack() as stack:
-        yield cache(lambda kind: stack.enter_context(start_runner(kind, project, tmp_path_factory.mktemp("home"))))
+
+        @cache
+        def runner_of(kind: str) -> InProcess | OnNode:
+            if kind == "shared":
+                return runner_of("closed").with_shared_processes()
+            return stack.enter_context(start_runner(kind, project, tmp_path_factory.mktemp("home")))
+
+        yield runner_of
 
 
-@pytest.fixture(params=["run_worker", "local", "closed"])
+@pytest.fixture(params=["run_worker", "local", "closed", "shared"])
 def runner(request: pytest.FixtureRequest, runners) -> InProcess | OnNode:
     return runners(request.param)
 
 
-@pytest.fixture(params=["local", "closed"])
+@pytest.fixture(params=["local", "closed", "shared"])
 def node(request: pytest.FixtureRequest, runners) -> OnNode:
     return runners(request.param)
 
@@ -116,7 +125,11 @@ def test_the_working_directory_is_writable_and_separate_from_the_project(runner,
 
 @pytest.mark.parametrize(("pool", "place"), [("sync", ()), ("asyncio", ("in_coroutine",))], ids=str)
 def test_a_task_does_not_inherit_the_previous_working_directory(runner, pool: str, place: tuple[str, ...]) -> None:
-    assert runner.run(*place, "enter_deleted_directory", pool=pool) == Outcome()
+    outcome = runner.run(*place, "enter_deleted_directory", pool=pool)
+    if isinstance(runner, OnNode) and runner.shared:
+        assert_failed_once(outcome, "cannot change the working directory")
+    else:
+        assert outcome == Outcome()
     assert runner.run(*place, "use_scratch_file", pool=pool) == Outcome("scratch")
 
 
@@ -131,12 +144,12 @@ def test_a_typed_worker_receives_and_returns_models(node) -> None:
     from typed_workers import Reply, Ticket
 
     client = node.lend("typed")
-    reply = client.submit("typed", Ticket(id=7)).result(60, result_type=Reply)
+    reply = client.submit(node.type_of("typed"), Ticket(id=7)).result(60, result_type=Reply)
     assert reply == Reply("#7 from shop", date(2026, 1, 2))
-    replies = client.map("typed", [Ticket(id=1), {"id": "2"}], result_type=Reply, timeout=60)
+    replies = client.map(node.type_of("typed"), [Ticket(id=1), {"id": "2"}], result_type=Reply, timeout=60)
     assert [one.text for one in replies] == ["#1 from shop", "#2 from shop"]
     with pytest.raises(zenmesh.TaskFailed, match="id: ") as caught:
-        client.submit("typed", Ticket(id=7)).result(60, result_type=Ticket)
+        client.submit(node.type_of("typed"), Ticket(id=7)).result(60, result_type=Ticket)
     assert caught.value.error_code == "invalid_result"
 
 
@@ -145,17 +158,20 @@ def test_a_typed_worker_receives_and_returns_models(node) -> None:
     [({"id": "x"}, 3, ("invalid_input", "InvalidInput", 1)), ({"id": 0}, 0, ("run_failed", "Declined", 1))],
 )
 def test_a_caller_can_tell_errors_apart(node, ticket: dict, retries: int, expected: tuple) -> None:
-    task = node.lend("typed").submit("typed", ticket, retries=retries)
+    task = node.lend("typed").submit(node.type_of("typed"), ticket, retries=retries)
     with pytest.raises(zenmesh.TaskFailed, match="id: ") as caught:
         task.result(60)
     assert (caught.value.error_code, caught.value.error_type, task.info["attempt"]) == expected
 
 
 def test_clients_and_tasks_can_read_a_schema(node) -> None:
-    schema = node.lend("typed").schema("typed", timeout=60)
+    schema = node.lend("typed").schema(node.type_of("typed"), timeout=60)
     assert (schema["description"], schema["input"]["required"]) == ("Answer a ticket.", ["id"])
-    assert node.outcome(node.submit("read_schema", "typed", subtask_depth=1)) == Outcome(schema)
-    assert "may submit subtasks" in node.outcome(node.submit("read_schema", "typed", memory_prefix="a/")).error
+    assert node.outcome(node.submit("read_schema", node.type_of("typed"), subtask_depth=1)) == Outcome(schema)
+    assert (
+        "may submit subtasks"
+        in node.outcome(node.submit("read_schema", node.type_of("typed"), memory_prefix="a/")).error
+    )
 
 
 def test_a_worker_with_one_parameter_can_return_a_model(runner) -> None:
@@ -264,7 +280,7 @@ def test_a_subprocess_does_not_outlive_a_cancelled_task(node: OnNode, pool: str,
 
 
 def test_a_task_outlives_a_cancelled_wait_and_a_killed_client(node: OnNode, project: Path) -> None:
-    finish = project / f"shared/finish-{node.closed}"
+    finish = project / f"shared/finish-{node.closed}-{node.shared}"
     task, pid = node.start("wait_for_file", str(finish)), node.client.status()["pid"]
 
     async def abandon_wait() -> None:

@@ -6,6 +6,7 @@ import contextlib
 import fcntl
 import importlib
 import importlib.resources
+import inspect
 import os
 import signal
 import socket
@@ -23,7 +24,13 @@ def dispatch(task):
     return globals()[name](task, *arguments)
 
 
+async def dispatch_async(task):
+    result = dispatch(task)
+    return await result if inspect.isawaitable(result) else result
+
+
 dispatch_in_trio = agent(loop="trio")(dispatch)
+dispatch_async_in_trio = agent(loop="trio")(dispatch_async)
 
 
 def echo(task, value):
