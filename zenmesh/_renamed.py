@@ -487,7 +487,8 @@ NAMES = {
     },
     "lending.gateway.messages": {"Trouble": "UpstreamError"},
     "lending.gateway.server": {
-        name: f"lending.gateway.client.{name}" for name in ("CONNECT_S", "KEEP_ALIVE_S", "SILENCE_S")
+        **{name: f"lending.gateway.client.{name}" for name in ("CONNECT_S", "KEEP_ALIVE_S", "SILENCE_S")},
+        "MAX_CONNECTIONS": "lending.gateway.agent_socket.MAX_CONNECTIONS",
     },
     "lending.gateway.tiers": {"remove_dearer_tiers": "remove_premium_tiers", "dearer_tier_in": "premium_tier_in"},
     "lending.gateway.requests": {
