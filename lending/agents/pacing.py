@@ -7,11 +7,24 @@ exceed the startup timeout.
 from __future__ import annotations
 
 import os
+from collections.abc import Callable
 from itertools import islice
-from typing import TYPE_CHECKING
+from typing import Protocol
 
-if TYPE_CHECKING:
-    from lending.agents.context import AgentContext
+
+class _Changes(Protocol):
+    def notify(self) -> None: ...
+
+    async def until(self, condition: Callable[[], object]) -> None: ...
+
+
+class Starting(Protocol):
+    """The part of `AgentContext` that the queue uses."""
+
+    retired: bool
+
+    @property
+    def changes(self) -> _Changes: ...
 
 
 def _cores() -> int:
@@ -23,14 +36,14 @@ class StartQueue:
 
     def __init__(self) -> None:
         self._width = max(2, _cores())
-        self._queue: dict[AgentContext, None] = {}  # the first `_width` agents are loading
+        self._queue: dict[Starting, None] = {}  # the first `_width` agents are loading
 
-    async def wait(self, context: AgentContext) -> None:
+    async def wait(self, context: Starting) -> None:
         """Wait until the agent may start its process, or is retired. Always call `leave` afterwards."""
         self._queue[context] = None
         await context.changes.until(lambda: context.retired or context in islice(self._queue, self._width))
 
-    def leave(self, context: AgentContext) -> None:
+    def leave(self, context: Starting) -> None:
         """Record that the agent's process is no longer loading. This is idempotent."""
         if context in self._queue:
             del self._queue[context]
