@@ -8,6 +8,7 @@ import socket
 import ssl
 import subprocess
 import sys
+import threading
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -17,6 +18,7 @@ from functools import cache
 from pathlib import Path
 from unittest.mock import Mock
 
+import anyio
 import httpx
 import jsonschema
 import jwt
@@ -344,6 +346,26 @@ def test_commands_work_without_a_home_and_carry_files(server: Server, tmp_path: 
     assert shown["truncated"]
     assert "the diff is truncated. It omits all or part of a.txt" in shown["warnings"]
     assert shown["diff"].endswith("\n")
+
+
+@pytest.mark.parametrize("backend", ["asyncio", "trio"])
+def test_async_client_waits_for_a_remote_node_without_threads(server: Server, tmp_path: Path, backend: str) -> None:
+    async def main() -> None:
+        async with zenmesh.AsyncClient(server.site.api, credentials=file) as node:
+            task, threads = await node.submit("sleeper", data=bytes(2 * MAX_BODY)), threading.active_count()
+            async with anyio.create_task_group() as group:
+                for _ in range(30):
+                    group.start_soon(task.wait)
+                await node.status()
+                assert threading.active_count() < threads + 10
+                assert await task.cancel()
+        async with zenmesh.AsyncClient(server.site.api, credentials=foreign) as node:
+            with pytest.raises(Rejected, match="is for another node"):
+                await node.status()
+
+    file, foreign = server.grant(backend), tmp_path / "foreign.pem"
+    Grants(machine(tmp_path, "alpha").home).add(backend, Scope.ADMIN, timedelta(days=1), foreign)
+    anyio.run(main, backend=backend)
 
 
 def test_a_wait_outlives_its_token_and_the_server(server: Server) -> None:

@@ -19,7 +19,7 @@ from zenmesh.client.submission import MAX_JSON, new_key
 from zenmesh.client.task import Task
 from zenmesh.codes import Code, Coded
 from zenmesh.common.coded_rows import field_code, warnings_in
-from zenmesh.common.waiting import Deadline, finishing, pause, run_foreign
+from zenmesh.common.waiting import Deadline, finishing, run_foreign
 from zenmesh.errors import Rejected, UsageError, ZenmeshError
 
 AHEAD = 1000  # maximum number of tasks submitted but not yet yielded
@@ -77,10 +77,11 @@ class Batch:
         their results frees space in the queue for the new group.
         """
         while True:
-            fields = {**self._common, "items": group}
-            pause()
+            submit = partial(
+                self._session.retry, "task/submit-many", {**self._common, "items": group}, self._deadline
+            )
             try:  # without the response, the tasks could not be cancelled
-                rows = finishing(partial(self._session.retry, "task/submit-many", fields, self._deadline))
+                rows = finishing(submit, only_if_sent=True)
             except Rejected as error:
                 if error.retry_after_s is None:
                     raise

@@ -30,6 +30,7 @@ from zenmesh.client.submission import (
     preview_of,
     send_task,
     type_fields,
+    uses_files,
 )
 from zenmesh.client.target import StrPath, home_named, is_home, open_transport
 from zenmesh.client.task import ENDED, Task, printable
@@ -377,10 +378,10 @@ class Client:
             data_fields(session, one) if isinstance(one, str | bytes) and not as_json else json_fields(session, one)
             for one in inputs
         )
-        common = self._batch_fields(type, options)
+        make_fields = blocking(self._batch_fields) if uses_files(session, options) else self._batch_fields
+        common = make_fields(type, options)
         yield from Batch(session, common, key, Deadline(timeout, "the batch did not finish")).run(items)
 
-    @blocking
     def _batch_fields(self, type: str, options: TaskOptions) -> dict[str, object]:
         options = restricted(self._session, [type], options)
         common: dict[str, object] = {"type": type}

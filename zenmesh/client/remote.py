@@ -3,30 +3,40 @@
 from __future__ import annotations
 
 import ssl
-import threading
 import time
 from datetime import UTC, datetime
 from pathlib import Path
 
 import httpx
 
+from zenmesh.client.async_https import AsyncHttps
+from zenmesh.client.slots import Slots
+from zenmesh.common.waiting import current_call
 from zenmesh.errors import NotRunning, Rejected, UsageError, ZenmeshError
 
 _RENEW_AFTER = 0.8  # fraction of a token's lifetime
-_TIMEOUT = httpx.Timeout(150.0, connect=10.0, pool=None)  # longer than a long poll and the node's timeout
+_CONNECT_S = 10.0
+_TIMEOUT_S = 150.0  # longer than a long poll and the node's timeout
 
 
 class RemoteTransport:
     """Sends requests to `url`, authenticating with a file from `zenmesh access grant`. Thread-safe."""
 
+    _suspends = True  # an `AsyncClient` may call it in the event loop
+
     def __init__(self, url: str, credentials: Path) -> None:
         """Load the credentials without connecting. Raises UsageError if the URL or the file is invalid."""
         self._url = _checked(url)
         self._credentials = credentials.expanduser()
-        self._http = httpx.Client(
-            base_url=self._url, verify=_tls_context(self._credentials), timeout=_TIMEOUT, trust_env=False
+        context, timeout = _tls_context(self._credentials), httpx.Timeout(_TIMEOUT_S, connect=_CONNECT_S, pool=None)
+        self._http = httpx.Client(base_url=self._url, verify=context, timeout=timeout, trust_env=False)
+        self._async_http = httpx.Client(
+            base_url=self._url,
+            transport=AsyncHttps(context, _CONNECT_S, _TIMEOUT_S),
+            headers={"Accept-Encoding": "identity"},
+            trust_env=False,
         )
-        self._lock = threading.Lock()
+        self._renewal = Slots(1, lend_when_suspended=True)
         self._token = ""
         self._renew_at = 0.0
 
@@ -44,9 +54,10 @@ class RemoteTransport:
 
     def close(self) -> None:
         self._http.close()
+        self._async_http.close()
 
     def _current_token(self, refused: str = "") -> str:
-        with self._lock:
+        with self._renewal.acquire():
             now = time.monotonic()
             if self._token == refused or now >= self._renew_at:
                 answer = self._send("POST", "/v1/token").json()
@@ -58,7 +69,8 @@ class RemoteTransport:
     def _send(self, method: str, target: str, body: bytes = b"", token: str = "") -> httpx.Response:
         headers = {"Authorization": f"Bearer {token}"} if token else {}
         try:
-            return self._http.request(method, target, content=body, headers=headers)
+            http = self._async_http if current_call() else self._http
+            return http.request(method, target, content=body, headers=headers)
         except httpx.TransportError as error:
             raise self._explained(error) from error
 

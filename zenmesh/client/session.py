@@ -16,7 +16,7 @@ from zenmesh.client.transport import LONG_POLLS, NoMultiplexing, SocketTransport
 from zenmesh.codes import Code, Coded, coded
 from zenmesh.common.old_sentences import recognise
 from zenmesh.common.version import node_too_old
-from zenmesh.common.waiting import Deadline, call_back, current_call, run_foreign
+from zenmesh.common.waiting import Deadline, begin_sending, call_back, current_call, run_foreign
 from zenmesh.errors import BY_CODE, Busy, NotMember, NotRunning, OperationFailed, UsageError, ZenmeshError
 
 if TYPE_CHECKING:
@@ -67,7 +67,10 @@ class Session:
     def request(self, method: str, target: str, body: bytes) -> tuple[int, bytes]:
         """Send an HTTP request. A custom transport may block, so `AsyncClient` calls it in a thread."""
         send = partial(self.transport.request, method, target, body)
-        return send() if isinstance(self.transport, SocketTransport) else run_foreign(send)
+        if getattr(self.transport, "_suspends", False):
+            return send()
+        begin_sending()
+        return run_foreign(send)
 
     def retry(self, operation: str, fields: Fields | None = None, deadline: Deadline | None = None) -> dict[str, Any]:
         """Send an idempotent operation and return its result, retrying while the node restarts."""

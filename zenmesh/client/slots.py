@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -29,7 +30,9 @@ class Slots:
         return len(self._holders)
 
     @contextmanager
-    def acquire(self, seconds: float, keep_waiting: Callable[[float], bool] = lambda _: False) -> Iterator[bool]:
+    def acquire(
+        self, seconds: float = math.inf, keep_waiting: Callable[[float], bool] = lambda _: False
+    ) -> Iterator[bool]:
         """Hold a slot during the block. Yield False if none became free.
 
         Every `seconds`, `keep_waiting` receives the time waited so far, and decides whether to continue.

@@ -48,7 +48,7 @@ def new_key() -> str:
 
 
 def uses_files(session: Session, arguments: Mapping[str, object]) -> bool:
-    """Return True if `submit` may read the user's files when it is called with these keyword arguments."""
+    """Return True if `submit` or `map` may read the user's files when called with these keyword arguments."""
     names = (*_OF_FILES, "handover", "continues", "settings_of")
     return session.restrictions is not None or any(arguments.get(name) is not None for name in names)
 

@@ -15,11 +15,12 @@ from typing import NamedTuple, Protocol
 
 from zenmesh.client.slots import Slots
 from zenmesh.common import sockets
-from zenmesh.common.waiting import Deadline, caller_deadline, current_call, pause, use_socket
+from zenmesh.common.waiting import Deadline, begin_sending, caller_deadline, current_call, pause, use_socket
 from zenmesh.errors import Busy, NotRunning, WaitTimeout
 
 TIMEOUT_S = 75.0  # longer than the server waits for the node
 LONG_POLLS = 128  # a client's long polls that have their own connection; it must not exhaust the node's connections
+CONNECTIONS = LONG_POLLS + 32  # the limit for asynchronous calls, of which there may be thousands
 _BORROWER_S = 10.0  # how long the borrower has to answer a task's call, even if the caller's timeout is shorter
 MAX_ANSWER = 256 * 1024 * 1024
 _MAX_HEAD = 64 * 1024
@@ -80,8 +81,9 @@ class SocketTransport:
     connection is kept open for the next request.
     """
 
+    _suspends = True  # an `AsyncClient` may call it in the event loop
     long_polls = LONG_POLLS
-    _connections = LONG_POLLS + 32  # for asynchronous calls, of which there may be thousands
+    _connections = CONNECTIONS
 
     def __init__(self, locate: Callable[[], Path], timeout_s: float = TIMEOUT_S, *, keep_alive: bool = False) -> None:
         self._locate = locate
@@ -131,6 +133,7 @@ class SocketTransport:
         _close_all(self._idle)
 
     def _exchange(self, request: bytes) -> tuple[int, bytes]:
+        begin_sending()
         sock, keep = self._reuse() or self._connect(), False
         try:
             with suppress(BrokenPipeError, ConnectionResetError):  # refused early; the response says why

@@ -29,7 +29,7 @@ abandoned: ContextVar[threading.Event] = ContextVar("abandoned")
 run_in_loop: ContextVar[Callable[[Awaitable[Any]], Any]] = ContextVar("run_in_loop")
 caller_deadline: ContextVar[Deadline] = ContextVar("caller_deadline")
 async_call: ContextVar[AsyncWaits] = ContextVar("async_call")
-_grace: ContextVar[Callable[[], Deadline] | None] = ContextVar("grace")
+_grace: ContextVar[_Grace | None] = ContextVar("grace")
 _NEVER = threading.Event()
 
 P = ParamSpec("P")
@@ -39,6 +39,18 @@ Work = Literal["files", "callback", "foreign"]
 
 class Abandoned(BaseException):
     """Raised to stop synchronous code whose asynchronous caller was cancelled."""
+
+
+class _Grace:
+    """The time for which a request continues after its caller is cancelled."""
+
+    def __init__(self, applies: bool) -> None:
+        self.applies = applies
+        self._deadline: Deadline | None = None
+
+    def is_over(self) -> bool:
+        self._deadline = self._deadline or Deadline(GRACE_S)
+        return not (self.applies and self._deadline.left_s)
 
 
 class Signal(threading.Event):
@@ -151,7 +163,7 @@ def _next_step(call: AsyncWaits | None, end: float) -> float:
 
 
 def _check_caller() -> None:
-    if abandoned.get(_NEVER).is_set() and ((grace := _grace.get(None)) is None or not grace().left_s):
+    if abandoned.get(_NEVER).is_set() and ((grace := _grace.get(None)) is None or grace.is_over()):
         raise Abandoned
 
 
@@ -181,13 +193,21 @@ def call_back(callback: Callable[..., object], *args: object, in_loop: bool = Fa
     return resolve(callback(*args)) if call is None else call.call_back(functools.partial(callback, *args), in_loop)
 
 
-def finishing(request: Callable[[], T]) -> T:
+def finishing(request: Callable[[], T], *, only_if_sent: bool = False) -> T:
     """Make a request even if the asynchronous caller is cancelled, but then for only `GRACE_S`, without retrying."""
-    token = _grace.set(functools.cache(lambda: Deadline(GRACE_S)))
+    token = _grace.set(_Grace(applies=not only_if_sent))
     try:
         return request()
     finally:
         _grace.reset(token)
+
+
+def begin_sending() -> None:
+    """Record that a transport is about to send a request. Raises Abandoned if that request is no longer wanted."""
+    if async_call.get(None) is not None:
+        _check_caller()
+        if (grace := _grace.get(None)) is not None:
+            grace.applies = True
 
 
 def undo_if_cancelled(create: Callable[[], T], undo: Callable[[T], object]) -> T:
@@ -197,8 +217,7 @@ def undo_if_cancelled(create: Callable[[], T], undo: Callable[[T], object]) -> T
     """
     if (call := async_call.get(None)) is None:
         return create()
-    pause()
-    created = finishing(create)
+    created = finishing(create, only_if_sent=True)
     call.undo.append(lambda: undo(created))
     return created
 

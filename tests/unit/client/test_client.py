@@ -273,6 +273,59 @@ def test_a_timeout_covers_the_requests_after_a_task_has_finished(method: str) ->
         list(getattr(task, method)(timeout=0))
 
 
+@pytest.mark.parametrize("method", ["output", "result", "map"])
+def test_a_timeout_covers_the_download_of_a_large_output(method: str) -> None:
+    done = {"id": "0a", "state": "DONE", "output_files": "0b" * 32, "warnings": []}
+
+    class StopsBeforeTheDownload(Scripted):
+        def request(self, method: str, target: str, body: bytes = b"") -> tuple[int, bytes]:
+            if target.startswith("/v1/files/"):
+                raise zenmesh.NotRunning("stopped")
+            return super().request(method, target, body)
+
+    node = zenmesh.Client(StopsBeforeTheDownload(lambda *_: {**done, "tasks": [done]}), reconnect_s=float("inf"))
+    with pytest.raises(zenmesh.WaitTimeout):
+        next(node.map("echo", [1], timeout=0)) if method == "map" else getattr(node.task("0a"), method)(timeout=0)
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "cancelled"),
+    [("RUNNING", "CANCELLED", True), ("RUNNING", "DONE", False), ("CANCELLED", "CANCELLED", False)],
+)
+def test_a_subtask_is_reported_as_cancelled_if_only_the_repeated_call_is_rejected(before, after, cancelled) -> None:
+    class TaskSocketScripted(Scripted, TaskSocketTransport):
+        pass
+
+    def answer(name: str, _: dict[str, Any]) -> Any:
+        if name == "task/show":
+            return {"id": "0a", "state": states[-1]}
+        states.append(after)
+        return Failure(kind=FailureKind.REJECTED, message="task 0a has already ended")
+
+    states = ["RUNNING"]
+    subtask = zenmesh.Client(TaskSocketScripted(answer)).task("0a")
+    states.append(before)
+    assert subtask.cancel() is cancelled
+
+
+@pytest.mark.parametrize("is_old", [False, True])
+def test_a_watch_fetches_omitted_values_in_pages(is_old: bool) -> None:
+    values, asked = {f"key/{number}": number for number in range(12)}, []
+
+    def answer(name: str, fields: dict[str, Any]) -> Any:
+        asked.append(name)
+        if name == "shared/get":
+            return {"value": values[fields["key"]]}
+        if is_old and "keys" in fields:
+            return Failure(kind=FailureKind.USAGE, message="unknown field")
+        keys = fields.get("keys", list(values))
+        page = {key: values[key] for key in keys[:4]}
+        return {"values": page, "omitted": keys[4:], "removed": [], "complete": True, "cursor": "1"}
+
+    assert dict(itertools.islice(zenmesh.Client(Scripted(answer)).memory.watch(prefix="key/"), 12)) == values
+    assert len(asked) == (2 + 8 if is_old else 3)
+
+
 async def test_callers_beyond_the_limit_of_connections_wait_their_turn(tmp_path: Path) -> None:
     control, node = FakeControl(), zenmesh.AsyncClient(tmp_path)
     async with serving(control, tmp_path / "control.sock", limits=Limits(connections=3)), trio.open_nursery() as all_:
