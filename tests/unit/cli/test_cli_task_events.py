@@ -159,3 +159,11 @@ def test_progress_bar_does_not_truncate_a_long_reason_at_80_columns(monkeypatch)
 
 def test_progress_bar_hides_the_percentage_once_the_total_is_unknown(monkeypatch):
     assert "%" not in bar_after(monkeypatch, ("fetching", 0.5, 1), ("claude of alice", 0, None))
+
+
+def test_an_incomplete_line_is_shown_until_it_is_replaced():
+    view = EventView(styled=True, live=True, partials=True)
+    assert view.take({"seq": 1, "kind": "partial", "text": "Hel", "thought": False}) == []
+    assert [plain_row(row) for row in view.running()] == ["  Hel"]
+    view.take({"seq": 2, "kind": "text", "text": "Hello"})
+    assert view.running() == []
