@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import sys
 import tempfile
 import time
 from collections.abc import Iterator
-from contextlib import chdir
 from pathlib import Path
 from statistics import median
+from unittest.mock import patch
 
 import zenmesh
 from benchmarks.report import Figure, milliseconds, percentile
@@ -32,10 +33,10 @@ async def write(task):
 
 def run() -> Iterator[Figure]:
     with tempfile.TemporaryDirectory() as directory, Federation(Path(directory)) as federation:
-        borrower, lender = federation.govern("alpha", "beta")
+        borrower, lender = federation.form("alpha", "beta")
         (project := Path(directory, "project")).mkdir()
         (project / "tokens.py").write_text(WORKER)
-        with chdir(project), zenmesh.connect(lender.directory) as node:
+        with patch.object(sys, "path", [str(project), *sys.path]), zenmesh.connect(lender.directory) as node:
             node.lend("tokens", worker="tokens:write")
         for tasks, count, rate in CASES:
             took = asyncio.run(_delays(borrower.directory, tasks, count, rate))
